@@ -116,7 +116,7 @@ def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open) -> None:
     page.click(".title button")
     page.wait("document.querySelector('dialog .notice')")
     notice = page.text("dialog .notice")
-    assert notice == "Without n1 there are 2 members for 3 copies: add a node first."
+    assert notice == "Without n1 there are 2 members for 3 replicas: add a node first."
     page.click("dialog .danger")
     page.wait("!document.querySelector('dialog[open]')")
     assert members(cluster)["n1"] == "leaving"

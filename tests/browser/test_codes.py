@@ -44,12 +44,12 @@ def test_a_code_is_set_and_its_fragments_are_shown(
     page.wait_for_text("Waiting: ")
 
     assert "add --force" in dynamo("bucket", "set", "photos", "--code", "2+1")
-    assert "at once" in dynamo("bucket", "set", "photos", "--code", "4+2", "--code-after", "0")
+    assert "immediately" in dynamo("bucket", "set", "photos", "--code", "4+2", "--code-after", "0")
     with cluster:
         cluster.run(20)
     assert "4+2, for now 2+2" in dynamo("bucket", "ls")
     assert "saved      2.1 MB" in dynamo("bucket", "show", "photos")
-    assert "from 2+2 to full copies" in dynamo("ring", "plan", "--leave", "n4")
+    assert "from 2+2 to replicas" in dynamo("ring", "plan", "--leave", "n4")
     assert dynamo("where", f"photos/{KEY}").count("has it\n") == 4
 
     with cluster:

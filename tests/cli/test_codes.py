@@ -26,7 +26,9 @@ CODE = {
 def test_only_what_is_given_of_a_code_is_sent(store: ScriptedNode) -> None:
     store.prepare("PUT /v1/buckets/photos/code", Reply(200, CODE))
     result = run_command("bucket", "set", "photos", "--code-after", "0", url=store.url)
-    assert "Large files take less.\nFiles above 1 MiB are coded at once." in result.stderr
+    assert (
+        "Large files take less.\nFiles above 1 MiB are erasure-coded immediately." in result.stderr
+    )
     assert [json.loads(seen.body) for seen in store.requests("PUT")] == [{"after_s": 0}]
 
 

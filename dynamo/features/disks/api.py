@@ -19,7 +19,9 @@ UNHEARD_S = 60.0
 """Seconds after which a salvage is aborted if its client stops reading."""
 
 _LINES = "application/x-ndjson"
-_REFUSED = Refused("bad_folder", "The folder cannot be a disk. Other codes name other reasons.")
+_REFUSED = Refused(
+    "bad_folder", "The directory is not usable as a disk. Other error codes are possible."
+)
 
 
 @attrs.define(eq=False)

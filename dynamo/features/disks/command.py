@@ -24,17 +24,19 @@ SHOWN_S, POLL_S = 120.0, 0.2
 
 _node = click.argument("name", metavar="NODE", shell_complete=complete_member)
 _size = click.option(
-    "--size", type=SIZE, help="Give the disk its share by this size, and not by its free room."
+    "--size", type=SIZE, help="Weight the disk by this size instead of its free space."
 )
 _force = click.option(
     "--force",
     is_flag=True,
-    help="Also if the folder has no file system of its own, or the files may not fit.",
+    help="Proceed even if the directory shares a file system, or the data may not fit.",
 )
 _accept_loss = click.option(
-    "--accept-loss", is_flag=True, help="Also if a dead disk may have the last copy of files."
+    "--accept-loss",
+    is_flag=True,
+    help="Proceed even if a failed disk may hold the last replica of some files.",
 )
-_dry_run = click.option("--dry-run", is_flag=True, help="Only say what would happen.")
+_dry_run = click.option("--dry-run", is_flag=True, help="Show the plan without applying it.")
 
 
 @click.group()
@@ -56,7 +58,7 @@ def list_all(session: Session) -> None:
     members = answer.json()["members"]
     print_disks(list_disks(members))
     if plain := [member["name"] for member in members if not member.get("disks")]:
-        print_text(f"No disks are listed for {names(plain)}. `dynamo status` shows their room.")
+        print_text(f"No disks are listed for {names(plain)}. `dynamo status` shows their capacity.")
 
 
 @command.command("add")
@@ -132,10 +134,10 @@ def _change(session: Session, change: Json, yes: bool) -> None:
         session.print_or_say(answer, "Nothing was changed.")
         return
     if plan["removed"] or plan["restarts"] or _is_shrinking(plan):
-        confirm("Go on?", yes)
+        confirm("Continue?", yes)
     text = "The change has begun. `dynamo wait` ends when the data has moved."
     if plan["removed"] and not plan["is_lost"]:
-        text += " Leave the old disk in until `dynamo disk list` shows it no more."
+        text += " Keep the old disk mounted until it disappears from `dynamo disk list`."
     answer = _send(client, change)
     _wait_until_shown(session, change["node"], answer.json())
     session.print_or_say(answer, text)
@@ -165,7 +167,7 @@ def _client_of(session: Session, name: str) -> NodeClient:
         known = names(list(members))
         raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
     if members[name]["liveness"] in ("dead", "left"):
-        raise Failure(f"{printable(name)} is away. Start it. It runs with the disks that work.")
+        raise Failure(f"{printable(name)} is down. Start it first; it can run with failed disks.")
     return session.client_of(members[name]["api"])
 
 
@@ -194,20 +196,23 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
     if plan.get("cancels_removal"):
         yield f"This cancels the removal of {change['add']}."
     if plan["added"]:
-        yield f"{change['add']} gets a share by its size of {size(plan['size'])}."
+        yield f"{change['add']} is weighted by its size of {size(plan['size'])}."
     if plan["is_lost"]:
-        rest = plan["loss"] or "Its copies are made anew from those on other nodes."
-        yield f"The old disk {change['remove']} is given up. {rest}"
+        rest = plan["loss"] or "Its data is rebuilt from other nodes."
+        yield f"The old disk {change['remove']} is removed without draining. {rest}"
     elif plan["removed"]:
         yield f"{change['remove']} hands over its data."
     if plan["moved"]:
-        yield f"About {size(plan['moved'])} move."
+        yield f"About {size(plan['moved'])} will move."
     before, after, used = plan["room_before"], plan["room_after"], size(plan["used"])
     if _is_shrinking(plan):
-        yield f"The room for files shrinks from {size(before)} to {size(after)}. They take {used}."
+        yield f"Usable capacity shrinks from {size(before)} to {size(after)}. Files use {used}."
     elif None not in (before, after) and after > 1.01 * before:
-        yield f"The room for files grows from {size(before)} to {size(after)}."
+        yield f"Usable capacity grows from {size(before)} to {size(after)}."
     elif after is not None:
-        yield f"The room for files stays at {size(after)}. {plan['limited_by']} is the limit."
+        yield f"Usable capacity stays at {size(after)}. {plan['limited_by']} is the limit."
     if plan["restarts"]:
-        yield f"{change['node']} starts again for this, once. Its clients must try another node."
+        yield (
+            f"{change['node']} restarts once for this change. Its clients must use another "
+            "node meanwhile."
+        )

@@ -102,7 +102,7 @@ def require_label(folder: Path, disk_id: str) -> None:
     """Raise `DynamoError` unless the disk is mounted, to keep data off an empty mount point."""
     label = look_at(str(folder)).label
     if label is None or label.id != disk_id:
-        raise DynamoError(f"{folder} does not have its disk now.")
+        raise DynamoError(f"{folder} does not contain the expected disk. Mount it.")
 
 
 def read_list(data_dir: Path) -> DiskList | None:

@@ -50,7 +50,7 @@ LANES_MIN = 24
 _FAULTS = {"disk_fails": "fails", "disk_hangs": SILENT.fault}
 """Maps the readiness problems of a disk's process to fault descriptions."""
 
-NOT_STORED = "The list of this node's disks cannot be stored, which is tried again: {why}"
+NOT_STORED = "The list of this node's disks cannot be stored; retrying: {why}"
 
 log = make_logger()
 
@@ -130,7 +130,7 @@ class DiskRoster(Roster):
 
     def describe_start(self) -> list[str]:
         named = ", ".join(map(self._name, self._listed.staying))
-        return [f"{self.node.name} keeps its files on the disks {named}."] if named else []
+        return [f"{self.node.name} stores its data on the disks {named}."] if named else []
 
     def observe(self, children: Mapping[int, Child]) -> None:
         self._running = set(children)
@@ -263,7 +263,7 @@ class DiskRoster(Roster):
         for disk in before.disks:
             if self._find(disk.index) is None:
                 self._own_faults.pop(disk.index, None)
-                log.info("{disk} is no disk of this node any more.", disk=self._name(disk))
+                log.info("{disk} has been removed from this node.", disk=self._name(disk))
         for disk in listed.disks:
             if all(disk.id != each.id for each in before.disks):
                 self._seen.pop(disk.folder, None)  # The last probe may predate the label.
@@ -279,7 +279,7 @@ class DiskRoster(Roster):
         for disk in self._listed.staying:
             if faults[disk.index] != self._told.get(disk.index, ""):
                 if faults[disk.index]:
-                    text = "The disk {disk} {fault}. This node goes on with its other disks."
+                    text = "The disk {disk} {fault}. This node continues with its other disks."
                     log.error(text, disk=self._name(disk), fault=faults[disk.index])
                 else:
                     log.info("The disk {disk} is back.", disk=self._name(disk))

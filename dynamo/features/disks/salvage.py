@@ -166,7 +166,7 @@ class DiskSalvage:
     def _check(self, asked: SalvageRequest) -> None:
         view = self.kernel.cluster.view
         if not (os.path.isabs(asked.folder) and asked.folder.isprintable()):
-            raise BadRequest("bad_body", "Name the folder by its absolute path on the node.")
+            raise BadRequest("bad_body", "Specify the directory by its absolute path on the node.")
         if asked.node != (me := host_of(view.name)):
             raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
         if not view.joined:
@@ -323,7 +323,9 @@ class _Run:
 
     async def _ask(self, member: Replica, op: PeerRequest[Reply]) -> Reply:
         if not self.kernel.cluster.view.is_healthy(member.name):
-            raise NotReady(f"{member.name} is down. Start it, or remove it if it is gone for good.")
+            raise NotReady(
+                f"{member.name} is down. Start it, or remove it if it is permanently lost."
+            )
         return await member.call(op)
 
     def _members(self) -> list[Replica]:

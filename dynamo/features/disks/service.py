@@ -188,15 +188,20 @@ class DiskService:
     def _check(self, asked: DiskChange) -> None:
         view = self.kernel.cluster.view
         if not (asked.add or asked.remove):
-            raise BadRequest("bad_body", "Name a folder to add, or a disk to remove, or both.")
+            raise BadRequest("bad_body", "Specify a directory to add, a disk to remove, or both.")
         if asked.add is not None:
             if not (os.path.isabs(asked.add) and asked.add.isprintable()):
-                raise BadRequest("bad_body", "Name the folder by its absolute path on the node.")
+                raise BadRequest(
+                    "bad_body", "Specify the directory by its absolute path on the node."
+                )
             asked.add = os.path.normpath(asked.add)
         if asked.remove and os.path.isabs(asked.remove):
             asked.remove = os.path.normpath(asked.remove)
         if asked.size is not None and not (asked.add and SIZE_MIN <= asked.size < 2**62):
-            why = f"A size is for the disk to add, and is at least {spoken_size(SIZE_MIN)}."
+            why = (
+                "A size applies only to an added disk, and must be at least "
+                f"{spoken_size(SIZE_MIN)}."
+            )
             raise BadRequest("bad_body", why)
         if asked.node != (me := host_of(view.name)):
             raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
@@ -255,7 +260,7 @@ class _Draft:
         if not any(not self._faults.get(disk.index) for disk in self._listed.staying):
             raise Refused(
                 "last_disk",
-                f"{self._node} would have no disk that works. Add one, or replace this one.",
+                f"{self._node} would have no working disk. Add one, or replace this one.",
             )
 
     def _name(self, disk: ListedDisk) -> str:
@@ -331,8 +336,9 @@ class _Draft:
         if any(disk.folder == folder for disk in listed.staying):
             raise Refused(
                 "bad_folder",
-                f"The disk that was at {folder} is missing. Mount it. If it is gone for good and "
-                f"this is a new one, run `dynamo disk replace {node} {folder}`.",
+                f"The disk that was at {folder} is missing. Mount it. If it is "
+                f"permanently lost and this is a new one, run `dynamo disk replace {node} "
+                f"{folder}`.",
             )
         shared = {self._seen[path].file_system: "the system" for path in ("/", str(self._data_dir))}
         for disk in listed.disks:
@@ -341,8 +347,8 @@ class _Draft:
         if seen.file_system in shared and not self._asked.force:
             raise Refused(
                 "shared_file_system",
-                f"{folder} is on the same disk as {shared[seen.file_system]}, as if its own were "
-                'not mounted. Mount it. If they should share their room, send {"force": true}.',
+                f"{folder} is on the same disk as {shared[seen.file_system]}. "
+                'Mount its own disk. If they should share a file system, send {"force": true}.',
             )
         return new_disk(listed, folder, new_id(), self._in_ring, place)
 
@@ -351,7 +357,7 @@ class _Draft:
         forced."""
         ring, members, old, new = self._ring, self._layout.next_members, self._old, self._new
         if not (own := on_host(members, self._node)):
-            raise Refused("change_under_way", f"{self._node} is not in the ring, or leaves it.")
+            raise Refused("change_under_way", f"{self._node} is not in the ring, or is leaving it.")
         first = RingMember(
             self._node,
             own[0].zone,
@@ -407,7 +413,7 @@ class _Draft:
             raise Refused(
                 "last_copies",
                 f"The disk cannot hand over its data. {loss} Try to bring it back first. A copy of "
-                "its whole folder on another disk will do. Only if its files are lost for good, "
+                "its whole folder on another disk will do. Only if its files are permanently lost, "
                 'send {"accept_loss": true}.',
             )
         return loss

@@ -121,8 +121,9 @@ class _Start:
             raise ConfigError(
                 "node.data_dir",
                 f"{self._data_dir} has no store, but the disks of this node have files. If that "
-                "folder is on a disk of its own, mount that. Only if it is lost for good, give the "
-                f"node the cluster.secret that it had, run `touch {consent}`, and start again",
+                "folder is on a disk of its own, mount that. Only if it is permanently "
+                "lost, give the node the cluster.secret that it had, run `touch "
+                f"{consent}`, and start again",
             )
 
     def _take(self, listed: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
@@ -139,7 +140,7 @@ class _Start:
         if folder not in mounted and (mounted or not is_first):
             raise Refused(
                 "bad_folder",
-                f"{folder} is on the system's disk, as if its own were not mounted. Mount it. Or "
+                f"{folder} is on the system's disk. Mount its own disk. Or "
                 f"leave it out here, and run {how} with --force.",
             )
         return new_disk(listed, folder, new_id(), ())

@@ -10,9 +10,9 @@ from dynamo.text.phrases import MISSING, number, size
 
 Json = Mapping[str, Any]
 
-HEAD = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "COPIES")
+HEAD = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "REPLICAS")
 
-_WORDS = {"joining": "joins", "leaving": "leaves", "restoring": "restores its data"}
+_WORDS = {"well": "healthy", "away": "down", "restoring": "recovering"}
 
 
 def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
@@ -22,7 +22,7 @@ def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
 
 def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
     if rows := [_row(node, disk) for node, disk in disks]:
-        print_table(HEAD, rows, right="SIZE FREE USED COPIES")
+        print_table(HEAD, rows, right="SIZE FREE USED REPLICAS")
 
 
 def _row(node: str, disk: Json) -> tuple[str, ...]:

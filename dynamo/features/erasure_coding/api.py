@@ -48,12 +48,12 @@ from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_quer
 from dynamo.rest.permissions import rights_of
 from dynamo.text.phrases import spoken_count, spoken_names
 
-_TRIAL: Named = {"code": about(str, "Describe this code, such as `4+2`, in place of the bucket's.")}
+_TRIAL: Named = {"code": about(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")}
 _OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
 
-_LESS_SAFE = Refused("code_less_safe", "The code survives less than the copies do.")
-_NO_SPACE = Refused("too_little_room", "The coded files would no longer fit.")
-_TOO_OLD = Refused("members_too_old", "A member runs a release that knows no codes.")
+_LESS_SAFE = Refused("code_less_safe", "The scheme tolerates fewer failures than replication.")
+_NO_SPACE = Refused("too_little_room", "The erasure-coded files would no longer fit.")
+_TOO_OLD = Refused("members_too_old", "A member runs a release without erasure coding.")
 
 
 class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
@@ -74,7 +74,9 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
         after_s = old.after_s if self.after_s is UNSET else self.after_s
         new = read_code(old.code if self.code is UNSET else self.code, after_s)
         if new.k == 1 and self.after_s is not UNSET:
-            raise BadRequest("bad_code", "Without a code no file is coded, whatever its age.")
+            raise BadRequest(
+                "bad_code", "A minimum age needs an erasure coding scheme. Set one too."
+            )
         if new.code != old.code:
             _require_fitting(new, copies)
         return new
@@ -237,7 +239,9 @@ class CodesApi:
             new = change.apply_to(properties, copies)
             if new.k > 1 and not protocol.all_speak(CODED_FILES):
                 old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
-                raise Refused(_TOO_OLD.code, f"Upgrade {old} first. Codes need release 0.4.")
+                raise Refused(
+                    _TOO_OLD.code, f"Upgrade {old} first. Erasure coding needs release 0.4."
+                )
             return {} if new.text == (properties.document(CODE) or OFF) else {CODE: new.text}
 
         changed = await self.coordinator.change_documents(
@@ -284,7 +288,7 @@ class CodesApi:
             raise Refused(_LESS_SAFE.code, why)
         forecast = await self.forecasts.forecast()
         if forecast and (why := await self.forecasts.in_thread(partial(forecast.overflow, plan))):
-            raise Refused(_NO_SPACE.code, f"{why} Make room first, or ask again with force.")
+            raise Refused(_NO_SPACE.code, f"{why} Free some space first, or ask again with force.")
 
     async def _describe(self, buckets: list[Bucket]) -> list[_Code]:
         plans = [self.plans.make(bucket) for bucket in buckets]
@@ -297,7 +301,7 @@ def _require_fitting(setting: Setting, copies: int) -> None:
     if setting.m >= copies:
         raise BadRequest(
             "bad_code",
-            f"The record that names a file's fragments has {spoken_count(copies, 'copy', 'copies')}"
+            f"File metadata has {spoken_count(copies, 'replica')}"
             f" in this bucket, so {setting.code} could not survive the loss of "
             f"{spoken_count(setting.m, 'node')}. Raise n to {setting.m + 1} first.",
         )

@@ -23,15 +23,15 @@ ROWS_MAX = 10
 _STATES = {
     "there": "has it",
     "damaged": "damaged",
-    "missing": "lacks it",
-    "away": "is away",
-    "moving": "hands it over",
+    "missing": "missing",
+    "away": "down",
+    "moving": "moving",
 }
 
 
 def _read_code(text: str) -> str:
     if not re.fullmatch(r"[0-9]+\+[0-9]+", code := "".join(text.split())):
-        raise ValueError("is no code; write it like 4+2")
+        raise ValueError("is not an erasure coding scheme; write it like 4+2")
     return code
 
 
@@ -45,20 +45,21 @@ def with_code(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--force",
             is_flag=True,
-            help="Take a code although it survives less than the copies, or may fill a disk.",
+            help="Accept a scheme that is less fault-tolerant than replication, or may fill a "
+            "disk.",
         ),
         click.option(
             "--code-after",
             type=Quantity("time", _read_age),
             metavar="TIME",
-            help="Code a file when it is so old. At first this is 1h.",
+            help="Erasure-code files at this age (default: 1h).",
         ),
         click.option(
             "--code",
             type=Quantity("code", _read_code, "off"),
             metavar="K+M",
-            help="Keep files above 1 MiB in K+M fragments, of which any M may be lost, such as "
-            "4+2. `off` brings full copies back.",
+            help="Erasure-code files above 1 MiB into K+M fragments, of which any M may be "
+            "lost, such as 4+2. `off` restores replication.",
         ),
     ):
         command = option(command)
@@ -81,7 +82,7 @@ def set_code(client: NodeClient, path: str, change: Json, done: str = "") -> Nod
     except Failure as failure:
         why = failure.message.replace("ask again with force", "add --force")
         if failure.code == "no_such_route":
-            why = "This node runs a release without codes. Upgrade all nodes first."
+            why = "This node runs a release without erasure coding. Upgrade all nodes first."
         text = f"{done} {why}".strip()
         raise Failure(text, failure.exit_code, failure.code, document=failure.document) from None
 
@@ -102,10 +103,10 @@ def code_sentences(code: Json) -> Iterator[str]:
     """Yield sentences on the effect and progress of a bucket's erasure coding."""
     yield code["says"]
     if code["in_use"] != "off":
-        when = f"when they are {span(code['after_s'])} old" if code["after_s"] else "at once"
-        yield f"Files above 1 MiB are coded {when}."
+        when = f"when they are {span(code['after_s'])} old" if code["after_s"] else "immediately"
+        yield f"Files above 1 MiB are erasure-coded {when}."
     elif code["checking"]:
-        yield "Any coded files get their copies back. `dynamo wait` ends when they have."
+        yield "Erasure-coded files are being converted to replicas. `dynamo wait` waits for that."
     if code["waits_for"]:
         yield code["waits_for"]
 
@@ -119,7 +120,9 @@ def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
         head = ("BUCKET", "CODE", "SURVIVES", "CODED", "WAITING", "SAVED")
         print_table(head, list(map(_row, shown)), right="CODED WAITING SAVED")
     if more := len(wanted) - len(shown):
-        print_text(f"{spoken_count(more, 'more bucket has', 'more buckets have')} a code (--all).")
+        print_text(
+            f"{spoken_count(more, 'more bucket has', 'more buckets have')} a scheme (--all)."
+        )
     if sentence := unfinished_fragments(codes):
         print_text(sentence)
 
@@ -163,5 +166,5 @@ def print_fragments(versions: Sequence[Json]) -> None:
 def _name(fragment: Json) -> str:
     k, index = fragment["k"], fragment["index"]
     if k == 1:
-        return "full copy"
+        return "replica"
     return f"data {index + 1} of {k}" if index < k else f"parity {'PQ'[index - k]}"

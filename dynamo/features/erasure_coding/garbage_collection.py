@@ -110,7 +110,7 @@ class FragmentCollector(Task):
     async def receive_report(self, op: NameFragments) -> YesReply:
         """Add a holder's reported contents as candidates, unless a local version uses them."""
         if not all(self._leads(bucket_id, key) for bucket_id, key, _ in op.contents):
-            raise NotReady(f"{self.plans.view.name} knows another ring, or other buckets.")
+            raise NotReady(f"{self.plans.view.name} has a different ring or bucket list.")
         for content in await self._find_unreferenced(list(op.contents)):
             if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")

@@ -171,7 +171,7 @@ class Holder:
     def _require_terms(self, op: KeepFragments) -> CodePlan:
         plan, view = self.plans.of(op.bucket_id), self.plans.view
         if plan is None or plan.terms != op.terms or not view.joined:
-            raise NotReady(f"{view.name} knows another ring, or another code of the bucket.")
+            raise NotReady(f"{view.name} has a different ring or erasure coding scheme.")
         return plan
 
     def _file_state(self, plan: CodePlan, file: CodedFile) -> _FileState:

@@ -38,7 +38,7 @@ class Verdict(NamedTuple):
 
 def wait_for(names: Sequence[str]) -> Verdict:
     """Return the verdict for a file that is blocked because these holders are down."""
-    return Verdict("away", f"{spoken_names(hosts_of(names))} must be up to keep fragments.", names)
+    return Verdict("away", f"{spoken_names(hosts_of(names))} must be up to store fragments.", names)
 
 
 @attrs.define(eq=False)

@@ -110,7 +110,7 @@ class Readers:
             except FileLost:
                 raise
             except MissingChunks:
-                raise NotReady("Not all members have told which fragments they have.") from None
+                raise NotReady("Not all members have reported their fragments.") from None
 
         return fetch
 

@@ -133,7 +133,7 @@ class FragmentRebalance(ScanningTask):
             plan = self.plans.of(bucket_id)
             if plan is None or not self.is_finished(plan):
                 why = self.why_waiting(bucket_id)
-                return f"This node must first hand over its fragments of coded files. {why}".strip()
+                return f"This node must first hand over its erasure-coded data. {why}".strip()
         return ""
 
     def is_restoring(self) -> bool:

@@ -98,7 +98,7 @@ class Stripes:
         if not 0 < len(set(indexes)) == len(indexes) <= op.k <= K_MAX or not all(
             0 <= index < op.k + M_MAX for index in (op.index, *indexes)
         ):
-            raise BadRequest("bad_fragment", "These chunks are no stripe.")
+            raise BadRequest("bad_fragment", "These chunks do not form a stripe.")
         poll = Poll[tuple[str, int], bytes](self.readers.clock)
         with await self._take_memory(op.k):
             for each in op.sources:

@@ -111,7 +111,7 @@ def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -
 def test_a_change_that_shrinks_the_room_says_so(machine: Machine, small: str) -> None:
     plan = msgspec.to_builtins(change(machine, remove=small))
     said = " ".join(describe_plan({"node": "n1", "remove": small}, plan))
-    assert "The room for files shrinks from 4 GB to 3 GB." in said
+    assert "Usable capacity shrinks from 4 GB to 3 GB." in said
     assert states(machine)[0] == ("a", "leaves", 1)
     assert change(machine, add=small).cancels_removal
     assert states(machine)[0] == ("a", "stays", 1)
@@ -125,7 +125,7 @@ def test_a_removal_needs_force_if_the_files_would_not_fit(machine: Machine, smal
 
 def test_a_dead_disk_is_replaced_by_a_new_member_in_its_place(machine: Machine, small: str) -> None:
     machine.unmount("a")
-    with pytest.raises(Refused, match="as if its own were not mounted"):
+    with pytest.raises(Refused, match="Mount its own disk"):
         change(machine, remove=small, add=small, down=["n1/2"])
     machine.mount("a", 2)
     with pytest.raises(Refused, match="dynamo disk replace"):
@@ -157,7 +157,7 @@ def test_a_disk_that_works_leaves_a_node_without_others_freely(
     machine: Machine, small: str
 ) -> None:
     assert not change(machine, remove=small, others=0).is_lost
-    with pytest.raises(Refused, match="no disk that works"):
+    with pytest.raises(Refused, match="no working disk"):
         change(machine, remove=str(machine.root / "b"), others=0, force=True, accept_loss=True)
 
 

@@ -43,13 +43,13 @@ def names(ring: Ring, *without: str) -> set[str]:
     ("zones", "code", "is_less_safe", "words"),
     [
         ("aaaaaa", "4+2", False, "instead of 3. They survive the loss of any 2 nodes"),
-        ("abcdef", "4+2", False, "as full copies do."),
+        ("abcdef", "4+2", False, "as replicated files do."),
         ("aaaaa", "4+2", False, "4+2 needs 6 nodes, and the cluster has 5. So 3+2 is in use"),
-        ("abc", "4+2", False, "So nothing is coded for now. Each file has 3 full copies"),
-        ("aaabbb", "4+2", False, "The zones are too few for 4+2"),
-        ("aabbcc", "4+2", True, "only 1 whole zone, and full copies that of 2"),
-        ("aaa", "2+1", True, "only 1 node. Full copies survive that of 2."),
-        ("a", "off", False, "1 full copy, and is lost with its node"),
+        ("abc", "4+2", False, "So files stay replicated for now. Each file has 3 replicas"),
+        ("aaabbb", "4+2", False, "There are too few zones for 4+2"),
+        ("aabbcc", "4+2", True, "only 1 whole zone, instead of 2"),
+        ("aaa", "2+1", True, "only 1 node. Replicated files survive the loss of 2."),
+        ("a", "off", False, "1 replica, and is lost with its node"),
     ],
 )
 def test_a_code_says_what_it_survives(
@@ -88,14 +88,14 @@ def test_a_leave_that_shrinks_the_code_moves_all_and_may_not_fit() -> None:
         forecast = CodedFilesForecast({plan: 100 * GB}, free=disks)
         moves = forecast.plan_change(plan.ring, after, names(plan.ring))
         assert (moves.bytes, moves.most_bytes, moves.fit) == (300 * GB, 100 * GB, fit)
-        assert "from 2+2 to full copies, and then take 100 GB more" in moves.notes[0]
+        assert "from 2+2 to replicas, and then take 100 GB more" in moves.notes[0]
         assert bool(moves.warnings) != fit
 
 
 def test_full_copies_come_back_only_if_they_fit() -> None:
     plan = plan_of("aaaaaa")
     more = 100 * GB * (largest_share(plan.ring) - 1 / 4)
-    for free, words in ((round(more) + GB, ""), (round(more) - GB, "more for the files")):
+    for free, words in ((round(more) + GB, ""), (round(more) - GB, "more for the existing")):
         disks = {name: Free(name, free) for name in names(plan.ring)}
         told = CodedFilesForecast({plan: 100 * GB}, free=disks).overflow(plan_of("aaaaaa", "off"))
         assert words in told
@@ -106,7 +106,7 @@ def test_full_copies_come_back_only_if_they_fit() -> None:
     ("down", "spare", "words"),
     [
         (["n6"], 1, "survive the loss of 1 more node"),
-        (["n5", "n6"], 0, "have no fragment to spare"),
+        (["n5", "n6"], 0, "have no redundancy"),
         (["n5", "n6"], -1, "Without n5 and n6, too few fragments are left"),
     ],
 )

@@ -114,7 +114,7 @@ def test_a_change_is_checked_again_if_another_was_decided_first() -> None:
     both = [Asked(changes(node, 3).leave()) for node in (n1, cluster.nodes["n2"])]
     cluster.until(lambda: all(asked.done for asked in both), "both are answered")
     assert sorted(asked.failed for asked in both) == [False, True]
-    with pytest.raises(Refused, match="there are 2 members for 3 copies"):
+    with pytest.raises(Refused, match="there are 2 members for 3 replicas"):
         next(asked for asked in both if asked.failed).result()
     cluster.pass_time(1)
     (layout,) = layouts(cluster)

@@ -316,12 +316,12 @@ def test_force_only_allows_fewer_members_than_copies() -> None:
 def test_a_refusal_says_what_to_do_instead() -> None:
     dead = {**ALIVE, "c": "dead"}
     assert str(refusal_reason("remove", "c", THREE, dead, 3, "a")) == (
-        "Without c there are 2 members for 3 copies: add a node first, or replace it by starting "
-        'an empty node under the name c, or send {"force": true} to go on with fewer copies.'
+        "Without c there are 2 members for 3 replicas: add a node first, or replace it by starting "
+        'an empty node under the name c, or send {"force": true} to continue with fewer replicas.'
     )
     assert str(refusal_reason("leave", "c", THREE, ALIVE, 3, "c")) == (
-        "Without c there are 2 members for 3 copies: add a node first, or send "
-        '{"force": true} to go on with fewer copies.'
+        "Without c there are 2 members for 3 replicas: add a node first, or send "
+        '{"force": true} to continue with fewer replicas.'
     )
     assert "almost finished. Try again" in str(refusal_reason("leave", "a", GOING, ALIVE, 3, "a"))
     assert "dynamo ring leave d" in str(refusal_reason("remove", "d", STEADY, ALIVE, 3, "a"))

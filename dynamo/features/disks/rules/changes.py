@@ -39,7 +39,7 @@ def find_disk(listed: DiskList, node: str, name: str) -> ListedDisk:
 def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
     """Raise `Refused` unless a directory is usable as a new disk."""
     if seen.fault:
-        why = f"{seen.fault}. Mount the disk, and make the folder on it"
+        why = f"{seen.fault}. Mount the disk, and create the directory on it"
     elif seen.unmounted:
         why = f"is below {seen.unmounted}, which /etc/fstab names but is not mounted. Mount it"
     elif seen.label is not None and seen.label.node != node:
@@ -51,13 +51,13 @@ def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
             f"it, run `dynamo disk salvage {node} {folder}`"
         )
     elif not seen.is_empty:
-        why = "is not empty. Make an empty folder in it, and name that"
+        why = "is not empty. Create an empty subdirectory, and use that"
     elif seen.is_read_only:
-        why = "is read-only. Mount it for writing. For a service of systemd, add ReadWritePaths="
+        why = "is read-only. Mount it for writing. For a systemd service, add ReadWritePaths="
     elif not seen.is_writable:
         why = f"cannot be written to by the user of {node}. Change its owner"
     elif seen.free < RESERVED_BYTES + SIZE_MIN:
-        why = f"has only {spoken_size(seen.free)} free. Make room, or use a larger disk"
+        why = f"has only {spoken_size(seen.free)} free. Free some space, or use a larger disk"
     else:
         return
     raise Refused("bad_folder", f"{folder} {why}.")

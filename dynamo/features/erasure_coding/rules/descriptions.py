@@ -23,25 +23,29 @@ def _why_smaller(plan: CodePlan) -> Iterator[str]:
         yield f"{asked.code} needs {asked.k + asked.m} nodes, and the cluster has {nodes}."
     else:
         most = spoken_count(asked.m, "fragment")
-        yield f"The zones are too few for {asked.code}, because none may have more than {most}."
-    yield f"So {plan.in_use} is in use for now." if plan.k > 1 else "So nothing is coded for now."
+        yield f"There are too few zones for {asked.code}, because none may have more than {most}."
+    yield (
+        f"So {plan.in_use} is in use for now."
+        if plan.k > 1
+        else "So files stay replicated for now."
+    )
 
 
 def _effect(plan: CodePlan) -> Iterator[str]:
     copies = min(plan.copies, len(plan.ring.hosts))
     if plan.k == 1:
-        kept = spoken_count(copies, "full copy", "full copies")
+        kept = spoken_count(copies, "replica")
         survives = f"survives the loss of {_nodes(copies - 1)}"
         yield f"Each file has {kept}, and {survives if copies > 1 else 'is lost with its node'}."
         return
     yield f"Large files take {plan.disk_per_byte:.3g} times their size instead of {copies}."
     if plan.survives < copies - 1:
         yield f"They survive the loss of only {spoken_count(plan.survives, 'node')}."
-        yield f"Full copies survive that of {copies - 1}."
+        yield f"Replicated files survive the loss of {copies - 1}."
     else:
-        yield f"They survive the loss of {_nodes(plan.survives)}, as full copies do."
+        yield f"They survive the loss of {_nodes(plan.survives)}, as replicated files do."
     if plan.survives == 1:
-        yield "While a node restarts, nothing is spare."
+        yield "While a node restarts, they have no redundancy."
     yield from describe_zones(plan)
 
 
@@ -50,7 +54,7 @@ def describe_zones(plan: CodePlan) -> Iterator[str]:
     coded, copied = plan.zones_survived()
     if coded < copied:
         zones = spoken_count(coded, "whole zone")
-        yield f"Coded files survive the loss of only {zones}, and full copies that of {copied}."
+        yield f"Erasure-coded files survive the loss of only {zones}, instead of {copied}."
 
 
 def describe_risk(plan: CodePlan) -> str:
@@ -60,7 +64,7 @@ def describe_risk(plan: CodePlan) -> str:
         return " ".join(describe_zones(plan))
     return (
         f"With {asked.code}, large files survive the loss of {spoken_count(asked.m, 'node')}. "
-        f"With its {copies} copies, the bucket survives that of {copies - 1}."
+        f"With {copies} replicas, they survive the loss of {copies - 1}."
     )
 
 
@@ -92,16 +96,16 @@ def describe_file(plan: CodePlan, spare: int, found: Collection[int], *, is_code
         if plan.k == 1:
             return ""
         if found:
-            return f"It is being coded as {plan.in_use}, and keeps its full copies until then."
-        return f"It has full copies, and waits to be coded as {plan.in_use}."
+            return f"It is being erasure-coded as {plan.in_use}, and keeps its replicas until then."
+        return f"It is replicated, and will be erasure-coded as {plan.in_use}."
     if any(k != plan.k for k in found):
-        how = f"Its fragments are changing to {plan.in_use if plan.k > 1 else 'full copies'}."
+        how = f"Its fragments are changing to {plan.in_use if plan.k > 1 else 'replicas'}."
     elif plan.k == 1:
-        how = "It was coded, and has full copies again."
+        how = "It was erasure-coded, and is replicated again."
     else:
-        how = f"It is coded as {plan.in_use}, so any {plan.k} fragments give the whole file."
+        how = f"It is erasure-coded as {plan.in_use}, so any {plan.k} fragments can restore it."
     if spare < 0:
-        return f"{how} Too few are within reach, so it cannot be read now."
+        return f"{how} Too few are reachable, so it cannot be read now."
     if spare == 0:
-        return f"{how} None is spare now: one more lost disk would lose it."
+        return f"{how} No redundancy is left: one more disk failure would lose it."
     return f"{how} It can lose {spoken_count(spare, 'node')} now."

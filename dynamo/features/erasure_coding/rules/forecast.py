@@ -84,7 +84,7 @@ class CodedFilesForecast(Forecast):
         going = [m.name for m in before.members if not after.has_member(m.name)]
         down = [m.name for m in after.members if before.has_member(m.name) and m.name not in whole]
         if groups and down and any(name in whole for name in going):
-            waits = f"Fragments are handed over only when all is well with {list_down(down)}."
+            waits = f"Fragments are handed over only after the recovery of {list_down(down)}."
             warnings.append(waits)
         overflow = self._describe_overflow(groups)
         warnings += filter(None, [overflow])
@@ -106,7 +106,8 @@ class CodedFilesForecast(Forecast):
             if more[free.file_system] > max(free.bytes, 1):
                 return (
                     f"{host_of(name)} would need {spoken_size(more[free.file_system])} more for "
-                    f"the files that are coded now, and has only {spoken_size(free.bytes)} free."
+                    "the existing erasure-coded files, and has only "
+                    f"{spoken_size(free.bytes)} free."
                 )
         return ""
 
@@ -176,7 +177,7 @@ def _arrivals(now: CodePlan, then: CodePlan) -> dict[str, float]:
 def _describe_new_code(group: _Group) -> Iterator[str]:
     now, then = group.now, group.then
     if now.in_use != then.in_use:
-        old, new = ("full copies" if each.in_use == OFF else each.in_use for each in (now, then))
+        old, new = ("replicas" if each.in_use == OFF else each.in_use for each in (now, then))
         more = group.size * (then.disk_per_byte - now.disk_per_byte)
         yield (
             f"The large files in {group.buckets} change from {old} to {new}, and then take "
@@ -187,7 +188,7 @@ def _describe_new_code(group: _Group) -> Iterator[str]:
 def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
     if spare > 0:
         return (
-            f"Coded files in {group.buckets} survive the loss of "
+            f"Erasure-coded files in {group.buckets} survive the loss of "
             f"{spoken_count(spare, 'more node' if away else 'node')} meanwhile."
         )
     if not away:
@@ -197,10 +198,10 @@ def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
         )
     if spare == 0:
         return (
-            f"Without {list_down(away)}, coded files in {group.buckets} have no fragment to spare. "
-            "Until they are rebuilt, one more lost disk loses files."
+            f"Without {list_down(away)}, erasure-coded files in {group.buckets} have no "
+            "redundancy. Until they are rebuilt, one more lost disk loses files."
         )
     return (
-        f"Without {list_down(away)}, too few fragments are left of coded files in {group.buckets}. "
-        "Bring them back first, or these files are lost."
+        f"Without {list_down(away)}, too few fragments are left of erasure-coded files in "
+        f"{group.buckets}. Bring them back first, or these files are lost."
     )

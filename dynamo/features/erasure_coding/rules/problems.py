@@ -9,9 +9,10 @@ from dynamo.text.phrases import spoken_size
 def coding_waits(bucket: str, size: int, why: str) -> Problem:
     """Report that large files stay replicated because encoding is blocked."""
     says = (
-        f"{spoken_size(size)} of this node's copies in bucket {bucket!r} are not coded yet. {why}"
+        f"{spoken_size(size)} of this node's replicas in bucket {bucket!r} are not "
+        f"erasure-coded yet. {why}"
     )
-    means = "These files are safe, but take the room of full copies."
+    means = "These files are safe, but use more space until then."
     return Problem("coding_waits", "note", bucket, says, means)
 
 
@@ -26,5 +27,5 @@ def conversion_waits(bucket: str, why: str) -> Problem:
 def freeing_waits(node: str, why: str) -> Problem:
     """Report that garbage collection of fragments is blocked."""
     says = f"The fragments of deleted files and buckets still take disk space: {why}."
-    do = Remedy("Start any node that is down. If it is gone for good, remove it from the ring.")
+    do = Remedy("Start any node that is down. If it is permanently lost, remove it from the ring.")
     return Problem("freeing_waits", "note", node, says, "The space is freed afterwards.", (do,))

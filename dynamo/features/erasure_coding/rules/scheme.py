@@ -59,8 +59,9 @@ def read_code(text: str, after_s: int = AFTER_S) -> Setting:
     if found is None or not (2 <= int(found[1]) <= K_MAX and 1 <= int(found[2]) <= M_MAX):
         raise BadRequest(
             "bad_code",
-            f"A code is K+M, such as 4+2, or `off`. K is the number of data fragments, from 2 to "
-            f"{K_MAX}. M is the number of nodes that may be lost, 1 or {M_MAX}.",
+            "An erasure coding scheme is K+M, such as 4+2, or `off`. K is the number of "
+            f"data fragments, from 2 to {K_MAX}. M is the number of nodes that may be "
+            f"lost, 1 or {M_MAX}.",
         )
     return Setting(int(found[1]), int(found[2]), after_s)
 

@@ -270,17 +270,17 @@ def _refusal_by_size(kind: str, name: str, layout: Layout, copies: int) -> Refus
     if not staying:
         return Refused(
             "last_member",
-            f"All other members are leaving. If {name} is gone for good, start an empty node under "
-            f"the name {name}, which copies their data.",
+            f"All other members are leaving. If {name} is permanently lost, start an "
+            f"empty node under the name {name}, which copies their data.",
         )
     if (left := count_hosts(staying)) >= copies or staying == layout.next_members:
         return None
     other = f", or replace it by starting an empty node under the name {name}"
     return Refused(
         "too_few_members",
-        f"Without {name} there are {left} members for {copies} copies: add a node first"
+        f"Without {name} there are {left} members for {copies} replicas: add a node first"
         f"{other if kind == 'remove' else ''}, or send "
-        '{"force": true} to go on with fewer copies.',
+        '{"force": true} to continue with fewer replicas.',
     )
 
 
