@@ -71,7 +71,9 @@ class ConversionCapacity:
         look = partial(self._read_local, plan, fragment)
         chunks, free, uses_reserve = await self.plans.records.preloader.call(look)
         fits = free is None or self._bytes_with(chunks) <= free
-        return fits and not self.builder.was_refused(uses_reserve=uses_reserve), uses_reserve
+        # This follows a rejected request, whose reason must not have expired in between.
+        is_refused = self.builder.was_refused(uses_reserve=uses_reserve, grace_s=1.0)
+        return fits and not is_refused, uses_reserve
 
     def _read_local(self, plan: CodePlan, new: Fragment) -> tuple[int, int | None, bool]:
         """Return the number of chunks to write, the free bytes, and whether these include the

@@ -7,6 +7,7 @@ chunks are pinned like an upload's until the fragment row is committed.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 import attrs
 from msgspec.structs import replace
@@ -100,9 +101,9 @@ class Builder:
     _full_until: dict[bool, float] = attrs.field(factory=dict)
     """When builds may start again, keyed by `uses_reserve`."""
 
-    def was_refused(self, *, uses_reserve: bool) -> bool:
+    def was_refused(self, *, uses_reserve: bool, grace_s: float = 0.0) -> bool:
         """Return True if such a build recently failed for lack of space, as under a quota."""
-        return self.readers.clock.seconds() < self._full_until.get(uses_reserve, 0.0)
+        return self.readers.clock.seconds() < self._full_until.get(uses_reserve, -inf) + grace_s
 
     def begin(
         self, plan: CodePlan, row: bytes, fragment: Fragment, *, uses_reserve: bool = False
