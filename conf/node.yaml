@@ -1,39 +1,39 @@
 # The configuration of one node. Start it with: twistd -n dynamo --conf conf/node.yaml
 #
-# This file shows every setting with its default value. You can leave out all of them but the two
-# addresses under `listen`. If a key or a value is wrong, the node does not start. It prints one
-# line that names the line and the key, and says what would be right.
+# This file shows every setting with its default. Only listen.api and listen.cluster are required.
+# If a key or value is invalid, the node does not start, and prints a one-line error with the line
+# number, the key and the fix.
 #
 # Sizes and times may have units: 5GiB, 500ms, 7d. ${NAME} in a value stands for an environment
-# variable, except in 'single quotes'. A variable can also take the place of a setting:
-# DYNAMO_LISTEN_API that of listen.api, and so on. docs/reference/configuration.md has the details.
+# variable, except in 'single quotes'. Variables also override settings: DYNAMO_LISTEN_API overrides
+# listen.api, and so on. See docs/reference/configuration.md.
 
 node:
   name: null               # unique in the cluster; null: the name of this host
   data_dir: null           # data directory, created if it is missing; null: ./data/NAME
-                           # A relative path starts at the folder of this file.
+                           # A relative path is resolved against the directory of this file.
   zone: z1                 # nodes that can fail together, such as one rack, have the same zone;
                            # the replicas of an object go to different zones if there are enough
   weight: 1.0              # share of the data, relative to other nodes; 2.0 stores twice as much
-  processes: 1             # processes of this node, each of which uses one core and stores a part of
-                           # the node's data; auto: one for each core that the node may use. They
-                           # share `limits` and the ports for clients. Each further one needs a
+  processes: 1             # number of processes; each uses one core and stores part of the node's
+                           # data. auto: one per available core. They share `limits` and the client
+                           # ports. Each additional process needs its own
                            # cluster port, 10 above the last: 7011, 7021 ... (docs/guides/operations.md)
-  disks: []                # empty folders on disks of any sizes, such as [/mnt/a, /mnt/b], for the
-                           # data in place of data_dir. Each takes its share by its size, and has
-                           # a process and a cluster port, whatever `processes` says. Only `dynamo
-                           # disk remove` takes one out (docs/guides/disks.md)
-  compress: false          # store new files above 64 KiB with zstd, where that saves an eighth. Once it
-                           # has, the node cannot roll back to a release before 0.4.0
+  disks: []                # empty directories, one per disk, that hold the data instead of data_dir,
+                           # e.g. [/mnt/a, /mnt/b]. Disks are weighted by size. Each gets a process
+                           # and a cluster port, regardless of `processes`. To remove one, use
+                           # `dynamo disk remove` (docs/guides/disks.md)
+  compress: false          # compress new files above 64 KiB with zstd if that saves an eighth. This
+                           # prevents a downgrade to a release before 0.4.0
 
 listen:                    # host:port where this node listens; put IPv6 in quotes: "[::1]:8001"
   api: 127.0.0.1:8001      # for clients: REST, web console and metrics (TCP)
   cluster: 127.0.0.1:7001  # for other nodes: gossip (UDP) and HTTP (TCP) on the same port number
-  s3: null                 # for clients that speak S3, e.g. 127.0.0.1:9001 (TCP); null: no S3
-  admin: null              # for operators alone, e.g. 127.0.0.1:8101 (TCP). `api` then refuses what
-                           # needs the admin token. null: `api` serves operators too
+  s3: null                 # for S3 clients, e.g. 127.0.0.1:9001 (TCP); null: no S3
+  admin: null              # separate admin port, e.g. 127.0.0.1:8101 (TCP). `api` then rejects
+                           # requests that need the admin token. null: `api` serves them too
 
-access: null               # open: whoever reaches a port for clients may do everything
+access: null               # open: anyone who can reach a client port has full access
                            # keys: clients need an access key (docs/guides/access-control.md)
                            # null: keys if other machines can reach one of these ports, else open
 
@@ -42,45 +42,45 @@ advertise:                 # set these if others reach this node at another addr
   api: null                # null: same as listen.api
   cluster: null            # null: same as listen.cluster
   s3: null                 # null: same as listen.s3
-  names: []                # further host names that clients use, e.g. [store.example.com]
+  names: []                # additional host names that clients use, e.g. [store.example.com]
                            # IP addresses, localhost, node.name and the hosts in the addresses above
                            # always work. A request for any other host name gets status 421.
 
-tls:                       # PEM files for clients' connections. null: plain HTTP on this machine,
-                           # and for other machines a certificate that the node makes itself
-  cert: null               # the certificate, followed by those that lead to one that clients trust
-  key: null                # its private key; both files are read again when they change
+tls:                       # PEM files for client connections. null: plain HTTP for local clients,
+                           # and a generated certificate for remote ones
+  cert: null               # the certificate, followed by its intermediate certificates
+  key: null                # its private key; both files are reloaded when they change
   required: true           # false: other machines may use plain HTTP too, also for secrets. Only for
                            # a network that you trust, such as that of one compose file
 
-bootstrap:                 # what exists when the node is ready (docs/guides/containers.md)
-  key_id: null             # an access key that owns all buckets and may make more. With it, `access`
-  key_secret: null         # is keys by default. The id has at least 3 characters, and the secret 8
-  key_secret_file: null    # a file with the secret, in place of key_secret
-  buckets: []              # e.g. [photos, logs]. They are made as through S3
+bootstrap:                 # created before the node becomes ready (docs/guides/containers.md)
+  key_id: null             # an access key that owns all buckets and may create more. If set, `access`
+  key_secret: null         # defaults to keys. Minimum lengths: 3 for the id, 8 for the secret
+  key_secret_file: null    # a file with the secret, instead of key_secret
+  buckets: []              # e.g. [photos, logs]. Created as if by S3 CreateBucket
 
 cluster:
   name: demo               # the same on all nodes; nodes with another cluster name are ignored
-                           # It can never be changed. `dynamo init` gives a new cluster its own.
+                           # It cannot be changed. `dynamo init` generates one for a new cluster.
   seeds: []                # cluster addresses of some members, e.g. [192.0.2.10:7001]
                            # A new node joins through them. This node's own address may be in the
-                           # list. With an empty list, a new node starts a cluster of its own.
-  secret: null             # long random text that all nodes share. It encrypts all that they say to
-                           # each other. To change it without downtime, give a list. The node uses
+                           # list. With an empty list, a new node bootstraps a new cluster.
+  secret: null             # long random string shared by all nodes; it encrypts internode traffic.
+                           # To rotate it without downtime, give a list. The node uses
                            # the first and accepts all. null: the one in DATA_DIR/secrets/cluster,
-                           # which a first node makes if other machines can reach it
+                           # which the first node generates if other machines can reach it
                            # [null]: no secret, although other machines can reach the node
-  secret_file: null        # a file with the secret, in place of `secret`
+  secret_file: null        # a file with the secret, instead of `secret`
   tls:                     # PEM files for connections between nodes, if you sign the certificates
-                           # of nodes yourself (docs/guides/security.md). null: each node makes its own
-                           # from the secret. All files are read again when they change
+                           # of nodes yourself (docs/guides/security.md). null: each node derives its own
+                           # from the secret. All files are reloaded when they change
     ca: null               # the CA of the certificates of all nodes. Use it for nothing else
     cert: null             # the certificate of this node, which contains node.name
     key: null              # its private key
-  admin_token: null        # password of operators if `access` is keys, at least 16 characters
-                           # null: the one that the first node of the cluster has made
+  admin_token: null        # administrator credential if `access` is keys, at least 16 characters
+                           # null: the one that the first node of the cluster generated
   admin_token_file: null
-  metrics_token: null      # password that is good for GET /metrics only
+  metrics_token: null      # credential for GET /metrics only
   metrics_token_file: null
   partitions: 1024         # number of partitions of the hash ring: a power of two up to
                            # 65536, the same on all nodes. It can never be changed later. For an
@@ -91,14 +91,14 @@ replication:               # defaults; a bucket or a single request can choose o
   r: quorum                # replicas that must answer a read: a number up to n, or quorum (majority)
   w: quorum                # replicas that must be on disk before a write succeeds: same choices
   quorum: sloppy           # sloppy: if an owner is down, a fallback node takes its place
-                           # strict: only answers of the owners count
+                           # strict: only owners count towards a quorum
 
-gossip:                    # failure detection (SWIM): detection time against traffic
-  profile: lan             # a set of timings: lan, wan (several sites) or local (one machine)
+gossip:                    # failure detection (SWIM): detection time versus traffic
+  profile: lan             # timing profile: lan, wan (several sites) or local (one machine)
                            # A value other than null below replaces one timing of the profile. The
                            # numbers in brackets are those of lan. n is the number of live members.
   probe_interval: null     # seconds from one probe of another member to the next (1.0)
-  probe_timeout: null      # seconds until an unanswered probe is tried by other ways (0.3)
+  probe_timeout: null      # seconds until an unanswered probe is retried indirectly (0.3)
   probe_deadline: null     # seconds until a member that has not answered is suspected (0.7)
   indirect_probes: null    # other members that are asked to probe it as well (3)
   stream_probe: null       # also probe it by TCP; if false, blocked UDP looks like a crash (true)
@@ -113,18 +113,18 @@ gossip:                    # failure detection (SWIM): detection time against tr
   exchange_interval: null  # seconds between full comparisons of the member list (30)
   reconnect_interval: null # seconds between attempts to reach a lost member (10)
   seed_interval: null      # seconds between the first attempts to reach the seeds (1.0)
-  leave_linger: null       # seconds for which a stopping node tells the others that it stops (1.0)
+  leave_linger: null       # seconds for which a stopping node announces its shutdown (1.0)
 
 limits:
-  max_object_bytes: 5GiB   # largest body; a larger one is refused (status 413)
+  max_object_bytes: 5GiB   # maximum body size; larger uploads are rejected (status 413)
                            # S3 multipart uploads can be up to 419 GB.
   request_timeout: 10.0    # seconds until a request fails, unless it sets a timeout of its own
-  shutdown_delay: 0.0      # seconds for which a node that is told to stop still serves, while /readyz
-                           # says 503. Give a load balancer this time to take the node out.
+  shutdown_delay: 0.0      # seconds for which a stopping node keeps serving while /readyz returns
+                           # 503, so that a load balancer can drain it
   shutdown_grace: 10.0     # seconds that running requests have to finish when the node is stopped
-  background_latency: 0.05 # seconds; background work slows down if 1 % of requests take longer
-                           # It also does if they take 1.5 times as long as they usually do without
-                           # it. It always keeps at least 5 % of the time.
+  background_latency: 0.05 # seconds; background work is throttled if p99 request latency exceeds
+                           # this, or 1.5 times its usual value without background work. Background
+                           # work always gets at least 5 % of the time.
   memory_bytes: 256MiB     # memory for the bodies of all requests and responses
                            # A quarter is reserved for other nodes, and an eighth for repair. If the
                            # rest is full, clients wait, and then get status 503. Each process needs
@@ -132,13 +132,13 @@ limits:
   connections: 10000       # concurrent client connections; beyond that, the longest idle are closed
   silence_timeout: 20.0    # seconds until a request is dropped if its client stops sending it
   idle_timeout: 75.0       # seconds until an unused connection is closed, or one whose client does
-                           # not read its answer
-  key_share: 0.8           # the clients of one access key may use this part of `memory_bytes`, of
+                           # not read its response
+  key_share: 0.8           # the clients of one access key may use this fraction of `memory_bytes`, of
                            # `connections` and of `settings_bytes`
-  buckets: 10000           # buckets that the cluster may have
+  buckets: 10000           # maximum number of buckets
   buckets_per_key: 1000    # buckets that one access key may own
   deleted_bucket_grace: 1d # how long `dynamo bucket undelete` can restore a bucket that was deleted
-                           # through this node; 0 frees its data at once
+                           # through this node; 0 frees its data immediately
   settings_bytes: 64MiB    # memory for all buckets with their configuration and permissions. One bucket
                            # takes about 1 kB, and so does one permission. Deleted ones do not count.
 
@@ -149,10 +149,10 @@ repair:                    # anti-entropy and scrubbing
                            # null: 1 to 30 days, depending on the amount of data
   scrub_bytes_per_second: null  # rate limit for each disk, e.g. 8MiB/s; null: what the interval needs
 
-lifecycle:                 # rules by which S3 clients let old files expire
+lifecycle:                 # S3 lifecycle rules
   day_seconds: 86400.0     # length of a day in these rules; only tests need a shorter one
 
-events:                    # changes of buckets, for other programs; see docs/guides/events.md
+events:                    # change feeds and webhooks; see docs/guides/events.md
   keep_seconds: 7d         # a reader or a target may be down this long without missing changes
   webhooks: {}             # the only URLs that buckets may send events to, the same on all nodes,
                            # e.g. {thumbnails: {url: "http://192.0.2.7:8080/", token_file: ./token}}
@@ -161,6 +161,6 @@ log:
   format: text             # text: one line for each event; json: one JSON object for each event
   level: info              # critical, error, warn, info, debug or trace
   audit_bytes: 200MB       # size limit of the audit log, which `dynamo audit` searches; 0 for none
-  audit: null              # a file for a copy of it, e.g. ./audit.log, with JSON on each line
-  audit_scope: changes     # changes: deletes, refusals, and changes of keys, buckets and the ring
+  audit: null              # also write the audit log to this file as JSON lines, e.g. ./audit.log
+  audit_scope: changes     # changes: deletes, denied requests, and key, bucket and ring changes
                            # all: also every request for a file

@@ -8,7 +8,7 @@
 For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
 Each entry is a file whose name is its number. A program appends by making the next file with
-`If-None-Match: *`. If another was faster, the answer is 412, and it tries the number after that. So
+`If-None-Match: *`. If another was faster, the status is 412, and it tries the number after that. So
 the log has no gaps, and no entry is replaced. Delta Lake and Lance commit in this way.
 """
 
@@ -41,7 +41,7 @@ def read(log: list[str]) -> None:
 
 
 def append(log: list[str], entry: str) -> None:
-    """Append an entry behind all others."""
+    """Append an entry to the end of the log."""
     while True:
         read(log)  # A real program would check here that its entry still fits those before it.
         # The client retries with an idempotency key, so a lost response appends nothing twice.

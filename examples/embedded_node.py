@@ -2,7 +2,7 @@
 
     python examples/embedded_node.py /tmp/embedded    # a cluster of its own, with its data there
 
-It also runs a node that `dynamo init` has made, in place of `twistd`:
+It also runs a node that `dynamo init` has configured, instead of `twistd`:
 
     DYNAMO_KEY=$(cat data/n1/secrets/first_key) python examples/embedded_node.py node.yaml
 
@@ -48,10 +48,10 @@ async def main(reactor: Any, path: str) -> None:
     config = configure(path)
     node = makeNode(config, reactor=reactor, rng=random.SystemRandom(), wall_clock=time.time)
     node.startService()
-    # On its own machine, a node takes a key without TLS.
+    # A node accepts keys without TLS from local clients.
     url = f"http://localhost:{config.listen.api.port}/v1/buckets/notes"
     headers = {"Authorization": f"Bearer {KEY}"} if KEY else {}
-    while (await treq.put(url, headers=headers)).code == 503:  # It still looks for other members.
+    while (await treq.put(url, headers=headers)).code == 503:  # The node is still joining.
         await deferLater(reactor, 0.1)
     file = f"{url}/objects/first"
     await treq.put(file, b"stored by a program that is its own server", headers=headers)

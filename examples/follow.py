@@ -1,8 +1,8 @@
-"""Prints the changes of a bucket as they happen, and goes on where it was after a restart.
+"""Prints the changes of a bucket as they happen, and resumes after a restart.
 
     make run                              # three nodes on this machine
     . .venv/bin/activate
-    python examples/follow.py photos      # all files that are there, and then each change
+    python examples/follow.py photos      # all existing files, and then each change
     python examples/follow.py photos 0    # the same, but it ends when there is nothing new
 
 For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
@@ -26,7 +26,7 @@ NODE = os.environ.get("NODE", "http://localhost:8001")
 
 
 def read_page(bucket: str, position: str, wait_s: int) -> dict:
-    """Return the next page. Try again for a minute if the cluster cannot answer."""
+    """Return the next page. Retry for a minute if the cluster is unavailable."""
     path = f"/v1/buckets/{quote(bucket, safe='')}/changes?after={position}&wait={wait_s}"
     deadline = time.monotonic() + wait_s + 60
     while True:

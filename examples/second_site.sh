@@ -1,13 +1,13 @@
 #!/bin/sh
-# A fire drill: two sites mirror a bucket, the first one burns, and is built again.
+# A disaster recovery drill: two sites mirror a bucket, and the first is lost and rebuilt.
 #
 #     PATH=.venv/bin:$PATH sh examples/second_site.sh
 #
-# Each site is one node on this machine, in a temporary folder. Real sites ask for keys, so there
+# Each site is one node on this machine, in a temporary directory. Real sites need keys, so there
 # you also set DYNAMO_ADMIN_TOKEN and DYNAMO_REMOTE_KEY. docs/guides/mirrors.md explains each step.
 set -eu
 
-# The ports of each site: its API, its S3 API, and that for its members.
+# The ports of each site: its API, its S3 API, and its cluster port.
 FIRST=${FIRST:-"8101 9101 7101"}
 SECOND=${SECOND:-"8201 9201 7201"}
 

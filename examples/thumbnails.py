@@ -9,9 +9,8 @@
 docs/guides/events.md has the command that makes the bucket `photos` send its events here.
 For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
-An event may come twice or late. So this program takes it only as the hint to look at a photo, and
-makes the thumbnail fit what is there now. It answers when the work is done. If it fails or is down,
-the cluster sends the event again.
+Events may be duplicated or late, so the program reads the photo's current state instead of trusting
+the event. It responds when the work is done. If it fails or is down, the cluster retries the event.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ EVENT_BYTES_MAX = 1024 * 1024
 
 
 def request(method: str, path: str, body: bytes | None = None, kind: str = "") -> bytes | None:
-    """Return the body of a node's answer, or None for status 404. Raise `OSError` if it fails."""
+    """Return the body of a node's response, or None for status 404. Raise `OSError` if it fails."""
     headers = {"Content-Type": kind} if kind else {}
     try:
         return client.request(method, f"/v1/buckets{path}", body, headers).body
@@ -47,11 +46,11 @@ def request(method: str, path: str, body: bytes | None = None, kind: str = "") -
 
 
 def shrink(photo: bytes) -> bytes | None:
-    """Return the thumbnail as JPEG, or None if the file is no picture."""
+    """Return the thumbnail as JPEG, or None if the file is not an image."""
     try:
         picture = ImageOps.exif_transpose(Image.open(io.BytesIO(photo))).convert("RGB")
     except (OSError, ValueError, Image.DecompressionBombError):
-        return None  # Another try would not help, so the event counts as done.
+        return None  # A retry would not help, so the event counts as done.
     picture.thumbnail(SIZE)
     small = io.BytesIO()
     picture.save(small, "JPEG")
@@ -59,7 +58,7 @@ def shrink(photo: bytes) -> bytes | None:
 
 
 def update_thumbnail(key: str) -> None:
-    """Make or delete the thumbnail of a file."""
+    """Create or delete the thumbnail of a file."""
     try:
         small = shrink(client.get("photos", key).siblings[0].data)
     except NotFound:

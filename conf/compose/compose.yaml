@@ -8,11 +8,11 @@ services:
   node:
     build: ../..
     image: dynamo-node
-    # An image of this name in a registry is somebody else's.
+    # Never pull: an image of this name in a registry is not this project's.
     pull_policy: never
     restart: unless-stopped
     stop_grace_period: 5m
-    # Gossip uses UDP, and needs the true addresses of the other machines.
+    # Gossip uses UDP, and needs the real addresses of the other machines.
     network_mode: host
     ulimits: {nofile: 65536}
     environment:
@@ -28,7 +28,7 @@ services:
       DYNAMO_ADMIN_TOKEN: ${ADMIN_TOKEN:?give all machines the same admin token in .env}
       DYNAMO_METRICS_TOKEN: ${METRICS_TOKEN:-}
       DYNAMO_ACCESS: keys
-      # With these two, the command `dynamo` in the container can ask the other nodes too.
+      # These two let the `dynamo` CLI in the container query the other nodes.
       DYNAMO_NODE: https://127.0.0.1:8001
       DYNAMO_CA: /data/secrets/ca.pem
     volumes: ["data:/data"]

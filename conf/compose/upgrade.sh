@@ -1,7 +1,7 @@
 #!/bin/sh
-# Builds the image, and replaces one node after the other, each only while all nodes are well.
-# `docker compose up` would stop them all at once, and would not look at other machines.
-# Run it in the folder of the compose file. Its arguments go to `dynamo wait`, as in --timeout 600.
+# Rolling upgrade: builds the image, and replaces one node at a time while the cluster is healthy.
+# `docker compose up` would stop all nodes together, regardless of the state of other machines.
+# Run it in the directory of the compose file. Its arguments go to `dynamo wait`, as in --timeout 600.
 set -eu
 
 docker compose build
@@ -13,7 +13,7 @@ replace() {
     docker compose up --detach --no-deps --no-build "$1"
 }
 
-# A node that is down takes nothing more away, and the new image or settings may mend it.
+# Replacing a down node costs no availability, and the new image or settings may fix it.
 for node in $nodes; do
     echo "$running" | grep -qx "$node" || replace "$node"
 done

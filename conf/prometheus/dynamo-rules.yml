@@ -1,4 +1,4 @@
-# Alerts for a cluster. With `critical`, files are affected. With `warning`, somebody should act.
+# Alerts for a cluster. With `critical`, files are affected. With `warning`, action is needed.
 # `dynamo doctor` explains each problem, and says what to do.
 
 groups:
@@ -25,24 +25,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus gets no metrics from {{ $labels.instance }}."
-          description: Run `dynamo status`. If the node is well, check the token and ca.pem.
+          description: Run `dynamo status`. If the node is healthy, check the token and ca.pem.
       - alert: DynamoClusterSilent
         expr: max by (cluster) (up{job="dynamo"}) == 0 or absent(up{job="dynamo"})
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: Prometheus gets no metrics from any node.
-          description: Run `dynamo status`. If the cluster is well, check the token and ca.pem.
+          description: Run `dynamo status`. If the cluster is healthy, check the token and ca.pem.
       - alert: DynamoCopiesDamaged
         expr: sum by (cluster, instance) (increase(dynamo_corrupt_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has found damaged copies in the last hour."
-          description: Other nodes replace them. Replace the disk if this happens again.
+          summary: "{{ $labels.instance }} has found corrupt replicas in the last hour."
+          description: They are repaired from other nodes. Replace the disk if this happens again.
 
   - name: dynamo-is-it-fast
     rules:
-      # Only the routes by which clients use files count. Status 501 is no failure.
+      # Only data requests count. Status 501 is not a failure.
       - record: dynamo:requests:rate5m
         expr: >-
           sum by (cluster, instance, status) (rate(dynamo_requests_total{
@@ -57,14 +57,14 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests fail."
           description: Run `dynamo doctor`. Status 507 may also mean that a bucket is at its limit.
       - alert: DynamoCopiesLate
-        # The time of a whole request says little, because large files take long.
+        # Total request latency is a poor signal, because it depends on file size.
         expr: >-
           sum by (cluster, instance) (rate(dynamo_replica_operations_total{outcome="late"}[5m]))
             / sum by (cluster, instance) (rate(dynamo_replica_operations_total[5m])) > 0.05
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Other nodes answer {{ $labels.instance }} too late."
+          summary: "Other nodes respond to {{ $labels.instance }} too slowly."
           description: Look for a slow disk or network, or add a node.
 
   - name: dynamo-is-it-full
@@ -74,15 +74,15 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has little room, or will soon be full."
-          description: Make room, or add a node. `dynamo status` says when it will be full.
+          summary: "The disk of {{ $labels.instance }} is low on space, or will soon be full."
+          description: Free up space, or add a node. `dynamo status` says when it will be full.
       - alert: DynamoDiskAlmostFull
         expr: dynamo_disk_free_bytes / dynamo_disk_size_bytes < 0.05
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
-          description: Make room, or add a node. A full node stores no new files.
+          description: Free up space, or add a node. A full node stores no new files.
 
   - name: dynamo-backups
     rules:

@@ -1,7 +1,6 @@
-"""The changes that open a node to other machines, with a secret, TLS and keys.
+"""The configuration changes that open a node to other machines, with a secret, TLS and keys.
 
-No file has to be re-encrypted. Encrypted files depend on the cluster's sealing key, which the
-node puts under the new secret by itself (`dynamo.features.encryption.sealing_keys`).
+No file is re-encrypted. The node only rewraps the cluster's sealing key with the new secret.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def test_wait_goes_on_until_the_fragments_are_back(store: ScriptedNode) -> None:
     answers = (Reply(200, {"buckets": [CODE | {"checking": c}]}) for c in (True, False))
     store.prepare("GET /v1/codes", *answers)
     assert run_command("wait", url=store.url).stderr == (
-        "Fragments in photos are still being checked, rebuilt or moved.\nAll nodes are well.\n"
+        "Fragments in photos are still being checked, rebuilt or moved.\nAll nodes are healthy.\n"
     )
 
 

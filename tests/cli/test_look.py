@@ -162,7 +162,7 @@ def test_wait_ends_when_nothing_is_left_to_do(store: ScriptedNode) -> None:
     time = FakeTime()
     result = run_command("wait", url=store.url, time=time)
     assert (result.exit_code, len(time.slept)) == (0, 5)
-    assert result.stderr == "n2 is down.\nAll nodes are well.\n"
+    assert result.stderr == "n2 is down.\nAll nodes are healthy.\n"
 
 
 def test_wait_does_not_wait_for_hints_that_are_newer_than_itself(store: ScriptedNode) -> None:

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: dynamo
-description: A store for files on many machines, without a leader
+description: A leaderless, S3-compatible object store
 type: application
 version: 0.5.0
 appVersion: 0.5.0

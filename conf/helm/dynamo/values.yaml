@@ -12,8 +12,8 @@ nodes: 3
 # The name of the cluster, which can never be changed. By default that of the Helm release.
 clusterName: ""
 
-# A Secret that you make, with the keys cluster-secret, admin-token and, if you like, metrics-token.
-# The chart makes none, because access keys and encrypted files are lost if it is made anew.
+# A Secret that you create, with the keys cluster-secret, admin-token and, optionally, metrics-token.
+# The chart creates none, because regenerating it would lose access keys and encrypted files.
 secretName: dynamo
 
 # Each node has a volume. It must be a disk or a block device: LMDB does not work over NFS.
@@ -25,13 +25,13 @@ storage:
 hostNames: []
 serviceType: ClusterIP
 
-# False lets several nodes share a machine. One failure can then take all copies of a file.
+# False lets several nodes share a machine. One failure can then affect all replicas of a file.
 oneNodePerMachine: true
 nodeSelector: {}
 tolerations: []
 
-# A job replaces a pod only while all other nodes are well. False leaves that to Kubernetes, which may
-# stop a second node, but needs neither hooks nor the right to make a Role.
+# A job replaces a pod only while all other nodes are healthy. False leaves that to Kubernetes, which may
+# stop a second node, but needs neither hooks nor permission to create a Role.
 guardUpgrades: true
 
 # Processes of each node. Each needs about 100 MiB more memory (docs/guides/operations.md). With auto, set

@@ -54,4 +54,4 @@ def command(session: Session, timeout: float) -> None:
     if (found := ask_redundancy(session.client())) and found["state"] != "healthy":
         click.echo(printable(" ".join(["All nodes are up.", *found["reasons"]])), err=True)
     elif not session.as_json:
-        click.echo("All nodes are well.", err=True)
+        click.echo("All nodes are healthy.", err=True)

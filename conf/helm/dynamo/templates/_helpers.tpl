@@ -3,7 +3,7 @@ app.kubernetes.io/name: dynamo
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* A node's host name is the name of its pod, a dot, and this. */}}
+{{/* The DNS suffix of the pods' host names. */}}
 {{- define "dynamo.domain" -}}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
@@ -63,7 +63,7 @@ env:
   {{- end }}
   - name: DYNAMO_ACCESS
     value: keys
-  # With these two, the command `dynamo` in a pod can ask the other nodes too.
+  # These two let the `dynamo` CLI in a pod query the other nodes.
   - name: DYNAMO_NODE
     value: https://127.0.0.1:8001
   - name: DYNAMO_CA

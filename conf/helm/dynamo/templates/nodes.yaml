@@ -6,13 +6,13 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.nodes }}
-  # A node is only ready together with others, so none may wait for the one before it.
+  # Readiness needs a quorum, so the pods must start in parallel.
   podManagementPolicy: Parallel
   {{- if include "dynamo.isGuarded" . }}
   # Kubernetes would stop a pod while another one is down. A job replaces them (upgrade.yaml).
   updateStrategy: {type: OnDelete}
   {{- else }}
-  # A node gets the writes that it has missed before the next one stops.
+  # Leave time for hinted handoff before the next node stops.
   minReadySeconds: 30
   {{- end }}
   selector:
@@ -21,8 +21,8 @@ spec:
     metadata:
       labels: {{- include "dynamo.labels" . | nindent 8 }}
     spec:
-      # A node ends by itself, after limits.shutdown_delay and at most limits.shutdown_grace. During
-      # the delay it serves on, so it needs no preStop.
+      # A node exits by itself, after limits.shutdown_delay and at most limits.shutdown_grace. During
+      # the delay it keeps serving, so it needs no preStop.
       terminationGracePeriodSeconds: 300
       automountServiceAccountToken: false
       {{- include "dynamo.pod" . | nindent 6 }}
@@ -42,7 +42,7 @@ spec:
             - {name: s3, containerPort: 9001}
             - {name: cluster, containerPort: 7001}
             - {name: gossip, containerPort: 7001, protocol: UDP}
-          # No probe kills a node, because its start may have to rebuild a large damaged store.
+          # There is no liveness probe, because startup may have to rebuild a large damaged store.
           readinessProbe:
             httpGet: {path: /readyz, port: api}
             periodSeconds: 5

@@ -1,7 +1,7 @@
 {{- /*
 Two jobs run `python -m dynamo.cli.rollout`, with the new image and the new settings. The first checks
-them before anything changes. The second replaces pod after pod. Each has its rights only while Helm
-waits for it.
+them before anything changes. The second replaces one pod at a time. Each has its permissions only
+while Helm waits for it.
 */}}
 {{- if include "dynamo.isGuarded" . }}
 {{- $pods := list }}
@@ -55,7 +55,7 @@ spec:
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
-      # With the labels of the nodes, this pod would get clients.
+      # With the labels of the nodes, this pod would receive client traffic.
       labels: {app.kubernetes.io/name: dynamo-upgrade, app.kubernetes.io/instance: {{ quote $.Release.Name }}}
     spec:
       restartPolicy: Never
