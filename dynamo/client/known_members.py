@@ -10,6 +10,7 @@ import os
 from contextlib import suppress
 from typing import NamedTuple
 
+from dynamo.bounds import BoundedMap
 from dynamo.runtime.atomic_file import replace_file
 
 STARTS_MAX = 16
@@ -60,9 +61,8 @@ class KnownMembers:
         known = self._read()
         if self._path is None or known.get(start) == found:
             return
-        known.pop(start, None)
-        known[start] = found
-        latest = dict(list(known.items())[-STARTS_MAX:])
+        latest = BoundedMap[str, KnownCluster](STARTS_MAX)
+        latest.update([*known.items(), (start, found)])
         text = json.dumps({url: seen._asdict() for url, seen in latest.items()}, indent=1)
         with suppress(OSError):
             os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)

@@ -9,6 +9,7 @@ import click
 
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
+from dynamo.client.paging import paginate
 from dynamo.text.phrases import printable
 
 PAGE = 1000
@@ -66,13 +67,8 @@ def pages(client: NodeClient, place: StoredPath, *, deep: bool) -> Iterator[Node
     query: dict[str, str | int] = {"prefix": place.key, "limit": PAGE}
     if not deep:
         query["delimiter"] = "/"
-    while True:
-        answer = client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}/objects", query)
-        yield answer
-        following = answer.json().get("next")
-        if not following:
-            return
-        query["start_after"] = following
+    url = f"/v1/buckets/{quoted(place.bucket)}/objects"
+    return paginate(lambda position: client.ask("GET", url, {**query, **position}))
 
 
 def files_in(client: NodeClient, place: StoredPath) -> Iterator[dict[str, Any]]:

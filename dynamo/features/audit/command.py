@@ -8,6 +8,8 @@ from typing import Any
 import click
 
 from dynamo.client.failure import NOT_THERE, TRY_LATER, WRONG_USE, Failure
+from dynamo.client.node_client import NodeAnswer
+from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
@@ -60,18 +62,20 @@ def command(
     query |= {"file": f"{place.bucket}/{place.key}"} if place else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
     entries, silent = list[Any](), dict[str, str]()
-    while True:
-        asked = {**query, "limit": str(min(limit - len(entries), PAGE))}
-        answer = client.ask("GET", "/v1/audit", asked, accept=(404,))
+
+    def fetch(position: dict[str, str]) -> NodeAnswer:
+        asked = {**query, **position, "limit": str(min(limit - len(entries), PAGE))}
+        return client.ask("GET", "/v1/audit", asked, accept=(404,))
+
+    for answer in paginate(fetch):
         if answer.status == 404:
             raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
         session.print_or_say(answer, "")
         page = answer.json()
         entries += page["entries"]
         silent |= {each["node"]: each["why"] for each in page["silent"]}
-        if page["next"] is None or len(entries) >= limit:
+        if len(entries) >= limit:
             break
-        query["start_after"] = page["next"]
     if not session.as_json:
         if entries:
             print_table(HEAD, [_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET")

@@ -13,6 +13,7 @@ import click
 
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.node_client import quoted
+from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
@@ -73,19 +74,14 @@ def command(
 def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Run the restore, yielding each page of results."""
     client, path = session.client(), f"/v1/buckets/{quoted(place.bucket)}/restore"
-    while True:
-        answer = client.ask("POST", path, body=body, accept=(400, 404))
+    for answer in paginate(lambda at: client.ask("POST", path, body=body | at, accept=(400, 404))):
         if b'"no_such_file"' in answer.body and answer.status == 404:
             advice = "To restore a folder, end its name with a slash."
             raise Failure(f"There is no {place}, and no old version is kept. {advice}", NOT_THERE)
         if answer.status >= 400:
             raise _in_local_time(client.failure(answer), session.timing.wall())
         session.print_or_say(answer, "")
-        told = answer.json()
-        yield told
-        if told["next"] is None:
-            return
-        body = {**body, "start_after": told["next"]}
+        yield answer.json()
 
 
 def _in_local_time(failure: Failure, now: float) -> Failure:

@@ -13,7 +13,8 @@ import click
 
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import BAD, NOT_ALLOWED, NOT_THERE, WARN, WRONG_USE, Failure
-from dynamo.client.node_client import NodeClient
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.paging import paginate
 from dynamo.client.paths import BUCKET_NAME
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
@@ -105,14 +106,15 @@ class _Scrub:
 
     def verify(self, client: NodeClient, member: str) -> None:
         """Scrub one member to its end."""
-        cursor: str | None = ""
+
+        def fetch(position: dict[str, str]) -> NodeAnswer:
+            query = {"member": member, "cursor": "", **self._scope, **position}
+            return client.ask("GET", "/v1/scrub", query)
+
         try:
-            while cursor is not None:
-                query = {"member": member, "cursor": cursor, **self._scope}
-                found = client.ask("GET", "/v1/scrub", query).json()
+            for answer in paginate(fetch, parameter="cursor", field="cursor"):
                 with self._lock:
-                    self._add(member, found)
-                cursor = found["cursor"]
+                    self._add(member, answer.json())
         except Failure as failure:
             if failure.code == "no_such_route":
                 raise Failure("This node cannot scrub on request. Upgrade it first.") from None

@@ -11,6 +11,7 @@ import click
 
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
+from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
@@ -69,14 +70,10 @@ def _print_siblings(client: NodeClient, place: StoredPath, now: float) -> None:
 
 
 def _pages(client: NodeClient, path: str, query: dict[str, str]) -> Iterator[NodeAnswer]:
-    while True:
-        answer = client.ask("GET", path, query, accept=(404,))
+    for answer in paginate(lambda at: client.ask("GET", path, query | at, accept=(404,))):
         if answer.status == 404:
             raise _not_found(client, answer)
         yield answer
-        if not (following := answer.json()["next"]):
-            return
-        query = {**query, "start_after": following}
 
 
 def _not_found(client: NodeClient, answer: NodeAnswer) -> Failure:

@@ -9,6 +9,7 @@ from typing import Any
 import attrs
 
 from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.paging import paginate
 from dynamo.client.session import Session
 from dynamo.client.terminal import Bar
 from dynamo.text.phrases import number, printable, spoken_count
@@ -34,14 +35,13 @@ def compare(
     session: Session, client: NodeClient, mirror: Json, depth: str, *, repair: bool = False
 ) -> Iterator[Json]:
     """Yield the pages of a verification, and show how far it is."""
-    after, files = "", 0
+    path, files = f"{path_of(mirror)}/verify", 0
+    body = {"after": "", "repair": repair} | ({} if depth == "headers" else {"depth": depth})
+    pages = paginate(lambda at: client.ask("POST", path, body=body | at), parameter="after")
     with Bar(session.timing, hidden=session.as_json) as bar:
-        while after is not None:
-            body = {"after": after, "repair": repair} | (
-                {} if depth == "headers" else {"depth": depth}
-            )
-            page = client.ask("POST", f"{path_of(mirror)}/verify", body=body).json()
-            after, files = page["next"], files + page["files"]
+        for answer in pages:
+            page = answer.json()
+            files += page["files"]
             bar.show(f"{spoken_count(files, 'file')} compared")
             yield page
 
