@@ -12,9 +12,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall
-
 from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.runtime.repeater import Repeater
 
 LOOK_S = 0.25
 """The status polling interval while the node is not ready."""
@@ -31,26 +30,28 @@ class ServiceManager:
         # The names of abstract sockets begin with a NUL, which no environment variable can have.
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         self._why_not_ready = why_not_ready
-        self._clock = clock
         self._told = ""
-        self._timer: IDelayedCall | None = None
+        self._updates = Repeater(clock, self._update)
 
     def start(self) -> None:
         """Report that the node has started, and from then on its status. Its ports must be open."""
         if self._address:
-            self._report("READY=1\n")
+            self._updates.wake(self._report("READY=1\n"))
 
-    def _report(self, before: str = "") -> None:
+    async def _update(self) -> float:
+        return self._report()
+
+    def _report(self, before: str = "") -> float:
+        """Send the status if it has changed. Return the seconds until the next check."""
         why = self._why_not_ready()
         status = "Serving clients." if why is None else " ".join(why.says.splitlines())
         if status != self._told:
             self._told = status
             self._send(f"{before}STATUS={status}")
-        self._timer = self._clock.callLater(SERVING_S if why is None else LOOK_S, self._report)
+        return SERVING_S if why is None else LOOK_S
 
     def stop(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._updates.stop()
         if self._address:
             self._send("STOPPING=1\nSTATUS=Draining requests.")
 

@@ -14,11 +14,11 @@ from typing import Any
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.errors import AccessDenied, NotReady, Unavailable
 from dynamo.http.request import Request
 from dynamo.ops.events.event_log import Event, EventLog
+from dynamo.runtime.repeater import Repeater
 
 STREAMS_MAX = 32
 BEAT_S = 0.5
@@ -88,7 +88,7 @@ class EventStreams:
         self._boot = boot.encode()
         self._greeting = msgspec.json.encode(greeting)
         self._streams: list[_Stream] = []
-        self._timer: IDelayedCall | None = None
+        self._ticks = Repeater(clock, self._tick)
         self._rests_until = 0.0
         self._took: deque[float] = deque(maxlen=LOOKS)
         self._stopped = False
@@ -112,7 +112,8 @@ class EventStreams:
         seen = self._log.last if request.offer(hello + events) else -1
         stream = _Stream(request, seen, now, Deferred())
         self._streams.append(stream)
-        self._arm()
+        if len(self._streams) == 1:
+            self._ticks.wake(self._until_next_tick_s())
         try:
             await stream.ended
         finally:
@@ -121,8 +122,7 @@ class EventStreams:
     def stop(self) -> None:
         """Close all streams and reject new ones."""
         self._stopped = True
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._ticks.stop()
         for stream in list(self._streams):
             stream.ended.callback(None)
 
@@ -130,19 +130,14 @@ class EventStreams:
     def count(self) -> int:
         return len(self._streams)
 
-    def _arm(self) -> None:
-        if self._timer is None and self._streams and not self._stopped:
-            wait = max(self._rests_until - self._clock.seconds(), 0.0)
-            self._timer = self._clock.callLater(wait, self._beat)
+    def _until_next_tick_s(self) -> float:
+        return max(self._rests_until - float(self._clock.seconds()), 0.0)
 
-    def _beat(self) -> None:
-        self._timer = None
-        try:
-            if self._streams:
-                self._look_now()
-                self._send()
-        finally:
-            self._arm()
+    async def _tick(self) -> float | None:
+        if self._streams:
+            self._look_now()
+            self._send()
+        return self._until_next_tick_s() if self._streams else None
 
     def _look_now(self) -> None:
         began = self._clock.seconds()

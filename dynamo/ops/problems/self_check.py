@@ -12,7 +12,6 @@ from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of, spoken_process
@@ -33,6 +32,7 @@ from dynamo.ops.problems.rules.snapshot import (
 from dynamo.ops.processes import HostProcesses
 from dynamo.ops.redundancy.watch import RedundancyWatch
 from dynamo.runtime import stalls
+from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.stalls import timed
 from dynamo.text.phrases import spoken_names
 
@@ -67,7 +67,7 @@ class SelfCheck:
     _told: dict[tuple[str, str], tuple[Problem, float]] = attrs.field(factory=dict)
     """The unresolved problems that have been announced, with their start times."""
 
-    _timer: IDelayedCall | None = None
+    _checks: Repeater = attrs.field(init=False)
     _has_adopted_pauses: bool = False
 
     _was_whole: bool = False
@@ -78,16 +78,16 @@ class SelfCheck:
 
     def __attrs_post_init__(self) -> None:
         self.view, self.clock = self.kernel.cluster.view, self.kernel.env.reactor
+        self._checks = Repeater(self.clock, self._check_periodically)
 
     def start(self) -> None:
         self.examiner.speed.start()
-        self._timer = self.clock.callLater(LOOK_S, self._look)
+        self._checks.wake(LOOK_S)
 
     def stop(self) -> None:
         self.room.stop()
         self.examiner.speed.stop()
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._checks.stop()
 
     def problems(self) -> list[tuple[Problem, float]]:
         """Return the current problems, worst first, each with the Unix time it was first seen."""
@@ -151,9 +151,12 @@ class SelfCheck:
             ends = {(use,): int(shown.expires) for use, shown in certificates.items()}
             yield Gauge("certificate_end_seconds", ends, ("for",))
 
+    async def _check_periodically(self) -> float:
+        self._look()
+        return LOOK_S
+
     @timed
     def _look(self) -> None:
-        self._timer = self.clock.callLater(LOOK_S, self._look)
         self.kernel.cluster.identity.traffic()  # Request rates need periodic samples.
         self.room.look()
         self.redundancy.look()
