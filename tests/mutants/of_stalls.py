@@ -8,7 +8,7 @@ from tests.mutants.patch import Edit, Mutant
 from tests.support.cluster import TestCluster
 from tests.support.hanging_sync import HangingSync
 
-WRITES = "dynamo.kernel.coordinator.local_writes:OwnWrites"
+WRITES = "dynamo.kernel.coordinator.local_writes:LocalWrites"
 
 MUTANTS = (
     Mutant(
@@ -21,7 +21,7 @@ MUTANTS = (
         "sent-dot-outlives-a-stop",
         "A node removes its marker at a stop, although it has sent dots that its disk lacks.",
         ("I1", "I5"),
-        (Edit(f"{WRITES}._go_on", "reserver.keep_marker()", "True"),),
+        (Edit(f"{WRITES}._fail_over", "reserver.keep_marker()", "True"),),
     ),
 )
 

@@ -36,7 +36,7 @@ class ClientRetries:
         asked = attrs.evolve(order.quorum, r=majority(len(preference.owners)))
         return await self.reader.read_versions(order.bucket_id, order.key, asked)
 
-    async def earlier_answer(
+    async def earlier_result(
         self, order: WriteOrder, preference: PreferenceList, since: int, answers: ReplicaAnswers
     ) -> WriteResult:
         """Return the result of the earlier attempt found in `answers`.
@@ -49,11 +49,11 @@ class ClientRetries:
         record = await self._fetch(order, knowing)
         _require_newest(order, record)
         version = record.version_of(order.write)
-        spread = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)
-        spread.start(record)
-        await spread.answered
+        fan_out = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)
+        fan_out.start(record)
+        await fan_out.answered
         node = node_of(version.actor) if version else self.replication.view.name
-        return replace(order.result(record, spread.acks, node), is_repeated=True)
+        return replace(order.result(record, fan_out.acks, node), is_repeated=True)
 
     async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
         """Fetch the full record from the first of `names` to respond."""

@@ -30,7 +30,7 @@ STALL_S = 0.5
 """Seconds without a completed commit after which the local disk counts as stalled."""
 
 
-class DiskStalls(StorageFault):
+class DiskStalled(StorageFault):
     """The local disk is stalled, and this write is guaranteed not to be committed on it."""
 
     def __init__(self, why: str = SILENT) -> None:
@@ -38,10 +38,10 @@ class DiskStalls(StorageFault):
 
 
 @attrs.define(eq=False)
-class OwnWrite:
+class LocalWrite:
     """A write that is committed locally, with a local dot, before it is replicated."""
 
-    spread: ReplicaFanOut
+    fan_out: ReplicaFanOut
     record: Record | None = None
     """The record that the commit job built, in transaction `txn` and as actor `signer`."""
 
@@ -51,18 +51,18 @@ class OwnWrite:
     """True once the commit job may no longer build a record. A job that is rerun on a full disk
     could otherwise reuse the dot of a write that has failed over."""
 
-    has_gone_on: bool = False
+    has_failed_over: bool = False
 
 
 @attrs.define(eq=False)
-class OwnWrites:
+class LocalWrites:
     """Tracks the client writes whose local commits are pending."""
 
     reserver: DotReserver
     clock: IReactorTime
 
-    _waiting: dict[OwnWrite, None] = attrs.field(factory=dict)
-    _gone_on: int = 0
+    _waiting: dict[LocalWrite, None] = attrs.field(factory=dict)
+    _failed_over: int = 0
     _is_watching: bool = False
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
     """Ensures that a commit job builds its record either before failover or not at all."""
@@ -73,46 +73,48 @@ class OwnWrites:
     @property
     def is_stalled(self) -> bool:
         """True while failed-over commits are pending. New writes must then reserve their dots."""
-        return self._gone_on > 0
+        return self._failed_over > 0
 
-    def watch(self, write: OwnWrite) -> None:
+    def watch(self, write: LocalWrite) -> None:
         """Register a write for failover in case the disk stalls before `end`."""
         self._waiting[write] = None
         if not self._is_watching:
-            self._look_later()
+            self._schedule_check()
 
-    def note_record(self, write: OwnWrite, txn: Transaction, record: Record, signer: str) -> None:
+    def save_record(self, write: LocalWrite, txn: Transaction, record: Record, signer: str) -> None:
         """Save the record that a commit job built, or raise to abort the job. Runs in the
         commit."""
         with self._lock:
             if write.is_closed:
-                raise DiskStalls
+                raise DiskStalled
             write.record, write.txn, write.signer, self._txn = record, txn, signer, txn
 
-    def end(self, outcome: Record | Failure, write: OwnWrite) -> None:
+    def end(self, outcome: Record | Failure, write: LocalWrite) -> None:
         """Replicate a write after its local commit, unless it has already failed over."""
         self._waiting.pop(write, None)
-        if write.has_gone_on:
-            self._gone_on -= 1
+        if write.has_failed_over:
+            self._failed_over -= 1
             if isinstance(outcome, Failure) and write.record is not None:
                 self.reserver.records.spend_epoch()
         elif isinstance(outcome, Failure):
-            write.spread.give_up(outcome)
+            write.fan_out.give_up(outcome)
         else:
-            write.spread.start(outcome, True)
+            write.fan_out.start(outcome, True)
 
-    def _look_later(self) -> None:
+    def _schedule_check(self) -> None:
         self._is_watching = True
-        self.clock.callLater(STALL_S, self._look, self.reserver.records.committer.commits)
+        self.clock.callLater(
+            STALL_S, self._check_for_stall, self.reserver.records.committer.commits
+        )
 
-    def _look(self, commits: int) -> None:
+    def _check_for_stall(self, commits: int) -> None:
         self._is_watching = False
         if self._waiting and self.reserver.records.committer.commits == commits:
-            self._go_on()
+            self._fail_over()
         if self._waiting and not self._is_watching:
-            self._look_later()
+            self._schedule_check()
 
-    def _go_on(self) -> None:
+    def _fail_over(self) -> None:
         reserver = self.reserver
         # A crash retires only the durable actor epoch, not one begun by the pending commit.
         signer = actor_epochs.current_actor(reserver.records.engine.view(), reserver.actor())
@@ -126,11 +128,11 @@ class OwnWrites:
             for write in self._waiting:
                 write.is_closed = True
             for write in going:
-                write.has_gone_on = True
+                write.has_failed_over = True
                 del self._waiting[write]
-        self._gone_on += len(going)
+        self._failed_over += len(going)
         for write in going:
             if write.record is None:
-                write.spread.give_up(Failure(DiskStalls()))
+                write.fan_out.give_up(Failure(DiskStalled()))
             else:
-                write.spread.start(write.record)
+                write.fan_out.start(write.record)

@@ -36,8 +36,8 @@ class MajorityInquiry(Inquiry[Any]):
         for name in preference.all_owners:
             if name not in done:
                 # Consistently prefer the next node by name, so that requests share batches.
-                is_away = name != me and not view.is_healthy(name)
-                costs[name] = (name not in first, name != me, is_away, name < me, name)
+                is_down = name != me and not view.is_healthy(name)
+                costs[name] = (name not in first, name != me, is_down, name < me, name)
         names: Sequence[str] = sorted(costs, key=costs.__getitem__)
         Inquiry.__init__(self, ask, names, 0, replication.pace)
 

@@ -18,7 +18,7 @@ from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
-UNDER_WAY_MAX = 64
+REPAIRS_MAX = 64
 """Maximum number of concurrent read repairs."""
 
 log = make_logger()
@@ -29,7 +29,7 @@ class ReadRepair:
     """Repairs stale replicas in the background after a read."""
 
     replication: ReplicationContext
-    _under_way: int = 0
+    _in_flight: int = 0
 
     def repair(
         self,
@@ -52,10 +52,10 @@ class ReadRepair:
         for name, known in answers.records.items():
             if name not in owners or known.has_same_versions(record):
                 continue
-            if self._under_way >= UNDER_WAY_MAX:
+            if self._in_flight >= REPAIRS_MAX:
                 self.replication.metrics.operation_ended("repair", "skipped")
                 continue
-            self._under_way += 1
+            self._in_flight += 1
             self.replication.in_flight.enter(since)
             # Respond to the client first.
             self.replication.clock.callLater(0, self._send, name, merge, since)
@@ -63,15 +63,15 @@ class ReadRepair:
     def _send(self, name: str, merge: peer_messages.Merge, since: int) -> None:
         view = self.replication.view
         sent = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
-        sent.addCallbacks(self._mended, self._failed)
+        sent.addCallbacks(self._repaired, self._failed)
         sent.addErrback(lambda f: log.failure("Internal error during read repair", failure=f))
         sent.addBoth(lambda _: self.replication.in_flight.leave(since))
 
-    def _mended(self, _: None) -> None:
-        self._under_way -= 1
+    def _repaired(self, _: None) -> None:
+        self._in_flight -= 1
         self.replication.metrics.operation_ended("repair", "ok")
 
     def _failed(self, failure: Failure) -> None:
-        self._under_way -= 1
+        self._in_flight -= 1
         failure.trap(DynamoError)
         self.replication.metrics.operation_ended("repair", "failed")

@@ -153,7 +153,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             bucket_id, key, quorum.n, quorum.strict
         )
         self._order = names = self._cheapest_first(preference)
-        self._gone: list[str] = []
+        self._down: list[str] = []
         """Owners believed to be down, which are queried as a last resort."""
         fallbacks, self._at_once = NOBODY, quorum.r
         if not preference.all_healthy:
@@ -161,10 +161,10 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
             # Stable sort: healthy owners first, fallbacks last.
             names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
-            self._gone = [owner for owner in preference.owners if owner not in names]
+            self._down = [owner for owner in preference.owners if owner not in names]
             if sum(name not in fallbacks and is_healthy(name) for name in names) < quorum.r:
                 self._at_once = max(len(names), quorum.r)
-        self._all = (*names, *self._gone)
+        self._all = (*names, *self._down)
         self._with_bytes = with_bytes
         self._have_bytes = not with_bytes
         """True if no further replica has to send the contents."""
@@ -177,7 +177,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             spare=len(self._all),
             unasked=len(names),
             fallbacks=fallbacks,
-            gone=frozenset(self._gone) if self._gone else NOBODY,
+            gone=frozenset(self._down) if self._down else NOBODY,
         )
 
     def _cheapest_first(self, preference: PreferenceList) -> list[str]:
@@ -258,7 +258,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
         Prefer a node that holds the missing writes of a replica that has responded.
         """
-        order = self._order or self._gone
+        order = self._order or self._down
         if not order:
             return False
         name, awaiting = order[0], self.tally.awaiting.values()
@@ -267,7 +267,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             name = next((n for n in order if n in awaited), name)
         order.remove(name)
         self.tally.unasked = len(self._order)
-        self.tally.spare = len(self._order) + len(self._gone)
+        self.tally.spare = len(self._order) + len(self._down)
         view = self._replication.view
         if name == view.name:
             self._ask_here(name)

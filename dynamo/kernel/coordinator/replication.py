@@ -63,12 +63,12 @@ class ReplicationContext:
     preferences: PreferenceCache = attrs.field(init=False)
     pace: TimeoutQueue = attrs.field(init=False)
     """The shared timer for hedged requests."""
-    fallback_pace: TimeoutQueue = attrs.field(init=False)
+    fallback_timer: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.preferences = PreferenceCache(self.view)
         self.pace = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
-        self.fallback_pace = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
+        self.fallback_timer = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
 
     def inquire(
         self, names: Sequence[str], request: PeerRequest[Reply], needed: int = 1
@@ -125,7 +125,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         preference: PreferenceList,
         since: int,
     ) -> None:
-        Poll.__init__(self, replication.clock, replication.fallback_pace)
+        Poll.__init__(self, replication.clock, replication.fallback_timer)
         self._replication, self._record_id, self._quorum = replication, record_id, quorum
         self._since = replication.in_flight.enter(since)
         self._rings = [RingWrite(preference, quorum.w)]
@@ -221,7 +221,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
     def note_answer(self, name: Target, answer: MergeReply) -> None:
         context, rings = self._merge.record.context, self._counted_by.pop(name)
         if answer.context != context and not _covers(answer.context, context):
-            self._refused_as_deleted(name, rings)
+            self._fail_as_deleted(name, rings)
             return
         self._replication.metrics.operation_ended("write", "ok")
         self.acks[name.name] = answer.context
@@ -234,7 +234,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         if not self.answered.called:
             self._answer_if_decided()
 
-    def _refused_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
+    def _fail_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
         """Fail the write because a replica reports that the bucket has been deleted."""
         why = "the bucket was deleted, and possibly recreated"
         for ring in rings:

@@ -45,13 +45,13 @@ class WriteOrder(msgspec.Struct, frozen=True):
         return self.bucket_id, self.key
 
     @property
-    def competes_by_stamp(self) -> bool:
+    def needs_timestamp_read(self) -> bool:
         """True if the write needs a timestamp above those that the owners hold
         (last-write-wins)."""
         return self.quorum.keeps_latest and not self.is_new_key
 
     @property
-    def may_meet_others(self) -> bool:
+    def depends_on_local_commit(self) -> bool:
         """True for retries and metadata updates, whose results depend on attempts or object locks
         that may just have been committed."""
         is_retry = self.attempt is not None and not self.attempt.first

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, StorageFault, StorageFull
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.client_retries import ClientRetries
-from dynamo.kernel.coordinator.local_writes import DiskStalls, OwnWrite, OwnWrites
+from dynamo.kernel.coordinator.local_writes import DiskStalled, LocalWrite, LocalWrites
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
@@ -52,7 +52,7 @@ FEW_WRITES = 4
 log = make_logger()
 
 
-class OtherTryStored(Exception):
+class OtherAttemptStored(Exception):
     """Another attempt of the same retried request has already been stored."""
 
 
@@ -69,7 +69,7 @@ class WriteCoordinator:
     older: OlderMembers | None = None
     reader: ReadCoordinator = attrs.field(init=False)
     retries: ClientRetries = attrs.field(init=False)
-    _own: OwnWrites = attrs.field(init=False)
+    _own: LocalWrites = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
     """When too many outstanding reservations last forced a new actor id."""
     _writes: int = 0
@@ -78,7 +78,7 @@ class WriteCoordinator:
     def __attrs_post_init__(self) -> None:
         self.reader = ReadCoordinator(self.replication)
         self.retries = ClientRetries(self.replication, self.reader)
-        self._own = OwnWrites(self.reserver, self.replication.clock)
+        self._own = LocalWrites(self.reserver, self.replication.clock)
 
     async def write(self, order: WriteOrder) -> WriteResult:
         """Store a version or delete a file, and return once W replicas have acknowledged.
@@ -107,7 +107,7 @@ class WriteCoordinator:
             elif order.draft is None and self.is_listened(order.bucket_id):
                 order = self._with_time(order)  # Retain the tombstone for feed consumers.
             names, stamps = self._nodes_for_dot(order, preference), None
-            if order.competes_by_stamp and names:
+            if order.needs_timestamp_read and names:
                 # The first node almost always issues the dot, and adds its own timestamp.
                 stamps = self._ask_for_stamps(order, preference, names[0])
             if order.transfer is not None:
@@ -115,18 +115,18 @@ class WriteCoordinator:
             if order.attempt is not None and not order.attempt.first:
                 found = await self.retries.look(order, preference)
                 if found.record.has_write(order.write):
-                    return await self.retries.earlier_answer(order, preference, since, found)
+                    return await self.retries.earlier_result(order, preference, since, found)
             gives_dot = names and names[0] == replication.view.name
             if gives_dot and self._is_stored_first(order, preference):
                 return await self._store(order, preference, stamp, stamps, since, names[1:])
             return await self._publish(order, preference, stamp, stamps, since, names)
-        except OtherTryStored:
+        except OtherAttemptStored:
             found = await self.retries.look(order, preference)
             if not found.record.has_write(order.write):
                 raise NotReady(
                     "An earlier attempt of this request is in progress. Retry."
                 ) from None
-            return await self.retries.earlier_answer(order, preference, since, found)
+            return await self.retries.earlier_result(order, preference, since, found)
         finally:
             self._writes -= 1
             replication.in_flight.leave(since)
@@ -182,7 +182,7 @@ class WriteCoordinator:
             return False
         quorum = order.quorum
         gains = quorum.keeps_latest and quorum.w > 1 and preference.all_healthy
-        return not gains or self._writes > FEW_WRITES or order.may_meet_others
+        return not gains or self._writes > FEW_WRITES or order.depends_on_local_commit
 
     async def _store(
         self,
@@ -198,12 +198,12 @@ class WriteCoordinator:
         If the local commit fails, reserve a dot from one of `others` instead.
         """
         replication, quorum, record_id = self.replication, order.quorum, order.record_id
-        me, spread = replication.view.name, None
+        me, fan_out = replication.view.name, None
         context = order.context
         lacked = replication.read_dependencies.owners_with_missed_writes(*record_id)
         try:
             # A write without a context must also supersede versions that this node missed.
-            if lacked and (context is None or order.competes_by_stamp):
+            if lacked and (context is None or order.needs_timestamp_read):
                 known = await self._known_with_others(order, lacked)
                 stamp = max(stamp, _highest_stamp(known) + 1)
                 context = known.context if context is None else context
@@ -211,19 +211,19 @@ class WriteCoordinator:
                 stamp = await self._raise_stamp(order, preference, stamp, stamps)
             require_client(order.client_left)
             if self._own.is_stalled:
-                raise DiskStalls
+                raise DiskStalled
             # Once committed, the version must be replicated even if the client disconnects.
-            spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
-            self._submit(order, preference, stamp, context, spread)
-            await spread.answered
+            fan_out = ReplicaFanOut(replication, record_id, quorum, preference, since)
+            self._submit(order, preference, stamp, context, fan_out)
+            await fan_out.answered
         except (StorageFault, Overloaded) as error:
-            if spread is not None and spread.record is not None:
+            if fan_out is not None and fan_out.record is not None:
                 raise
-            if isinstance(error, DiskStalls):
+            if isinstance(error, DiskStalled):
                 others = [*others, me]  # This node may be the only owner, and merely slow.
             return await self._publish(order, preference, stamp, None, since, others, error)
-        assert spread.record is not None
-        return _result(order, spread.record, spread, me)
+        assert fan_out.record is not None
+        return _result(order, fan_out.record, fan_out, me)
 
     def _submit(
         self,
@@ -231,11 +231,11 @@ class WriteCoordinator:
         preference: PreferenceList,
         stamp: int,
         context: Context | None,
-        spread: ReplicaFanOut,
+        fan_out: ReplicaFanOut,
     ) -> None:
         """Queue the local commit of a write. Its outcome starts or fails the replication."""
         replication, me = self.replication, self.replication.view.name
-        own = OwnWrite(spread)
+        own = LocalWrite(fan_out)
         stored = replication.records.store_client_write(
             *order.record_id,
             order.draft,
@@ -248,7 +248,7 @@ class WriteCoordinator:
             author=order.author,
             owner=me in preference.all_owners,
             missed_by=preference.owners_to_hint(me),
-            on_made=partial(self._own.note_record, own),
+            on_made=partial(self._own.save_record, own),
         )
         if len(replication.view.ring.hosts) > 1:
             self._own.watch(own)
@@ -260,7 +260,7 @@ class WriteCoordinator:
         lost = await self._read_from_others(record_id, lacked, latest)
         known = lost.merge(self.replication.records.read(*record_id, whole=False), latest=latest)
         if order.attempt is not None and known.has_write(order.write):
-            raise OtherTryStored  # This attempt would supersede the stored one.
+            raise OtherAttemptStored  # This attempt would supersede the stored one.
         return known
 
     async def _publish(
@@ -290,9 +290,9 @@ class WriteCoordinator:
         if order.write in reserved.record.replaced:
             # The reply omits all versions, including those newer than the stored attempt, so
             # replicating it would delete them.
-            raise OtherTryStored
+            raise OtherAttemptStored
         stamp = max(stamp, reserved.stamp + 1)
-        if order.competes_by_stamp:
+        if order.needs_timestamp_read:
             if stamps is None or stamps.known != node:
                 stamps = self._ask_for_stamps(order, preference, node)
             stamp = await self._raise_stamp(order, preference, stamp, stamps)
@@ -308,10 +308,10 @@ class WriteCoordinator:
             author=order.author,
         )
         check_growth(reserved.record, record)
-        spread = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)
-        spread.start(record)
-        await spread.answered
-        return _result(order, record, spread, node if reserved.actor else view.name)
+        fan_out = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)
+        fan_out.start(record)
+        await fan_out.answered
+        return _result(order, record, fan_out, node if reserved.actor else view.name)
 
     async def _reserve(
         self, order: WriteOrder, names: Sequence[str], stamp: int, refusal: DynamoError | None
@@ -410,7 +410,7 @@ class WriteCoordinator:
     ) -> int:
         """Return a timestamp above the key's timestamps on a majority of owners.
 
-        `stamp` already exceeds those on `stamps.known`. Raise `OtherTryStored` if an owner knows
+        `stamp` exceeds those on `stamps.known`. Raise `OtherAttemptStored` if an owner knows
         this write, since a retry with a new timestamp would overwrite later writes.
         """
         quorum = order.quorum
@@ -418,7 +418,7 @@ class WriteCoordinator:
             stamp = max(stamp, await self._stamp_of_seen(order, preference) + 1)
         found = await stamps.highest()
         if found.knows_write:
-            raise OtherTryStored
+            raise OtherAttemptStored
         return max(stamp, found.stamp + 1)
 
     async def _stamp_of_seen(self, order: WriteOrder, preference: PreferenceList) -> int:
@@ -430,7 +430,7 @@ class WriteCoordinator:
             order.record_id, preference.names, True, wanted=order.context
         )
         if order.attempt is not None and known.has_write(order.write):
-            raise OtherTryStored
+            raise OtherAttemptStored
         return _highest_stamp(known)
 
 
@@ -438,7 +438,7 @@ def _highest_stamp(record: Record) -> int:
     return max((version.stamp for version in record.versions), default=0)
 
 
-def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str) -> WriteResult:
+def _result(order: WriteOrder, record: Record, fan_out: ReplicaFanOut, node: str) -> WriteResult:
     """Build the write's result, and log a warning if the file is accumulating siblings."""
     if len(record.versions) == VERSIONS_NOTED and order.draft is not None:
         log.warn(
@@ -448,4 +448,4 @@ def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str)
             count=VERSIONS_NOTED,
             limit=VERSIONS_MAX,
         )
-    return order.result(record, spread.acks, node)
+    return order.result(record, fan_out.acks, node)

@@ -89,7 +89,7 @@ class PeerApi:
     def _run_batch(self, body: bytes | None, request: Request) -> Answer | Deferred[Answer]:
         """Execute a batch of requests. `body` is None if authentication failed."""
         if body is None:
-            return self._stranger()
+            return self._unauthorized()
         try:
             origin, ops = self._requests.open(body)
         except PeerBroke as error:
@@ -111,47 +111,49 @@ class PeerApi:
     @app.route("/peer/chunks/<name>", methods=["GET"])
     async def read_chunk(self, request: Request, name: str) -> Answer:
         if not self._allowed(request, b""):
-            return self._stranger()
+            return self._unauthorized()
         wanted = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
         start, stop = (int(wanted[1]), int(wanted[2])) if wanted else (0, None)
         size = LARGE_READ if stop is None else min(stop - start, LARGE_READ)
         # After the read, the connection accounts for the response's memory until it is sent.
-        room = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
+        lease = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
         try:
-            with room:
+            with lease:
                 data = await self._local.read_chunk(_bytes_of(name), start, stop)
             return Answer(206 if wanted else 200, BYTES, data)
         except StorageFault as error:
-            return _refusal(404 if isinstance(error, MissingChunks | Corrupt) else 500, error)
+            return _error_response(
+                404 if isinstance(error, MissingChunks | Corrupt) else 500, error
+            )
 
     @app.route("/peer/chunks/<name>", methods=["PUT"])
     async def write_chunk(self, request: Request, name: str) -> Answer:
         body = await self._read(request, CHUNK_BYTES_MAX, "chunk")
         if body is None:
-            return self._stranger()
+            return self._unauthorized()
         try:
             upload = request.args.get(b"upload", [b""])[0].decode("latin-1")
             with request.site.budget.hold(len(body)):  # Backpressure from a slow disk.
                 await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
         except StorageFault as error:
-            return _refusal(_status_of(error), error)
+            return _error_response(_status_of(error), error)
         return json_answer({})
 
     @app.route("/peer/chunks", methods=["POST"])
     async def write_chunks(self, request: Request) -> Answer:
-        if not self._is_known(request):
-            return self._stranger()
+        if not self._needs_no_signature(request):
+            return self._unauthorized()
         writes: list[Deferred[int]] = []
         for chunk in await read_head(request.body):
             data = await request.body.read(chunk.size)
-            room = request.site.budget.hold(len(data))
-            writes.append(Deferred.fromCoroutine(self._store(chunk, data, room)))
+            lease = request.site.budget.hold(len(data))
+            writes.append(Deferred.fromCoroutine(self._store(chunk, data, lease)))
             del data  # Reading the next chunk may have to wait for this memory.
         return Answer(200, BYTES, encode_statuses(await all_results(writes)))
 
-    async def _store(self, chunk: ListedChunk, data: bytes, room: MemoryLease) -> int:
+    async def _store(self, chunk: ListedChunk, data: bytes, lease: MemoryLease) -> int:
         """Store one chunk of a batch, release its memory, and return its HTTP status."""
-        with room:
+        with lease:
             try:
                 await self._local.write_chunk(chunk.digest, data, chunk.upload)
             except DynamoError as error:
@@ -162,7 +164,7 @@ class PeerApi:
     async def state(self, request: Request) -> Answer:
         body = await self._read(request, STATE_BYTES_MAX, "state")
         if body is None:
-            return self._stranger()
+            return self._unauthorized()
         try:
             return Answer(200, BYTES, self._me.answer_exchange(body))
         except BadDatagram as bad:
@@ -171,9 +173,9 @@ class PeerApi:
     @app.route("/peer/hello", methods=["GET"])
     async def hello(self, request: Request) -> Answer:
         if not self._allowed(request, b""):
-            return self._stranger()
-        said = self._me.answer_hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
-        return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(said))
+            return self._unauthorized()
+        info = self._me.answer_hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
+        return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(info))
 
     def _why_not(self, origin: MessageOrigin | None, kinds: set[type[AnyRequest]]) -> str:
         """Return the reason to reject a whole batch, or "" to accept it."""
@@ -187,7 +189,7 @@ class PeerApi:
             return f"This node uses layout {mine} of the ring, and the sender uses layout {theirs}."
         return ""
 
-    def _stranger(self) -> Answer:
+    def _unauthorized(self) -> Answer:
         """Return a 401 response with this node's time, so a peer with clock skew can sign again."""
         detail = "This node accepts only requests signed with its cluster's secret."
         now = b"%.3f" % self._wall_clock()
@@ -210,7 +212,7 @@ class PeerApi:
         body = await read_all(request.body, limit, what)
         return body if self._allowed(request, body) else None
 
-    def _is_known(self, request: Request) -> bool:
+    def _needs_no_signature(self, request: Request) -> bool:
         """Return True if the request uses mutual TLS, or the cluster accepts unsigned requests."""
         is_unsigned = HEADER.lower() not in request.head.fields
         return request.isSecure() or (is_unsigned and self._allowed(request, b""))
@@ -233,7 +235,7 @@ def _status_of(error: DynamoError) -> int:
     return 400 if isinstance(error, MissingChunks | Corrupt) else error.http_status or 500
 
 
-def _refusal(status: int, error: DynamoError) -> Answer:
+def _error_response(status: int, error: DynamoError) -> Answer:
     return json_answer({"error": error.code, "detail": str(error)}, status)
 
 

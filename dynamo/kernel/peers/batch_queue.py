@@ -29,10 +29,10 @@ OPS_MAX = 256
 BYTES_MAX = 4 * 1024 * 1024
 """Maximum request count and size of one batch."""
 
-ALONE_BYTES = 256 * 1024
+OVERSIZED_BYTES = 256 * 1024
 """Larger requests, typically records with long chunk lists, get a batch of their own."""
 
-ALONE_MAX = 4
+OVERSIZED_MAX = 4
 """Maximum number of oversized requests that are exempt from the lane's in-flight limit."""
 
 QUEUE_MAX = 10_000
@@ -86,16 +86,16 @@ class BatchQueue:
     _in_flight: int = 0
     """Number of unanswered batches, excluding oversized requests."""
     _in_flight_bytes: int = 0
-    _alone: int = 0
+    _oversized: int = 0
     """Number of unanswered oversized requests."""
     _sent_at: float = 0.0
     """Time when the last batch was sent."""
     _flushing: bool = False
     _queue: deque[tuple[AnyRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
     _queued_bytes: int = 0
-    _gave_up: int = 0
+    _cancelled: int = 0
     """Number of cancellations since cancelled requests were last removed from the queue."""
-    _under_way: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
+    _batches: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Queue a request and return a Deferred for its reply.
@@ -104,10 +104,10 @@ class BatchQueue:
         cancelled request may still be executed.
         """
         while len(self._queue) >= QUEUE_MAX or self._queued_bytes >= QUEUE_BYTES_MAX:
-            if not self._gave_up:
+            if not self._cancelled:
                 return fail(Overloaded(f"queue to {self.peer}"))
             self._remove_cancelled()
-        done: Deferred[Any] = Deferred(self._given_up)
+        done: Deferred[Any] = Deferred(self._on_cancel)
         self._put(op, done)
         if self._flushing:
             return done
@@ -120,7 +120,7 @@ class BatchQueue:
     def fail_waiting(self, error: Exception) -> None:
         """Fail all requests that have not been sent yet."""
         waiting, self._queue = self._queue, deque()
-        self._queued_bytes = self._gave_up = 0
+        self._queued_bytes = self._cancelled = 0
         self._filled.discard(self)
         for _, done, _ in waiting:
             if not done.called:
@@ -142,21 +142,21 @@ class BatchQueue:
         """True if the queued requests exceed one batch."""
         return len(self._queue) > OPS_MAX or self._queued_bytes > BYTES_MAX
 
-    def _given_up(self, _: object) -> None:
-        self._gave_up += 1
-        if self._under_way:
-            self._clock.callLater(0, self._break_off)
+    def _on_cancel(self, _: object) -> None:
+        self._cancelled += 1
+        if self._batches:
+            self._clock.callLater(0, self._abort_cancelled)
 
-    def _break_off(self) -> None:
+    def _abort_cancelled(self) -> None:
         """Abort each in-flight batch whose requests have all been cancelled."""
-        for sent, batch in list(self._under_way.items()):
+        for sent, batch in list(self._batches.items()):
             if all(done.called for done in batch):
                 sent.cancel()
 
     def _remove_cancelled(self) -> None:
         self._queue = deque(entry for entry in self._queue if not entry[1].called)
         self._queued_bytes = sum(size for _, _, size in self._queue)
-        self._gave_up = 0
+        self._cancelled = 0
 
     def _flush_soon(self) -> None:
         """Schedule the next batch, unless it has to wait for a response."""
@@ -196,47 +196,49 @@ class BatchQueue:
         size = 0
         while self._queue and len(batch) < OPS_MAX:
             op, done, each = self._queue[0]
-            if batch and (size + each > BYTES_MAX or each > ALONE_BYTES):
+            if batch and (size + each > BYTES_MAX or each > OVERSIZED_BYTES):
                 break  # Isolate an oversized request, so that it cannot fail others.
             self._queue.popleft()
             self._queued_bytes -= each
             if not done.called:  # Skip cancelled requests.
                 batch[done] = op
                 size += each
-                if each > ALONE_BYTES:
+                if each > OVERSIZED_BYTES:
                     break
         if not self._queue:
             self._filled.discard(self)
         if not batch:
             return
-        is_alone = len(batch) == 1 and size > ALONE_BYTES and self._alone < ALONE_MAX
-        if is_alone:
-            self._alone += 1
+        is_oversized = (
+            len(batch) == 1 and size > OVERSIZED_BYTES and self._oversized < OVERSIZED_MAX
+        )
+        if is_oversized:
+            self._oversized += 1
         else:
             self._in_flight += 1
         self._in_flight_bytes += size
         self._sent_at = self._clock.seconds()
         sent = ensureDeferred(self._send(list(batch.values())))
-        self._under_way[sent] = batch
-        sent.addBoth(self._end_batch, sent, size, is_alone)
+        self._batches[sent] = batch
+        sent.addBoth(self._end_batch, sent, size, is_oversized)
         if self._queue and not self._flushing:
             self._flush_soon()
 
     def _end_batch(
-        self, result: Replies | Failure, sent: Deferred[Replies], size: int, is_alone: bool
+        self, result: Replies | Failure, sent: Deferred[Replies], size: int, is_oversized: bool
     ) -> None:
         """Schedule the next batch, and give each caller its reply or the batch's failure."""
-        batch = self._under_way.pop(sent)
+        batch = self._batches.pop(sent)
         self._in_flight_bytes -= size
-        if is_alone:
-            self._alone -= 1
+        if is_oversized:
+            self._oversized -= 1
         else:
             self._in_flight -= 1
         if self._queue and not self._flushing:
             self._flush_soon()
         if not isinstance(result, Failure):
             try:
-                self._hand_out(result, batch)
+                self._deliver(result, batch)
                 return
             except Exception:
                 result = Failure()
@@ -244,7 +246,7 @@ class BatchQueue:
             if not done.called:
                 done.errback(result)
 
-    def _hand_out(self, replies: Replies, batch: Batch) -> None:
+    def _deliver(self, replies: Replies, batch: Batch) -> None:
         if len(replies) != len(batch):
             raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
         if replies[0] == AGAIN:  # No progress, so retrying could loop forever.

@@ -54,7 +54,7 @@ class ChunkQueue:
         while waiting:
             body, statuses = _take_batch(waiting)
             sent = Deferred.fromCoroutine(self._send(body, len(statuses)))
-            sent.addBoth(_hand_out, body, statuses)
+            sent.addBoth(_deliver, body, statuses)
 
 
 def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]]]:
@@ -67,7 +67,7 @@ def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]
     return WholeBody(encode_head(listed), *chunks), [*statuses]
 
 
-def _hand_out(
+def _deliver(
     result: Sequence[int] | Failure, body: WholeBody, statuses: list[Deferred[int]]
 ) -> None:
     body.pieces = ()  # A failure's traceback would retain the chunks until garbage collection.

@@ -122,14 +122,14 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
             f"{where} does not contain the name of this node, {host_of(name)!r}, as its common "
             "name or as a host name."
         )
-    if not _is_for_both_sides(certificate):
+    if not _allows_mutual_tls(certificate):
         raise BadCertificate(
             f"{where} cannot be used for mutual TLS. Allow serverAuth and clientAuth."
         )
     return context, certificate.not_valid_after_utc.timestamp(), authorities
 
 
-def _is_for_both_sides(certificate: x509.Certificate) -> bool:
+def _allows_mutual_tls(certificate: x509.Certificate) -> bool:
     """Return True if the certificate allows both serverAuth and clientAuth."""
     try:
         usage = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value

@@ -169,14 +169,14 @@ class PeerConnection(Protocol):
     def ask(self, request: list[bytes], is_large: bool) -> Deferred[IResponse]:
         """Send an encoded HTTP request. Cancelling the Deferred aborts the connection."""
         self.is_unused, self._is_large = False, is_large
-        self._answer = Deferred(self._give_up)
+        self._answer = Deferred(self._abort)
         if self._writer is None:
             self.transport.writeSequence(request)
         else:
             self._writer.write_all(request)
         return self._answer
 
-    def _give_up(self, _: object) -> None:
+    def _abort(self, _: object) -> None:
         self._answer = None
         self.transport.abortConnection()
 
@@ -268,7 +268,7 @@ class PeerAgent:
     def __init__(self, reactor: Any, tls: IOpenSSLContextFactory | None = None) -> None:
         self._reactor, self._tls = reactor, tls
         self._peers: dict[bytes, _Peer] = {}
-        self._look: IDelayedCall | None = None
+        self._idle_check: IDelayedCall | None = None
 
     def request(
         self,
@@ -296,8 +296,8 @@ class PeerAgent:
             request = [b"".join(request)]
         if peer.idle:
             return (peer.idle.popleft() if is_large else peer.idle.pop()).ask(request, is_large)
-        if self._look is None:
-            self._look = self._reactor.callLater(IDLE_S, self._close_unused)
+        if self._idle_check is None:
+            self._idle_check = self._reactor.callLater(IDLE_S, self._close_unused)
         dial = _Dial(peer)
         connected: Deferred[Any] = peer.endpoint.connect(dial)
 
@@ -316,9 +316,9 @@ class PeerAgent:
 
     def close(self) -> None:
         """Close idle connections now, and busy ones after their responses."""
-        if self._look is not None:
-            self._look.cancel()
-            self._look = None
+        if self._idle_check is not None:
+            self._idle_check.cancel()
+            self._idle_check = None
         for peer in self._peers.values():
             peer.idle_max = 0
             for connection in list(peer.idle):
@@ -336,7 +336,7 @@ class PeerAgent:
             if connection.is_unused:
                 connection.close()
             connection.is_unused = True
-        self._look = self._reactor.callLater(IDLE_S, self._close_unused) if idle else None
+        self._idle_check = self._reactor.callLater(IDLE_S, self._close_unused) if idle else None
 
     def _add_peer(self, where: bytes) -> _Peer:
         """Create the pool entry for `where`, the scheme and authority of a URL."""

@@ -102,7 +102,7 @@ def test_a_read_repairs_an_owner_that_missed_a_delete() -> None:
 
 def test_the_number_of_parallel_repairs_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """A repair beyond the limit is counted as skipped, and left to the next read."""
-    monkeypatch.setattr(read_repair, "UNDER_WAY_MAX", 0)
+    monkeypatch.setattr(read_repair, "REPAIRS_MAX", 0)
     cluster = forgetful()
     assert cluster.bodies("n2", "k", r=3) == [b"new"]
     cluster.pass_time(1)
@@ -112,7 +112,7 @@ def test_the_number_of_parallel_repairs_is_limited(monkeypatch: pytest.MonkeyPat
 
 def test_a_repair_that_fails_makes_room_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     """The owner went down again before the repair reached it."""
-    monkeypatch.setattr(read_repair, "UNDER_WAY_MAX", 1)
+    monkeypatch.setattr(read_repair, "REPAIRS_MAX", 1)
     cluster = forgetful()
     cluster.get("n2", "k", r=3)
     cluster.cut("n3")

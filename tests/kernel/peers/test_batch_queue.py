@@ -210,23 +210,23 @@ def test_operations_do_not_wait_for_the_record_of_a_very_large_file() -> None:
     chunks = tuple([number.to_bytes(32) for number in range(10_000)])
     named = make_draft(write=b"w", size=len(chunks), etag="", chunk_size=1, chunks=chunks)
     large = Record().put(named, actor="a", stamp=1)
-    for number in range(lane_module.ALONE_MAX):
+    for number in range(lane_module.OVERSIZED_MAX):
         peer.ask(f"large {number}", Merge(b"i" * 8, b"k", large))
     peer.ask("small")
     for _ in range(6):
         peer.turn()
-    assert peer.sizes() == [1] * (lane_module.ALONE_MAX + 1)
-    peer.answer(lane_module.ALONE_MAX)
+    assert peer.sizes() == [1] * (lane_module.OVERSIZED_MAX + 1)
+    peer.answer(lane_module.OVERSIZED_MAX)
     assert list(peer.heard) == ["small"]
     peer.ask("large", Merge(b"i" * 8, b"k", large))
     peer.turn()
     peer.ask("second")
     peer.turn()
-    assert len(peer.batches) == lane_module.ALONE_MAX + 2, "the queue waits for the fifth"
+    assert len(peer.batches) == lane_module.OVERSIZED_MAX + 2, "the queue waits for the fifth"
     peer.answer(0, [MergeReply({})])
-    peer.answer(lane_module.ALONE_MAX + 1, [MergeReply({})])
+    peer.answer(lane_module.OVERSIZED_MAX + 1, [MergeReply({})])
     peer.turn()
-    peer.answer(lane_module.ALONE_MAX + 2)
+    peer.answer(lane_module.OVERSIZED_MAX + 2)
     assert "second" in peer.heard
 
 

@@ -28,7 +28,7 @@ from dynamo.features.s3.multipart.pending import (
     find_upload,
     no_such_upload,
 )
-from dynamo.features.s3.multipart.permissions import require_going_on
+from dynamo.features.s3.multipart.permissions import authorize_continuation
 from dynamo.features.s3.multipart.stored_parts import (
     PARTS_MAX,
     find_part_keys,
@@ -60,7 +60,7 @@ UPLOAD_META = HIDDEN_MARK + "upload"
 _NUMBER = re.compile("[0-9]{1,9}")
 
 _BODY_BYTES_MAX = 4 * 1024 * 1024
-_MARKS_OF_PART = 30
+_XML_ITEMS_PER_PART = 30
 """Maximum number of XML tags and attributes per listed part."""
 
 operations = Operations()
@@ -83,7 +83,9 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     A retry with the same parts succeeds again. Once the object is stored, the upload is deleted
     even if the client disconnects.
     """
-    await require_going_on(call, partial(_find_upload_or_object, store, call), makes_object=True)
+    await authorize_continuation(
+        call, partial(_find_upload_or_object, store, call), makes_object=True
+    )
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
     return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
@@ -101,7 +103,7 @@ async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, s
         made, version_id = written.version, written.version_id
     except (S3Error, PreconditionFailed):
         # Another attempt may already have completed the upload.
-        done = await _find_made_object(store, call)
+        done = await _find_completed_object(store, call)
         if done is None:
             raise
         made, version_id = done
@@ -188,7 +190,11 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
     try:
         upload = await find_upload(store, call)
     except S3Error:
-        if attempt is None or attempt.first or await _find_made_object(store, call) is not None:
+        if (
+            attempt is None
+            or attempt.first
+            or await _find_completed_object(store, call) is not None
+        ):
             raise
         return Answer(204, [])
     await remove_upload(store.coordinator, call.bucket, call.key, upload.id)
@@ -197,7 +203,7 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
 
 def read_parts(data: bytes) -> list[_ListedPart]:
     """Parse and validate the part list of a CompleteMultipartUpload request."""
-    root = parse(data, "CompleteMultipartUpload", marks_max=PARTS_MAX * _MARKS_OF_PART)
+    root = parse(data, "CompleteMultipartUpload", marks_max=PARTS_MAX * _XML_ITEMS_PER_PART)
     asked = [_read_listed_part(each) for each in root.findall("Part")]
     if not asked:
         raise malformed_xml("List at least one part.")
@@ -284,13 +290,13 @@ async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
     try:
         return (await find_upload(store, call)).version
     except S3Error:
-        done = await _find_made_object(store, call)
+        done = await _find_completed_object(store, call)
         if done is None:
             raise
         return done[0]
 
 
-async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:
+async def _find_completed_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:
     """Return the version and version id of the object that this upload created, or None."""
     page = await list_file_versions(
         store.coordinator,

@@ -10,7 +10,7 @@ from dynamo.features.s3.checksums import DEFAULT, ChecksumType, can_join, read_a
 from dynamo.features.s3.encryption import encryption_headers, read_key
 from dynamo.features.s3.errors import invalid_request
 from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
-from dynamo.features.s3.multipart.permissions import require_beginning
+from dynamo.features.s3.multipart.permissions import authorize_creation
 from dynamo.features.s3.multipart.stored_parts import find_upload_ids
 from dynamo.features.s3.mutable_metadata import read_notes
 from dynamo.features.s3.operations import Operations
@@ -33,7 +33,7 @@ operations = Operations()
 @operations.route("POST /bucket/key?uploads", "PutObject")
 async def create(store: S3Store, call: S3Call) -> Answer:
     """Start a multipart upload. A retry of the same request returns the same upload id."""
-    meta = require_beginning(call)
+    meta = authorize_creation(call)
     key, chosen = read_key(call), _read_choice(call)
     bucket = call.known_bucket
     meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)

@@ -23,9 +23,9 @@ from dynamo.features.s3.multipart.pending import (
     NONCE_META,
     PendingUpload,
     find_upload,
-    store_for_upload,
+    store_part_record,
 )
-from dynamo.features.s3.multipart.permissions import require_going_on
+from dynamo.features.s3.multipart.permissions import authorize_continuation
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, find_parts
 from dynamo.features.s3.objects import written_headers
 from dynamo.features.s3.operations import Operations
@@ -51,7 +51,7 @@ async def put_part(store: S3Store, call: S3Call) -> Answer:
     async def find() -> Version:
         return (await find_upload(store, call)).version
 
-    await require_going_on(call, find, makes_object=False)
+    await authorize_continuation(call, find, makes_object=False)
     number = call.number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
         raise invalid_argument(f"The part number must be a whole number from 1 to {PARTS_MAX}.")
@@ -72,7 +72,7 @@ async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number
     from_key = check_customer_key(store, call, version, SOURCE)
     start, stop = _source_range(call, version.size)
     pieces = store.coordinator.stream(found, version, start, stop, from_key)
-    source = StreamedBody(_while_client_stays(call, pieces), stop - start)
+    source = StreamedBody(_until_disconnect(call, pieces), stop - start)
     body = ObjectBody(source, SentDigests(), upload.algorithm, store.in_thread)
     part = Upload(body=body, key=key, describe=partial(body.describe, key))
     answer = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
@@ -80,7 +80,7 @@ async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number
     return answer
 
 
-async def _while_client_stays(
+async def _until_disconnect(
     call: S3Call, pieces: AsyncIterator[bytes]
 ) -> AsyncGenerator[bytes, None]:
     async for piece in pieces:
@@ -105,7 +105,7 @@ async def _store(
         }
     body = replace(part, meta=meta, encrypt=encrypt, is_plain=True, in_chunks=True)
     attempt = read_attempt(call.request)
-    return await store_for_upload(store, call, upload.part(number), body, attempt)
+    return await store_part_record(store, call, upload.part(number), body, attempt)
 
 
 async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size: int) -> None:

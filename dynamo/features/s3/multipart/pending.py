@@ -83,7 +83,7 @@ def no_such_upload() -> S3Error:
     return S3Error(404, "NoSuchUpload", "There is no such upload. It was completed or aborted.")
 
 
-async def store_for_upload(
+async def store_part_record(
     store: S3Store, call: S3Call, key: str, body: Upload, attempt: Attempt | None
 ) -> Version:
     """Store a part under `key`, then check that its upload still exists.

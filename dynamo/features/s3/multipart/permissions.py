@@ -25,7 +25,7 @@ _NAMES = (b"x-amz-acl", b"x-amz-server-side-encryption", b"x-amz-storage-class",
 _PREFIXES = (b"x-amz-grant-", b"x-amz-object-lock-")
 
 
-def require_beginning(call: S3Call) -> dict[str, str]:
+def authorize_creation(call: S3Call) -> dict[str, str]:
     """Authorize CreateMultipartUpload, and return the metadata that later policy checks need."""
     show_to_policy(call.request, {MAKES_NO_OBJECT: b""})
     call.access.require("write", call.bucket, call.key)
@@ -33,7 +33,7 @@ def require_beginning(call: S3Call) -> dict[str, str]:
     return {HEADERS_META: urlencode(kept)} if kept and _has_policy(call) else {}
 
 
-async def require_going_on(
+async def authorize_continuation(
     call: S3Call, find: Callable[[], Awaitable[Version]], *, makes_object: bool
 ) -> None:
     """Raise `AccessDenied` unless the client may add to or complete the request's upload.

@@ -45,7 +45,7 @@ CHUNK_BYTES = 1024 * 1024
 FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
 """Maximum file size, including multipart uploads."""
 
-TRY_BYTES = 4
+ATTEMPT_BYTES = 4
 """Length of the random suffix that distinguishes the upload ids of a retried write."""
 
 
@@ -183,7 +183,7 @@ class BodyTransfer:
         self, upload: Upload, first: bytes, targets: ChunkTargets, write: bytes
     ) -> ReceivedBody:
         """Split a body into chunks and replicate them. `first` holds the bytes already read."""
-        spread, maker = self._fan_out(targets, write), ChunkMaker(upload)
+        fan_out, maker = self._fan_out(targets, write), ChunkMaker(upload)
         chunks: list[bytes] = []
         size = 0
         try:
@@ -192,30 +192,30 @@ class BodyTransfer:
                 size += len(piece)
                 if size > self.max_bytes:
                     raise TooLarge("body", self.max_bytes)
-                room = self.budget.hold(len(piece))
+                lease = self.budget.hold(len(piece))
                 try:
                     run = self.in_thread if len(piece) >= LARGE_BYTES else run_here
                     digest, piece = await run(partial(maker.make, piece))
                 except BaseException:
-                    room.free()
+                    lease.free()
                     raise
                 chunks.append(digest)
-                spread.send(digest, piece, room)
+                fan_out.send(digest, piece, lease)
                 del piece  # Do not retain the chunk while waiting for the client.
-                await spread.wait_for_window()
+                await fan_out.wait_for_window()
                 piece = await upload.body.read(self.chunk_bytes)
-            await spread.drain()
+            await fan_out.drain()
         except BaseException:
-            spread.discard(chunks)
+            fan_out.discard(chunks)
             raise
         etag = maker.etag()
         draft = _draft(upload, write, size, etag, chunk_size=self.chunk_bytes, chunks=tuple(chunks))
-        return ReceivedBody(draft, targets.names, spread.upload, spread)
+        return ReceivedBody(draft, targets.names, fan_out.upload, fan_out)
 
     def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
         """Return a chunk fan-out to `targets` with a new upload id."""
         replicas = list(map(self.view.replica, targets.names))
-        upload = write + self.rng.randbytes(TRY_BYTES)
+        upload = write + self.rng.randbytes(ATTEMPT_BYTES)
         return ChunkFanOut(upload, replicas, targets.needed, self.clock, self.budget, self.timeout)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
@@ -233,24 +233,24 @@ class BodyTransfer:
         me, (names, needed) = self.view.name, targets
         here, is_target = self.view.replica(me), me in names
         others = [name for name in names if name != me]
-        spread = self._fan_out(ChunkTargets(others, needed.without(me)), write)
-        sent = ReceivedBody(msgspec.structs.replace(draft, write=write), names, spread.upload)
+        fan_out = self._fan_out(ChunkTargets(others, needed.without(me)), write)
+        sent = ReceivedBody(msgspec.structs.replace(draft, write=write), names, fan_out.upload)
         try:
             if is_target and draft.chunks:
-                await here.call(peer_messages.ChunksMissing(draft.chunks, spread.upload))
+                await here.call(peer_messages.ChunksMissing(draft.chunks, fan_out.upload))
             for digest in draft.chunks:
-                room = await self.budget.take(self.chunk_bytes)
+                lease = await self.budget.take(self.chunk_bytes)
                 try:
                     data = await here.read_chunk(digest)
                 except BaseException:
-                    room.free()
+                    lease.free()
                     raise
-                spread.send(digest, data, room)
+                fan_out.send(digest, data, lease)
                 del data  # The next chunk may have to wait for this memory.
-                await spread.wait_for_window()
-            await spread.complete()
+                await fan_out.wait_for_window()
+            await fan_out.complete()
         except BaseException:
-            spread.discard(draft.chunks)
+            fan_out.discard(draft.chunks)
             self.discard(msgspec.structs.replace(sent, keepers=[me]))
             raise
         return sent
@@ -274,9 +274,9 @@ class BodyTransfer:
         if len(stored.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in stored.holders]
-        source, spread = stored.origin or self.source(holders), self._fan_out(targets, write)
+        source, fan_out = stored.origin or self.source(holders), self._fan_out(targets, write)
         existing = stored.chunks[:-1] if stored.last_chunk else stored.chunks
-        lease = ChunkLease(spread.upload.hex(), existing, source, holders, self.clock)
+        lease = ChunkLease(fan_out.upload.hex(), existing, source, holders, self.clock)
         is_kept = False
 
         async def fetch(digest: bytes) -> bytes:
@@ -288,17 +288,17 @@ class BodyTransfer:
 
         try:
             if new := stored.last_chunk:
-                spread.send(stored.chunks[-1], new, self.budget.hold(len(new)))
-            await spread.share(existing, fetch)
+                fan_out.send(stored.chunks[-1], new, self.budget.hold(len(new)))
+            await fan_out.share(existing, fetch)
         except BaseException:
-            spread.discard(stored.chunks)
+            fan_out.discard(stored.chunks)
             raise
         finally:
             is_kept = True  # Lagging targets must not acquire the lease after its release.
             lease.release()
         chunks = {"chunk_size": stored.chunk_size, "chunks": stored.chunks, "sizes": stored.sizes}
         draft = _draft(upload, write, stored.size, stored.etag, **chunks)
-        return ReceivedBody(draft, targets.names, spread.upload)
+        return ReceivedBody(draft, targets.names, fan_out.upload)
 
     def source(self, holders: Sequence[Replica]) -> ChunkSource:
         """Return a chunk source that tries `holders` in order."""

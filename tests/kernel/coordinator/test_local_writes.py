@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.errors import StorageFault
-from dynamo.kernel.coordinator.local_writes import DiskStalls, OwnWrite, OwnWrites
+from dynamo.kernel.coordinator.local_writes import DiskStalled, LocalWrite, LocalWrites
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs
@@ -98,13 +98,13 @@ def test_a_record_is_not_sent_early_once_a_stop_removes_the_marker(cluster: Test
 def test_a_job_that_a_full_disk_runs_again_takes_no_dot_that_was_sent(cluster: TestCluster) -> None:
     """The second write was signed in an epoch that the failed commit had begun."""
     node, sent = cluster.nodes["n1"], []
-    writes = OwnWrites(node.kernel.replica.reserver, cluster.schedule)
-    first, second = (OwnWrite(SimpleNamespace(start=sent.append)) for _ in range(2))
+    writes = LocalWrites(node.kernel.replica.reserver, cluster.schedule)
+    first, second = (LocalWrite(SimpleNamespace(start=sent.append)) for _ in range(2))
     txn, record = object(), Record({"n1": 1})
     for write, signer in ((first, "n1"), (second, "n1~1~2")):
         writes.watch(write)
         writes.note_record(write, txn, record, signer)
     cluster.schedule.run_while(lambda: not sent, cluster.schedule.now + 5)
-    assert (first.has_gone_on, second.has_gone_on) == (True, False)
-    with pytest.raises(DiskStalls):
+    assert (first.has_failed_over, second.has_failed_over) == (True, False)
+    with pytest.raises(DiskStalled):
         writes.note_record(second, object(), record, "n1")
