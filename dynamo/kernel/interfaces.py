@@ -119,7 +119,8 @@ class Replica(Protocol):
     def write_chunk(
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
     ) -> Deferred[None]:
-        """Store a chunk. The Deferred fires when the chunk is on the node's disk.
+        """Store a chunk. It is durable on return if the node references it already, and otherwise
+        once the node has stored its record.
 
         The chunk is pinned until `upload` ends (`dynamo.kernel.storage.records.chunk_pins`). With
         `is_verified`, the local replica skips the digest check; a peer always verifies.

@@ -38,6 +38,7 @@ from tests.mutants import (
     of_rings,
     of_stalls,
     of_storage,
+    of_syncs,
     of_tries,
 )
 from tests.mutants.patch import Mutant
@@ -49,6 +50,7 @@ _MODULES = (
     of_stalls,
     of_quorums,
     of_storage,
+    of_syncs,
     of_tries,
     of_hints,
     of_hosts,
@@ -69,6 +71,7 @@ SITUATIONS = {
     **of_erasure_coding.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
+    **of_syncs.SITUATIONS_OF,
     **of_tries.SITUATIONS_OF,
     **{name: partial(goes_right, story) for name, story in STORIES.items()},
 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from twisted.internet.defer import Deferred
@@ -37,9 +37,21 @@ class MemoryChunks:
         self._run = run
 
     def write(
-        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+        self,
+        digest: bytes,
+        data: bytes,
+        *,
+        is_verified: bool = False,
+        uses_reserve: bool = False,
+        defers_sync: bool = False,
     ) -> Deferred[None]:
         return self._run(partial(self._write, digest, data, uses_reserve))
+
+    def sync(self, digests: Iterable[bytes]) -> None:
+        """Do nothing, because each write is durable immediately."""
+
+    def next_count(self) -> int | None:
+        return None
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._run(lambda: self._read(digest)[start:stop])

@@ -106,8 +106,8 @@ class WaitingChunks(SimChunks):
         super().__init__(shelves, Process(pace, []), lambda uses_reserve: None)
         self.clock = clock
 
-    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
-        return self._waited(super().write(digest, data))
+    def write(self, digest: bytes, data: bytes, **options: bool) -> Deferred[None]:
+        return self._waited(super().write(digest, data, **options))
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._waited(super().read(digest, start, stop))

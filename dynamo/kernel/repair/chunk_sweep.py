@@ -1,4 +1,4 @@
-"""Deletes the chunks that an earlier process has left of unfinished uploads."""
+"""Deletes the orphaned chunks of earlier processes, and corrects the saved byte counts."""
 
 from __future__ import annotations
 
@@ -15,30 +15,42 @@ from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.storage.records.unused_chunks import in_groups
 from dynamo.log import make_logger
 
+FILES_AT_ONCE = 4096
+"""The number of chunk files after which the sweep pauses for `idle_s`."""
+
+CHUNK_BYTES = 1 << 20
+
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class ChunkSweep(Task):
-    """The task that looks at all chunk files once after a start.
+    """The background task that visits each chunk directory once per process.
 
-    It counts their bytes, and deletes those that no record refers to. Chunks that uploads have
-    written since the start are kept. The references are counted again from the records before the
-    first chunk is deleted, because a row may have got lost, and also if a record was corrupt. If
-    that count fails, or the chunks are `is_doubted`, none is deleted. Chunks that only a corrupt or
-    lost row has named may be the last copy of a file, so they are set aside.
+    The pass is spread over up to 256 hours, and begins where the previous process stopped, so that
+    the cost of a startup does not grow with the store. It does not pause if the byte counts are
+    unknown, the disk is full, or an operator hurries it.
+
+    References are recounted before the first chunk is deleted, because a row may have been lost,
+    and also after a corrupt record. If that fails, or the store `is_doubted`, nothing is deleted.
+    Chunks of a corrupt or lost row may be a file's last copy, so they are moved to `unclaimed/`.
     """
 
     name = "sweep"
-    idle_s = 3600.0  # Once idle, it has ended for good.
+    idle_s = 3600.0
     needs_membership = False
 
     records: RecordStore
     removed: int = 0
     """The number of chunks that were deleted."""
 
-    _next: int = 0
-    """The first byte of the chunks that come next."""
+    _logged: int = 0
+    _first: int | None = attrs.field(init=False)
+    """The directory at which the pass begins, or None if the byte counts are unknown."""
+
+    _visited: int = 0
+    _budget: int = attrs.field(init=False)
+    """The number of files to visit before the next pause."""
 
     _recount: Recount | None = None
     _is_counted: bool = False
@@ -50,19 +62,30 @@ class ChunkSweep(Task):
     _unused: list[bytes] = attrs.field(factory=list)
     """Chunks without a reference that wait for the count."""
 
+    def __attrs_post_init__(self) -> None:
+        chunks = self.records.chunks
+        self._first = chunks.next_count()
+        # If a single directory exceeds the budget, the pass begins with a pause.
+        self._budget = FILES_AT_ONCE - chunks.bytes_used() // CHUNK_BYTES // 256
+
     async def step(self) -> bool:
         records = self.records
-        if self._next > 255 and not self._unused:
+        if self._visited > 255 and not self._unused:
             return False
-        if self._next == 0 and await records.reference_jobs.release_left():
+        if self._visited == 0 and await records.reference_jobs.release_left():
             return True
-        if (self._next == 0 or self._unused) and await self._count_references():
+        if (self._visited == 0 or self._unused) and await self._count_references():
             return True
         names, self._unused = self._unused, []
         if not names:
-            names = await records.chunks.count(self._next)
-            self._next += 1
-        is_unsure = records.chunks.is_doubted or self._has_failed
+            if self._budget <= 0 and not await self._is_urgent():
+                self._budget = FILES_AT_ONCE
+                self._log_removed()
+                return False
+            names = await records.chunks.count(((self._first or 0) + self._visited) % 256)
+            self._visited += 1
+            self._budget -= len(names)
+        is_unsure = records.chunks.is_doubted or self._has_failed or records.uses.may_drop_uploads
         unused = [] if is_unsure else await records.unreferenced(names)
         unused = [digest for digest in unused if not records.uses.is_used(digest)]
         if unused and not self._is_counted:
@@ -71,11 +94,20 @@ class ChunkSweep(Task):
         if unused:
             await records.discard(unused)
             self.removed += len(unused)
-        if self._next > 255 and self.removed:
-            log.info(
-                "Removed {n} chunks that unfinished writes had left on the disk", n=self.removed
-            )
+        if self._visited > 255:
+            self._log_removed()
         return True
+
+    async def _is_urgent(self) -> bool:
+        if self._first is None or self.is_hurried():
+            return True
+        free = await self.records.preloader.call(self.records.chunks.free_bytes)
+        return free is not None and free < CHUNK_BYTES
+
+    def _log_removed(self) -> None:
+        if count := self.removed - self._logged:
+            log.info("Removed {n} chunks that unfinished writes had left on the disk", n=count)
+        self._logged = self.removed
 
     async def _count_references(self) -> bool:
         """Count the references in some records, if that is needed. Return True if more are left."""

@@ -146,20 +146,27 @@ class LocalReplica:
         is_verified: bool = False,
         uses_reserve: bool = False,
     ) -> Deferred[None]:
-        self._records.free(self._records.uses.add_upload(digest, upload))
-        write = partial(
-            self._records.chunks.write,
-            digest,
-            data,
-            is_verified=is_verified,
-            uses_reserve=uses_reserve,
-        )
-        if any(digest in group for group in self._records.removing):
-            # The chunk may be being deleted at this very moment. Write it after that.
-            written = self._records.committer.between_commits(lambda: None)
-            written.addCallback(lambda _: write())
+        records = self._records
+        records.free(records.uses.add_upload(digest, upload))
+
+        def write(is_referenced: bool) -> Deferred[None]:
+            # A new chunk is synced by the commit of its record. No commit follows the repair of a
+            # referenced chunk, and the sender may drop its copy as soon as this write succeeds.
+            return records.chunks.write(
+                digest,
+                data,
+                is_verified=is_verified,
+                uses_reserve=uses_reserve,
+                defers_sync=not is_referenced,
+            )
+
+        if any(digest in group for group in records.removing):
+            # Wait for the delete in progress, which may not have seen the pin.
+            removed = records.committer.between_commits(lambda: None)
+            referenced = removed.addCallback(lambda _: records.is_referenced(digest))
         else:
-            written = write()
+            referenced = records.is_referenced(digest)
+        written = referenced.addCallback(write)
         written.addCallback(self._written, digest)
         return written.addErrback(self._not_written, digest, upload)
 

@@ -174,7 +174,7 @@ class SimulatedDrive:
         """
         self.counts["kill"] += 1
         self._end_commit(lambda: True)
-        self.counts["torn"] += sum(not whole for whole in self._shelves.temps.values())
+        self.counts["torn"] += sum(data is None for data in self._shelves.temps.values())
         self._bury()
 
     # Faults.
@@ -268,7 +268,7 @@ class SimulatedDrive:
         self._store.tables = {name: table.copy() for name, table in snapshot.tables.items()}
         self._store.number = snapshot.number
         self._shelves.replace(snapshot.chunks)
-        self._shelves.temps.clear()
+        self._shelves.clear_temps()
 
     # For the oracle. Nothing here changes the drive, takes time or uses random numbers.
 

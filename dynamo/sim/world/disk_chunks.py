@@ -3,7 +3,7 @@
 The files behave as on a real file system (Pillai et al., "All file systems are not created equal",
 2014):
 
-- The bytes of a file are synced before the file gets its name.
+- A power cut may tear a file whose data was not synced, even if its name is durable.
 - A new or deleted name is durable after the next sync of its directory. The kernel may also write
   it back earlier by itself.
 - A power cut keeps a random part of the changes that are not durable. For each name it keeps the
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import Any
@@ -27,6 +27,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.chunks import ChunkSize, verify
 from dynamo.kernel.storage.disk.disk import CHUNK_THREADS
+from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
 from dynamo.sim.world.disk_timing import Process
 
 WRITEBACK_S = 30.0
@@ -34,6 +35,12 @@ WRITEBACK_S = 30.0
 
 TEMP_ODDS = 0.5
 """Probability that a temporary file remains after a power cut."""
+
+GROUP_CHUNKS = 4
+"""The number of staged chunks that triggers a flush. Simulated files have few chunks."""
+
+OVERDUE_S = 5.0
+"""Seconds after which a staged chunk is flushed although its record has not arrived."""
 
 Call = Generator[float, None, Any]
 """A blocking call in a simulated thread. It yields the length of each of its waits in seconds."""
@@ -62,17 +69,44 @@ class ChunkFiles:
         """The chunks that a power cut would leave if all unsynced changes were lost."""
         self.unsynced: dict[int, list[ChunkChange]] = {}
         """The changes that are not durable yet, in order, by directory."""
-        self.temps: dict[str, bool] = {}
-        """The temporary files by name. The value is True if all bytes are written."""
+        self.temps: dict[str, bytes | None] = {}
+        """The content of each temporary file, or None while it is being written."""
+        self._synced_temps: set[str] = set()
         self.placed: dict[bytes, float] = {}
         """Time when each chunk was last written."""
         self.flipped: set[bytes] = set()
         """The chunks that were corrupted since they were last written."""
-        self.bytes_used = 0
+        self._live_bytes = 0
         self._seconds = seconds
         self.changes = 0
         """Number of changes so far."""
         self._written_back = 0.0
+
+    @property
+    def bytes_used(self) -> int:
+        return self._live_bytes + sum(len(data or b"") for data in self.temps.values())
+
+    def sync_data(self, chunks: Sequence[StagedChunk]) -> None:
+        self._synced_temps.update(chunk.path for chunk in chunks)
+
+    def rename(self, chunk: StagedChunk) -> None:
+        data = self.temps[chunk.path] or b""
+        self.set(chunk.digest, data)
+        if chunk.path not in self._synced_temps:
+            self.unsynced[chunk.digest[0]][-1].data = data[: len(data) // 2]
+        self.unlink(chunk)
+
+    def sync_names(self, digests: Sequence[bytes]) -> None:
+        for first in sorted({digest[0] for digest in digests}):
+            self.sync(first, self.changes)
+
+    def unlink(self, chunk: StagedChunk) -> None:
+        del self.temps[chunk.path]
+        self._synced_temps.discard(chunk.path)
+
+    def clear_temps(self) -> None:
+        self.temps.clear()
+        self._synced_temps.clear()
 
     def set(self, digest: bytes, data: bytes | None) -> None:
         """Give these bytes to the name, or delete the name if `data` is None."""
@@ -84,7 +118,7 @@ class ChunkFiles:
             self.live[digest] = data
             self.placed[digest] = now
             self.flipped.discard(digest)
-        self.bytes_used += len(data or b"") - len(old)
+        self._live_bytes += len(data or b"") - len(old)
         self.changes += 1
         change = ChunkChange(self.changes, now, digest, data)
         self.unsynced.setdefault(digest[0], []).append(change)
@@ -112,10 +146,10 @@ class ChunkFiles:
                     counts[f"{kind}_{'kept' if place < kept else 'lost'}"] += 1
                     if place < kept:
                         _apply(self.durable, change)
-        for name, whole in sorted(self.temps.items()):
+        for name in sorted(self.temps):
             if rng.random() >= TEMP_ODDS:
                 del self.temps[name]
-            elif not whole:
+            elif name not in self._synced_temps:
                 counts["torn"] += 1
         self.replace(self.durable)
 
@@ -127,14 +161,14 @@ class ChunkFiles:
             place.update(stored)
         self.unsynced.clear()
         self.placed = dict.fromkeys(stored, self._seconds())
-        self.bytes_used = sum(map(len, stored.values()))
+        self._live_bytes = sum(map(len, stored.values()))
 
     def rot(self, digest: bytes, data: bytes) -> None:
         """Corrupt a chunk on the disk, without a change that the file system knows of."""
         old = self.live[digest]
         self.live[digest] = data
         self.flipped.add(digest)
-        self.bytes_used += len(data) - len(old)
+        self._live_bytes += len(data) - len(old)
         if self.durable.get(digest) == old:
             self.durable[digest] = data
         # Otherwise the next sync would write the intact bytes again.
@@ -173,21 +207,25 @@ class SimChunks:
         self._open = 0
         self._calls: deque[tuple[Deferred[Any], Call]] = deque()
         self._temps = count()
-        # For each directory, `_named` counts the new names and `_synced` those that are durable. An
-        # earlier process may have died before it synced, so `_named` begins at 1 (`FileChunks`).
-        self._named = dict.fromkeys(range(256), 1)
-        self._synced = dict.fromkeys(range(256), 0)
-        self._new: dict[bytes, int] = {}
-        """The chunks whose names are not synced yet."""
-        for shelf in sorted({digest[0] for digest in shelves.live}):  # As `FileChunks` does.
-            shelves.sync(shelf, shelves.changes)
+        self._staging = StagingArea(shelves, GROUP_CHUNKS)
+        shelves.sync_names(list(shelves.live))  # As `FileChunks` does.
         self._stopped: Deferred[None] | None = None
-        shelves.temps.clear()
+        shelves.clear_temps()
 
     def write(
-        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+        self,
+        digest: bytes,
+        data: bytes,
+        *,
+        is_verified: bool = False,
+        uses_reserve: bool = False,
+        defers_sync: bool = False,
     ) -> Deferred[None]:
-        return self._give(self._write(digest, data, uses_reserve))
+        return self._give(self._write(digest, data, uses_reserve, defers_sync))
+
+    def sync(self, digests: Iterable[bytes]) -> None:
+        self._check_alive()
+        self._staging.sync(digests)
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
         room = self._room(uses_reserve)
@@ -205,15 +243,20 @@ class SimChunks:
 
     def has(self, digest: bytes) -> bool:
         self._check_alive()
-        return digest in self._shelves.live and digest not in self._new
+        return digest in self._shelves.live and not self._staging.has_unsynced_name(digest)
 
     def delete(self, digest: bytes) -> None:
+        self._check_alive()
+        self._staging.discard(digest)
+        self.set_aside(digest)
+
+    def set_aside(self, digest: bytes) -> None:
         self._check_alive()
         if digest in self._shelves.live:
             self._shelves.set(digest, None)
 
-    def set_aside(self, digest: bytes) -> None:
-        self.delete(digest)
+    def next_count(self) -> int | None:
+        return None
 
     def count(self, first: int) -> Deferred[list[bytes]]:
         return self.names(first)
@@ -230,42 +273,43 @@ class SimChunks:
 
     # The work of the threads.
 
-    def _write(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
+    def _write(self, digest: bytes, data: bytes, uses_reserve: bool, defers_sync: bool) -> Call:
         verify(digest, data)
-        if self._shelves.live.get(digest) != data:
-            self._check_room(len(data), uses_reserve)
-            yield from self._place(digest, data, uses_reserve)
-        yield from self._sync(digest[0])
+        stored = self._shelves.live.get(digest)
+        if stored != data and self._staging.get(digest) is None:
+            yield from self._stage(digest, data, uses_reserve)
+        if stored is not None or not defers_sync or self._staging.is_full:
+            yield from self._flush(digest)
+        else:
+            self._process.later(OVERDUE_S, partial(self._flush_overdue, digest))
 
-    def _place(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
-        """Store the bytes under their name, all or none."""
+    def _stage(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
+        self._check_room(len(data), uses_reserve)
         temp, temps = f"{digest.hex()}.{next(self._temps)}", self._shelves.temps
-        temps[temp] = False
+        temps[temp] = None
         yield self._process.pace.draw()
         try:
             self._check_room(len(data), uses_reserve)
         except StorageFull:
             del temps[temp]
             raise
-        temps[temp] = True
-        yield self._process.pace.wake()
-        del temps[temp]
-        self._shelves.set(digest, data)
-        self._named[digest[0]] += 1
-        self._new[digest] = self._named[digest[0]]
+        temps[temp] = data
+        self._staging.add(StagedChunk(digest, temp, len(data)), None)
 
-    def _sync(self, shelf: int) -> Call:
-        """Sync a directory, if it got a name that is not durable yet."""
-        wanted = self._named[shelf]
-        if self._synced[shelf] < wanted:
-            last = self._shelves.changes
-            yield self._process.pace.draw()
-            self._shelves.sync(shelf, last)
-            self._synced[shelf] = max(self._synced[shelf], wanted)
-            self._new = {d: n for d, n in self._new.items() if n > self._synced[d[0]]}
+    def _flush(self, digest: bytes) -> Call:
+        """Flush a pending chunk. Time passes before each step, so faults can strike there."""
+        for step in self._staging.flush_steps():
+            if self._staging.is_pending(digest):
+                yield self._process.pace.draw()
+                step()
+
+    def _flush_overdue(self, digest: bytes) -> None:
+        if self._staging.is_pending(digest):
+            self._give(self._flush(digest))
 
     def _read(self, digest: bytes, start: int, stop: int | None) -> Call:
         yield self._process.pace.draw()
+        self.sync([digest])
         data = self._shelves.live.get(digest)
         if data is None:
             raise MissingChunks((digest,))
@@ -273,7 +317,7 @@ class SimChunks:
             return verify(digest, data)[start:stop]
         except Corrupt:
             # `FileChunks` also takes a corrupt chunk away.
-            self.delete(digest)
+            self.set_aside(digest)
             raise
 
     def _names(self, first: int) -> Call:
@@ -327,6 +371,7 @@ class SimChunks:
 
     def _look_for_the_end(self) -> None:
         if self._stopped is not None and not self._open and not self._stopped.called:
+            self._staging.sync_all()
             self._stopped.callback(None)
 
 

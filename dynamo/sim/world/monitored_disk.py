@@ -99,7 +99,7 @@ class _MonitoredChunks(SimChunks):
             raise StorageFault(f"A chunk file cannot be read ({READ_ERROR}).")
         return (yield from super()._read(digest, start, stop))
 
-    def _write(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
+    def _write(self, digest: bytes, data: bytes, uses_reserve: bool, defers_sync: bool) -> Call:
         if digest in self._drive.unreadable and digest in self._shelves.live:
             raise StorageFault(f"A chunk file cannot be replaced ({READ_ERROR}).")
-        return (yield from super()._write(digest, data, uses_reserve))
+        return (yield from super()._write(digest, data, uses_reserve, defers_sync))

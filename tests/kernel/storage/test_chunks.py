@@ -15,10 +15,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
+from dynamo.kernel.storage.disk import bulk_sync
 from dynamo.kernel.storage.disk import chunks as chunks_module
 from dynamo.kernel.storage.disk import files as files_module
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
-from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
 from tests.support.memory_chunks import MemoryChunks
@@ -110,15 +110,17 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
     Otherwise a record of another client with the same bytes could name it, and outlive it.
     """
     chunks, digest = FileChunks(tmp_path / "chunks", run_here), digest_of(WHOLE)
-    sync, seen, broken = sync_directory, list[tuple[bool, bool]](), True
+    sync, seen, broken = bulk_sync._fsync, list[tuple[bool, bool]](), True
 
     def look(path: str) -> None:
+        if not os.path.isdir(path):
+            return
         seen.append((file_of(tmp_path / "chunks", digest).exists(), chunks.has(digest)))
         if broken:
             raise OSError(errno.EIO, "The disk is ill")
         sync(path)
 
-    monkeypatch.setattr(chunks_module, "sync_directory", look)
+    monkeypatch.setattr(bulk_sync, "_fsync", look)
     with pytest.raises(StorageFault):
         result(chunks.write(digest, WHOLE))
     assert not chunks.has(digest)
@@ -133,7 +135,7 @@ def test_a_start_syncs_the_chunks_that_a_killed_process_has_left(tmp_path, monke
     FileChunks(tmp_path, run_here)
     path, synced = file_of(tmp_path, digest_of(WHOLE)), []
     path.write_bytes(WHOLE)
-    monkeypatch.setattr(chunks_module, "sync_directory", synced.append)
+    monkeypatch.setattr(bulk_sync, "_fsync", synced.append)
     assert FileChunks(tmp_path, run_here).has(digest_of(WHOLE))
     assert synced == [str(path.parent)]
 

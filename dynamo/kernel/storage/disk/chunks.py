@@ -1,50 +1,46 @@
-"""Chunks: immutable pieces of file contents, each named by the blake3 digest of its bytes.
+"""The chunk store: immutable pieces of file content, addressed by their BLAKE3 digest.
 
-- Bytes that do not match their name are neither stored nor served.
-- When `write` has succeeded, the chunk survives a power cut. This also holds if another writer
-  stored it a moment ago.
-- A reader never sees part of a chunk. If the disk is full, nothing remains of a chunk that did not
-  fit.
-- Two writers of one chunk cannot conflict, because the name determines the bytes.
-- If a read finds a chunk corrupt, it moves the chunk to `quarantine/` for inspection. The chunk
-  then counts as missing and is fetched from another node. Writing a corrupt chunk again repairs it
-  too. A file that the disk cannot read stays in its place until then, because the fault may pass.
+- Data that does not match its digest is neither stored nor served.
+- A chunk that `has` reports survives a power failure.
+- A reader never sees a partial chunk, and a write to a full disk leaves nothing behind.
+- A read moves a corrupt chunk to `quarantine/`. The chunk then counts as missing, and is fetched
+  from another node. A file with read errors stays in place, because they may be transient.
 
-A chunk is the file `xx/DIGEST`, where `xx` are the first two hex digits of its digest. It is made
-in `tmp/` by write, fsync, rename, and fsync of the directory. Pillai et al., "All file systems are
-not created equal" (2014), say why each step is needed. `delete` does not sync. If a deleted chunk
-comes back after a crash, `dynamo.kernel.repair.chunk_sweep.ChunkSweep` removes it.
-
-`dynamo.kernel.storage.disk.chunk_files` says what is in the file.
+A chunk is the file `xx/DIGEST`, where `xx` is the digest's first byte. `chunk_files` defines its
+format, and `staging` makes it durable. Deletes are not synced: if a crash brings a file back,
+`dynamo.kernel.repair.chunk_sweep` removes it.
 """
 
 from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 from typing import NamedTuple, Protocol
 
+import attrs
 from blake3 import blake3
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunk_files
+from dynamo.kernel.storage.disk.bulk_sync import BulkSync
+from dynamo.kernel.storage.disk.chunk_directories import NAMES, ChunkDirectories, parse_digest
 from dynamo.kernel.storage.disk.files import (
     BAD_SECTOR,
     bytes_free,
     is_full,
     remedy,
-    write_durably,
+    write_file,
 )
 from dynamo.kernel.storage.disk.path_checks import Folders
-from dynamo.kernel.storage.disk.quarantine import UNCLAIMED
+from dynamo.kernel.storage.disk.quarantine import UNCLAIMED, has_entries
+from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunks, read_ahead
-from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.worker_threads import Run
 
 DIGEST_BYTES = 32
@@ -84,14 +80,24 @@ class Chunks(Protocol):
     """If this is set, new chunks may be compressed. It is awaited before the first one is."""
 
     def write(
-        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+        self,
+        digest: bytes,
+        data: bytes,
+        *,
+        is_verified: bool = False,
+        uses_reserve: bool = False,
+        defers_sync: bool = False,
     ) -> Deferred[None]:
-        """Store a chunk durably, if it is not there yet.
+        """Store a chunk durably, replacing a corrupt copy. Concurrent writes share their syncs.
 
-        The Deferred fails with `Corrupt` if `data` does not match `digest`, and with `StorageFull`
-        if there is no room. `is_verified` says that the caller has computed one from the other.
-        `uses_reserve` allows half of the reserved space, for work that frees at least as much.
+        Fails with `Corrupt` if `data` does not match `digest` (unchecked if `is_verified`), or with
+        `StorageFull`. `uses_reserve` allows half of the reserved space, for work that frees at
+        least as much. With `defers_sync`, a new chunk may only be staged: it can still be lost, and
+        `has` does not report it before a `sync`.
         """
+
+    def sync(self, digests: Iterable[bytes]) -> None:
+        """Make those of the chunks durable that are staged. Blocks, and raises `StorageFault`."""
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
         """Return how many bytes `write` can still store, or None if no limit is known. Blocks."""
@@ -102,6 +108,7 @@ class Chunks(Protocol):
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         """Return the bytes of a chunk, or those from `start` up to `stop`.
 
+        A staged chunk is synced first, because peers drop their copy after a successful read.
         All of a chunk is verified by its name. With a `stop`, the checksums of the blocks in the
         range may do instead, which is quicker. Damage outside that range may go unnoticed.
 
@@ -124,60 +131,43 @@ class Chunks(Protocol):
         """Take the chunk out of use, if it exists, and keep its bytes."""
 
     def count(self, first: int) -> Deferred[list[bytes]]:
-        """Return `names(first)`, and let `bytes_used` include these chunks from now on.
+        """Return `names(first)`, and correct `bytes_used` from the sizes of these files."""
 
-        Call this once for each first byte after the start, for there may be millions of files.
-        """
+    def next_count(self) -> int | None:
+        """Return the first byte that was counted longest ago, or None if all need a `count`."""
 
     def bytes_used(self) -> int:
-        """Return the bytes of all chunks that `count` has counted, and of their later changes."""
+        """Return the total size of the chunk files. It is too low while `next_count` is None."""
 
 
-class _ChunkDirectory:
-    """A directory of chunks that knows which of its names are durable.
+@attrs.frozen
+class _LocalFiles:
+    """The `StagedFiles` of a real disk."""
 
-    Writers that come at the same time share one fsync.
-    """
+    directories: ChunkDirectories
+    folders: Folders
+    bulk: BulkSync
+    syncs: SyncTimes
 
-    def __init__(self, path: str) -> None:
-        self.path = path
-        self.naming = threading.Lock()
-        self._syncing = threading.Lock()
-        self.named = 1
-        """The number of renames into this directory. It starts at 1 with nothing synced, because an
-        earlier process may have died before its fsync."""
-        self.new: dict[bytes, int] = {}
-        """The chunks whose names may not be durable yet, each with its value of `named`."""
-        self._synced = 0
-        """The value of `named` that the last fsync covers."""
-        self.uncounted: set[bytes] | None = None
-        """The chunks whose sizes are not counted yet, or None if that are all."""
+    def sync_data(self, chunks: Sequence[StagedChunk]) -> None:
+        with _translating_write_errors():
+            self.bulk.sync([chunk.path for chunk in chunks if not chunk.is_synced])
 
-    def is_counted(self, digest: bytes) -> bool:
-        """Return True if a change of this chunk changes the count. The caller holds `naming`."""
-        return self.uncounted is not None and digest not in self.uncounted
+    def rename(self, chunk: StagedChunk) -> None:
+        add = partial(self.directories.of(chunk.digest).add, chunk.digest, chunk.path, chunk.size)
+        with _translating_write_errors():
+            self.folders.call_restoring(add)
 
-    def rename(self, temp: str, path: str, digest: bytes) -> None:
-        """Move a finished chunk to its place. The caller holds `naming`."""
-        self.new[digest] = self.named + 1  # Must be set before `has` can find the file.
-        try:
-            os.rename(temp, path)
-        except BaseException:
-            del self.new[digest]
-            raise
-        self.named += 1
+    def sync_names(self, digests: Sequence[bytes]) -> None:
+        paths = {self.directories.of(digest).path for digest in digests}
+        with _translating_write_errors():
+            self.bulk.sync(paths, self.syncs)
+            self.folders.wait_until_durable()
+            self.folders.check()
 
-    def sync(self) -> None:
-        """Return when every name that was given before this call is durable."""
-        wanted = self.named
-        with self._syncing:
-            if self._synced >= wanted:
-                return
-            covered = self.named
-            sync_directory(self.path)
-            self._synced = covered
-            with self.naming:
-                self.new = {name: count for name, count in self.new.items() if count > covered}
+    def unlink(self, chunk: StagedChunk) -> None:
+        with suppress(OSError):  # The next startup empties `tmp/`.
+            os.unlink(chunk.path)
 
 
 class FileChunks:
@@ -203,20 +193,18 @@ class FileChunks:
         self._reserve_bytes = reserve_bytes
         self._temp = os.path.join(self._directory, "tmp")
         self._quarantine = os.path.join(self._directory, "quarantine")
-        self._shelves = [
-            _ChunkDirectory(os.path.join(self._directory, f"{number:02x}")) for number in range(256)
-        ]
+        self._directories = ChunkDirectories(self._directory)
         self._unclaimed = os.path.join(self._directory, UNCLAIMED)
         self.syncs = SyncTimes()
         self.is_doubted = False
         self.before_compressing: Callable[[], Deferred[None]] | None = None
         self._compresses = False
         self._numbers = count()
-        self._used = 0
-        self._adding = threading.Lock()
-        names = ("tmp", "quarantine", *(f"{number:02x}" for number in range(256)))
+        self._writing = [threading.Lock() for _ in NAMES]
+        """Serializes writers of the same chunk, so that an intact file is never replaced."""
         try:
-            self.folders = Folders(self._directory, names)
+            self.folders = Folders(self._directory, ("tmp", "quarantine", *NAMES))
+            self._bulk = BulkSync(self._directory)
         except OSError as error:
             raise StorageFault(
                 f"{error.filename or self._directory} cannot be used ({error.strerror}). "
@@ -225,28 +213,61 @@ class FileChunks:
         with suppress(OSError):
             for unfinished in os.listdir(self._temp):
                 os.unlink(os.path.join(self._temp, unfinished))
-        # `has` vouches for the chunks of an earlier process, which may have died before its fsync.
-        for shelf in self._shelves:
-            with suppress(OSError), os.scandir(shelf.path) as files:
-                if next(files, None) is not None:
-                    shelf.sync()
+        self._files = _LocalFiles(self._directories, self.folders, self._bulk, self.syncs)
+        self._staging = StagingArea(self._files)
+        # The previous process may have died between a rename and its sync.
+        with suppress(OSError):
+            self._bulk.sync([d.path for d in self._directories.all if has_entries(d.path)])
 
     def doubt(self) -> None:
         """Set `is_doubted` at a start, and bring back the chunks that were set aside."""
         self.is_doubted = True
+        self._directories.next_count = None
         with suppress(OSError):
             for name in os.listdir(self._unclaimed):
-                if (digest := _named_by(name)) is not None and not self.has(digest):
+                if (digest := parse_digest(name)) is not None and not self.has(digest):
                     os.rename(os.path.join(self._unclaimed, name), self._path(digest))
 
     def write(
-        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+        self,
+        digest: bytes,
+        data: bytes,
+        *,
+        is_verified: bool = False,
+        uses_reserve: bool = False,
+        defers_sync: bool = False,
     ) -> Deferred[None]:
-        write = partial(self._write, digest, data, is_verified, uses_reserve)
+        write = partial(self._write, digest, data, is_verified, uses_reserve, defers_sync)
         if self.before_compressing is None or self._compresses:
-            return self._run(write)
-        begun = Deferred.fromCoroutine(self._begin_compressing(digest, data))
-        return begun.addCallback(lambda _: self._run(write))
+            written = self._run(write)
+        else:
+            begun = Deferred.fromCoroutine(self._begin_compressing(digest, data))
+            written = begun.addCallback(lambda _: self._run(write))
+        return written.addCallback(self._queue_flush)
+
+    def _queue_flush(self, chunk: StagedChunk | None) -> Deferred[None] | None:
+        """Queue a chunk's flush behind the waiting writes, so that it covers them too."""
+        return None if chunk is None else self._run(partial(self._flush, chunk))
+
+    def _flush(self, chunk: StagedChunk) -> None:
+        self.sync([chunk.digest])
+        if chunk.fault is not None:  # The flush of another thread has failed.
+            raise chunk.fault
+
+    def sync(self, digests: Iterable[bytes]) -> None:
+        self._staging.sync(digests)
+
+    def maintain(self) -> None:
+        """Save the byte counts, and flush the chunks of stalled uploads. Call this periodically."""
+        self._directories.save_usage()
+        self._staging.sync_overdue()
+
+    def close(self) -> None:
+        """Flush, and save the byte counts. Call this after all other threads have ended."""
+        with suppress(StorageFault):  # No record references a staged chunk.
+            self._staging.sync_all()
+        self._directories.save_usage()
+        self._bulk.close()
 
     async def _begin_compressing(self, digest: bytes, data: bytes) -> None:
         """Compress chunks from now on, if this one is worth it."""
@@ -266,40 +287,34 @@ class FileChunks:
         return self._run(read).addCallback(_noted, self._warm, digest)
 
     def names(self, first: int) -> Deferred[list[bytes]]:
-        return self._run(partial(self._names, first))
+        return self._run(self._directories.all[first].digests)
 
     def has(self, digest: bytes) -> bool:
-        # The order matters. A new chunk is in `new` before its file exists.
+        # The order matters. A name counts as unsynced before the file appears.
         found = os.access(self._path(digest), os.F_OK)  # Cheaper than `os.path.exists`.
-        return found and digest not in self._shelves[digest[0]].new
+        return found and not self._staging.has_unsynced_name(digest)
 
     def delete(self, digest: bytes) -> None:
+        self._staging.discard(digest)
         self._remove(digest, None)
 
     def set_aside(self, digest: bytes) -> None:
         self._remove(digest, self._unclaimed)
 
     def _remove(self, digest: bytes, folder: str | None) -> None:
-        """Move a chunk to a folder, or delete it without one."""
-        path = self._path(digest)
-        with self._shelves[digest[0]].naming:
-            size = _size(path)
-            if size is None:
-                return
-            try:
-                if folder is None:
-                    os.unlink(path)
-                else:
-                    _move(path, folder)
-            except OSError as error:
-                raise StorageFault(f"A chunk cannot be removed: {error.strerror}") from error
-            self._add(digest, -size)
+        try:
+            self._directories.of(digest).remove(digest, folder)
+        except OSError as error:
+            raise StorageFault(f"A chunk cannot be removed: {error.strerror}") from error
 
     def count(self, first: int) -> Deferred[list[bytes]]:
-        return self._run(partial(self._count, first))
+        return self._run(partial(self._directories.count, first))
+
+    def next_count(self) -> int | None:
+        return self._directories.next_count
 
     def bytes_used(self) -> int:
-        return self._used
+        return self._directories.bytes_used() + self._staging.bytes_staged
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
         try:
@@ -313,56 +328,57 @@ class FileChunks:
             return ChunkSize(os.fstat(handle).st_size, chunk_files.content_bytes(handle, digest))
         return ChunkSize()
 
-    def _write(self, digest: bytes, data: bytes, is_verified: bool, uses_reserve: bool) -> None:
+    def _write(
+        self, digest: bytes, data: bytes, is_verified: bool, uses_reserve: bool, defers_sync: bool
+    ) -> StagedChunk | None:
+        """Stage a chunk unless it is stored. Return it if the writer must wait for its flush."""
         if not is_verified:
             verify(digest, data)
-        try:
+        staging, path = self._staging, self._path(digest)
+        with self._writing[digest[0]], _translating_write_errors():
             self.folders.check()
-            try:
-                self._store(digest, data, uses_reserve)
-            except FileNotFoundError:
-                self.folders.restore()
-                self._store(digest, data, uses_reserve)
-            self.folders.wait_until_durable()
-        except OSError as error:
-            raise _write_fault(error) from error
+            chunk = staging.get(digest)
+            if os.access(path, os.F_OK):
+                if _holds(path, digest, data):
+                    self.sync([digest])
+                    return None
+                defers_sync = False  # Until it is replaced, `has` reports the corrupt file.
+            chunk = chunk or self._stage(digest, data, uses_reserve)
+        if not (defers_sync and self._bulk.has_syncfs) or staging.is_failing:
+            return chunk
+        if staging.is_full:
+            self._flush(chunk)
+        return None
 
-    def _store(self, digest: bytes, data: bytes, uses_reserve: bool) -> None:
-        shelf = self._shelves[digest[0]]
-        if not _holds(self._path(digest), digest, data):
-            self._place(shelf, digest, data, uses_reserve)
-        self.syncs.measure(shelf.sync)
-
-    def _place(
-        self, shelf: _ChunkDirectory, digest: bytes, data: bytes, uses_reserve: bool
-    ) -> None:
-        """Write the chunk's file, complete or not at all."""
-        path = self._path(digest)
-        temp = os.path.join(self._temp, f"{os.path.basename(path)}.{next(self._numbers)}")
+    def _stage(self, digest: bytes, data: bytes, uses_reserve: bool) -> StagedChunk:
         compressed = chunk_files.compress(digest, data) if self._compresses else None
-        stored = compressed or data
-        self._check_room(len(stored), self._kept_free(uses_reserve))
+        stored, fault_before = compressed or data, self._staging.last_fault
+        path = f"{self._temp}/{digest.hex()}.{next(self._numbers)}"
+        # Without `syncfs`, each file needs its own sync. The writers can do those in parallel.
+        chunk = StagedChunk(digest, path, len(stored), is_synced=not self._bulk.has_syncfs)
+
+        def write() -> None:
+            self._check_room(chunk.size, self._kept_free(uses_reserve))
+            write_file(path, stored, sync=chunk.is_synced)
+
         try:
-            write_durably(temp, stored)
-            if compressed is None:
-                chunk_files.note_checksums(temp, digest, data)
-            with shelf.naming:
-                replaced = _size(path) or 0
-                shelf.rename(temp, path, digest)
-                self._add(digest, len(stored) - replaced)
+            self.folders.call_restoring(write)
         except BaseException:
-            if os.path.exists(temp):
-                os.unlink(temp)
+            self._files.unlink(chunk)
             raise
+        if compressed is None:
+            chunk_files.note_checksums(path, digest, data)
+        return self._staging.add(chunk, fault_before)
 
     def _read(self, digest: bytes, start: int, stop: int | None) -> bytes:
+        self.sync([digest])
         path = self._path(digest)
         try:
             try:
                 return _read_file(path, digest, start, stop)
             except Corrupt:
                 # A writer may have repaired the chunk since. With the lock held, none can.
-                with self._shelves[digest[0]].naming:
+                with self._directories.of(digest).lock:
                     return self._verify_or_set_aside(digest, path)[start:stop]
         except FileNotFoundError:
             self.folders.check()  # A disk that is not mounted cannot tell what it has.
@@ -381,20 +397,9 @@ class FileChunks:
         try:
             return _read_file(path, digest)
         except Corrupt:
-            size = _size(path) or 0
             with suppress(OSError):  # Otherwise it stays until a good copy replaces it.
-                _move(path, self._quarantine)
-                self._add(digest, -size)
+                self._directories.of(digest).remove(digest, self._quarantine)
             raise
-
-    def _names(self, first: int) -> list[bytes]:
-        try:
-            found = [_named_by(name) for name in os.listdir(self._shelves[first].path)]
-        except (FileNotFoundError, NotADirectoryError):
-            return []
-        except OSError as error:
-            raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error
-        return sorted(digest for digest in found if digest is not None)
 
     def _kept_free(self, uses_reserve: bool) -> int:
         return self._reserve_bytes // 2 if uses_reserve else self._reserve_bytes
@@ -419,24 +424,7 @@ class FileChunks:
             raise _write_fault(error) from error
 
     def _path(self, digest: bytes) -> str:
-        return f"{self._shelves[digest[0]].path}/{digest.hex()}"
-
-    def _count(self, first: int) -> list[bytes]:
-        shelf = self._shelves[first]
-        with shelf.naming:
-            names = self._names(first)
-            shelf.uncounted = set(names)
-        for digest in names:
-            with shelf.naming:
-                shelf.uncounted.discard(digest)
-                self._add(digest, _size(self._path(digest)) or 0)
-        return names
-
-    def _add(self, digest: bytes, change: int) -> None:
-        """Change the bytes used, because a chunk has changed. The caller holds `naming`."""
-        if self._shelves[digest[0]].is_counted(digest):
-            with self._adding:
-                self._used += change
+        return self._directories.of(digest).path_of(digest)
 
 
 def _noted(data: bytes, warm: WarmChunks, digest: bytes) -> bytes:
@@ -472,9 +460,12 @@ def _read_all(handle: int) -> bytes:
     return stored
 
 
-def _move(path: str, folder: str) -> None:
-    os.makedirs(folder, exist_ok=True)
-    os.rename(path, os.path.join(folder, os.path.basename(path)))
+@contextmanager
+def _translating_write_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _write_fault(error) from error
 
 
 def _write_fault(error: OSError) -> StorageFault:
@@ -490,20 +481,3 @@ def _holds(path: str, digest: bytes, data: bytes) -> bool:
             return chunk_files.content_of(digest, file.readall()) == data
     except OSError:
         return False
-
-
-def _size(path: str) -> int | None:
-    try:
-        return os.stat(path).st_size
-    except OSError:
-        return None
-
-
-def _named_by(name: str) -> bytes | None:
-    """Return the digest in a file name, or None if the file is not a chunk."""
-    if len(name) != 2 * DIGEST_BYTES or name.lower() != name:
-        return None
-    try:
-        return bytes.fromhex(name)
-    except ValueError:
-        return None

@@ -172,6 +172,7 @@ class LocalDisk:
             store_fault.raiseException()
         # On a full disk the next check fails, and people want to see how full it is.
         self.health.space = space = self._space()
+        self.chunks.maintain()
         # With a quota, the free space of the disk does not tell if a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.full else 1)
         if space.free < RESERVE_BYTES + PROBE_BYTES:
@@ -195,4 +196,5 @@ class LocalDisk:
 
     def stop(self) -> Deferred[None]:
         stopped = gatherResults([self._chunk_threads.stop(), self._writer.stop()])
+        stopped.addCallback(lambda _: self.chunks.close())
         return stopped.addCallback(lambda _: self._write_label())

@@ -29,8 +29,10 @@ DIRECT_BYTES_MIN = 128 << 10
 """Below this size a write through the page cache is cheaper than a direct one."""
 
 O_DIRECT: int = getattr(os, "O_DIRECT", 0)
-IN_PLACE = (0xEF53, 0x58465342, 0x01021994)
-"""The numbers by which Linux names ext4, XFS and tmpfs. They change a file where it lies."""
+EXT4, XFS, BTRFS, TMPFS = 0xEF53, 0x58465342, 0x9123683E, 0x01021994
+"""File system types, as `statfs` reports them on Linux."""
+
+IN_PLACE = (EXT4, XFS, TMPFS)
 
 _BAD_SECTOR_NAMES = ("EIO", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN", "EINTEGRITY")
 BAD_SECTOR = tuple(getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name))
@@ -59,12 +61,17 @@ def remedy(code: int | None) -> str:
     return "look for errors of its disk in the system's log"
 
 
-def writes_in_place(path: str) -> bool:
-    """Return True if this file system is known to need no room for changing a part of a file."""
+def file_system_type(path: str) -> int | None:
+    """Return the Linux type of the file system that holds `path`, or None if it is unknown."""
     if sys.platform != "linux":
-        return False
-    found = (ctypes.c_long * 32)()  # A `struct statfs`, which begins with the type.
-    return _system.statfs(os.fsencode(path), found) == 0 and found[0] in IN_PLACE
+        return None
+    found = (ctypes.c_ulong * 32)()  # A `struct statfs`, which begins with the type.
+    return int(found[0]) if _system.statfs(os.fsencode(path), found) == 0 else None
+
+
+def writes_in_place(path: str) -> bool:
+    """Return True if this file system is known to overwrite data without allocating space."""
+    return file_system_type(path) in IN_PLACE
 
 
 def allocate_behind(path: str, start: int, size: int) -> bool:
@@ -117,8 +124,8 @@ def make_private_folder(path: str) -> None:
             os.chmod(path, mode & ~stat.S_IRWXO)
 
 
-def write_durably(path: str, data: bytes) -> None:
-    """Write a file, or replace its bytes. Return when they are on disk.
+def write_file(path: str, data: bytes, *, sync: bool) -> None:
+    """Create or overwrite a file. With `sync`, its data is durable on return.
 
     Large files bypass the page cache (O_DIRECT). Copying them there costs several times as much as
     the write, and displaces files that are read. If the file system does not support this, the
@@ -126,19 +133,22 @@ def write_durably(path: str, data: bytes) -> None:
     """
     if len(data) >= DIRECT_BYTES_MIN and O_DIRECT:
         try:
-            _write(path, data, _fill_direct, O_DIRECT)
+            _write(path, data, _fill_direct, O_DIRECT, sync)
             return
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-    _write(path, data, _fill, 0)
+    _write(path, data, _fill, 0, sync)
 
 
-def _write(path: str, data: bytes, fill: Callable[[int, bytes], None], flags: int) -> None:
+def _write(
+    path: str, data: bytes, fill: Callable[[int, bytes], None], flags: int, sync: bool
+) -> None:
     handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | flags, 0o600)
     try:
         fill(handle, data)
-        os.fsync(handle)
+        if sync:
+            os.fsync(handle)
     finally:
         os.close(handle)
 

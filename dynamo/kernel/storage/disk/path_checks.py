@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
 
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.files import is_full
@@ -82,6 +83,14 @@ class Folders:
             if not self._are_all_there():
                 self.restored += 1
                 self._make()
+
+    def call_restoring(self, operation: Callable[[], None]) -> None:
+        """Run a file operation. If a directory is missing, recreate it and retry once."""
+        try:
+            operation()
+        except FileNotFoundError:
+            self.restore()
+            operation()
 
     def wait_until_durable(self) -> None:
         """Return when no other thread is about to sync a folder that it has just made."""

@@ -17,7 +17,7 @@ from contextlib import suppress
 from dynamo.kernel.storage.disk.files import (
     allocate_behind,
     bytes_free,
-    write_durably,
+    write_file,
     writes_in_place,
 )
 from dynamo.runtime.atomic_file import sync_directory
@@ -54,7 +54,7 @@ class HeldRoom:
                 if not is_whole and bytes_free(self._folder) >= PIECE_BYTES + self._spare:
                     os.makedirs(os.path.dirname(piece), exist_ok=True)
                     # Some file systems need no room for bytes that they can compress.
-                    write_durably(piece, os.urandom(PIECE_BYTES))
+                    write_file(piece, os.urandom(PIECE_BYTES), sync=True)
 
     def release(self) -> bool:
         """Give a piece of the ballast to the file system. Return False if none is left."""

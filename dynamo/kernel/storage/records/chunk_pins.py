@@ -99,6 +99,11 @@ class ChunkUses:
         return bool(self._readers or self._kept)
 
     @property
+    def may_drop_uploads(self) -> bool:
+        """True if uploads pin so many chunks that their oldest pins may have been evicted."""
+        return self._upload_uses > self.uploads_max // 2
+
+    @property
     def has_readers(self) -> bool:
         """Return True if a download is under way."""
         return bool(self._readers)

@@ -158,6 +158,7 @@ def require_chunks(chunks: Chunks, effects: CommitEffects, old: Record, new: Rec
     """
     if not any(map(_CHUNKS, new.versions)):
         return
+    chunks.sync(chain(*new.chunk_lists()))
     counted = [] if effects.pending is None else effects.pending.chunks
     if new.chunk_lists() in (counted, old.chunk_lists()):
         return

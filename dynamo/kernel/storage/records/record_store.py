@@ -7,13 +7,13 @@ Their Deferreds fire when the data is on disk, and the node's memory agrees with
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList, DeferredLock, succeed
+from twisted.internet.defer import Deferred, DeferredList, DeferredLock, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, StorageFull
@@ -367,8 +367,21 @@ class RecordStore(RecordReader):
         # In a small store, most folders with chunks are empty.
         return self.preloader.call(look) if digests else succeed([])
 
-    def missing_chunks(self, digests: Iterable[bytes]) -> tuple[bytes, ...]:
-        """Return those of the chunks that are not on this disk."""
+    def is_referenced(self, digest: bytes) -> Deferred[bool]:
+        """Check whether a committed row references a chunk. Only a slow disk needs a thread."""
+
+        def look_up() -> bool:
+            return chunk_references.references(self.engine.view(), digest) > 0
+
+        if self.preloader.is_needed:
+            return self.preloader.call(look_up)
+        began, found = self.preloader.seconds(), maybeDeferred(look_up)
+        self.preloader.note_read(began)
+        return found
+
+    def missing_chunks(self, digests: Collection[bytes]) -> tuple[bytes, ...]:
+        """Return the chunks that are not on this disk. Blocks until the others are durable."""
+        self.chunks.sync(digests)
         return tuple([digest for digest in digests if not self.chunks.has(digest)])
 
     # Commits.

@@ -17,7 +17,7 @@ import attrs
 
 from dynamo.errors import Corrupt, StorageFull
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.files import bytes_free, is_full, write_durably
+from dynamo.kernel.storage.disk.files import bytes_free, is_full, write_file
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
@@ -92,9 +92,9 @@ def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
         losses = _rebuild(data, work, given)
         told, is_loss = _summary(losses, given, aside, data.exists())
         aside.mkdir()
-        write_durably(str(aside / REPORT), f"{told}\n".encode())
+        write_file(str(aside / REPORT), f"{told}\n".encode(), sync=True)
         if is_loss:
-            write_durably(str(aside / LOST_FILES), _names(losses).encode())
+            write_file(str(aside / LOST_FILES), _names(losses).encode(), sync=True)
         _swap(data, work / DATA_FILE, aside / DATA_FILE)
     except (StorageFull, OSError) as error:
         if isinstance(error, OSError) and not is_full(error.errno):

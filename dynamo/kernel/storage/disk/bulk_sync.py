@@ -1,0 +1,82 @@
+"""Syncs many files of one file system with a single `syncfs`, where that is safe and cheap."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import weakref
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from operator import call
+
+from dynamo.kernel.storage.disk.files import BTRFS, EXT4, TMPFS, XFS, file_system_type
+from dynamo.kernel.storage.disk.sync_latency import SyncTimes
+
+LINUX_MIN = (5, 17)
+"""Earlier kernels do not report all errors of `syncfs`."""
+
+FILE_SYSTEMS = (EXT4, XFS, BTRFS, TMPFS)
+"""On others, such as FUSE, `syncfs` may return before the data is durable."""
+
+PATHS_MIN = 3
+"""Fewer paths are synced individually, so that a small upload never waits for unrelated data."""
+
+DIRTY_BYTES_MAX = 256 << 20
+"""`syncfs` also writes back the data of other programs. With more than this in the page cache, a
+hard disk is faster at syncing a group file by file."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class BulkSync:
+    """Syncs files and directories on the file system of `directory`, one call at a time."""
+
+    def __init__(self, directory: str) -> None:
+        self.has_syncfs = has_reliable_syncfs(directory)
+        # `syncfs` reports the write errors that occurred since its descriptor was opened.
+        self._handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self.close = weakref.finalize(self, os.close, self._handle)
+
+    def sync(self, paths: Collection[str], times: SyncTimes | None = None) -> None:
+        """Make those of the paths durable that still exist. Raises `OSError`.
+
+        `times` records the latency of each system call.
+        """
+        measure = call if times is None else times.measure
+        if self.has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= DIRTY_BYTES_MAX:
+            measure(partial(syncfs, self._handle))
+            return
+        for path in paths:
+            with suppress(FileNotFoundError):
+                measure(partial(_fsync, path))
+
+
+def has_reliable_syncfs(directory: str) -> bool:
+    release = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+    return file_system_type(directory) in FILE_SYSTEMS and release >= LINUX_MIN
+
+
+def dirty_bytes() -> int:
+    """Return the size of this machine's unwritten page cache, or 0 if it is unknown."""
+    with suppress(OSError), open("/proc/meminfo", "rb", buffering=0) as file:
+        sizes = re.findall(rb"\n(?:Dirty|Writeback): +(\d+)", file.read(4096))
+        return 1024 * sum(map(int, sizes))
+    return 0
+
+
+def syncfs(handle: int) -> None:
+    """Sync the file system of an open directory. Raises `OSError`."""
+    if _libc.syncfs(handle):
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    os.utime(handle)  # Fails if an error made the file system read-only, which `syncfs` ignores.
+
+
+def _fsync(path: str) -> None:
+    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(handle)
+    finally:
+        os.close(handle)

@@ -1,0 +1,139 @@
+"""The 256 directories `xx/` that hold chunk files, and the bytes used in each.
+
+The byte counts are saved in an extended attribute of their parent, so that startup need not scan
+the files. They only feed a metric. A crash loses the last seconds of changes, until
+`dynamo.kernel.repair.chunk_sweep` counts the affected directories again.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+import sys
+import threading
+from contextlib import suppress
+
+from dynamo.errors import StorageFault
+
+NAMES = tuple(f"{number:02x}" for number in range(256))
+USAGE_ATTRIBUTE = "user.usage"
+
+_USAGE = struct.Struct("<B256q")
+"""The next directory to count, and the bytes in each directory."""
+
+_CHUNK_NAME = re.compile("[0-9a-f]{64}")
+
+
+class ChunkDirectory:
+    """The chunk files whose digests share their first byte. Thread-safe."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self.lock = threading.RLock()
+        """Held while a file is added or removed."""
+        self.bytes_used: int | None = None
+        self._changed: dict[bytes, int] | None = None
+        """During a count: the new sizes of the files that changed since it began."""
+
+    def path_of(self, digest: bytes) -> str:
+        return f"{self.path}/{digest.hex()}"
+
+    def add(self, digest: bytes, source: str, size: int) -> None:
+        """Move a file into this directory, replacing any old one. Raises `OSError`."""
+        path = self.path_of(digest)
+        with self.lock:
+            replaced = _size(path) or 0
+            os.rename(source, path)
+            self._resize(digest, replaced, size)
+
+    def remove(self, digest: bytes, move_to: str | None = None) -> None:
+        """Delete a file if it exists, or move it to another directory. Raises `OSError`."""
+        path = self.path_of(digest)
+        with self.lock:
+            if (size := _size(path)) is None:
+                return
+            if move_to is None:
+                os.unlink(path)
+            else:
+                os.makedirs(move_to, exist_ok=True)
+                os.rename(path, os.path.join(move_to, digest.hex()))
+            self._resize(digest, size, 0)
+
+    def digests(self) -> list[bytes]:
+        """List the chunks in sorted order. Raises `StorageFault`."""
+        try:
+            return sorted(filter(None, map(parse_digest, os.listdir(self.path))))
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        except OSError as error:
+            raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error
+
+    def count(self) -> list[bytes]:
+        """Recompute `bytes_used` without blocking writers, and return the digests."""
+        changed: dict[bytes, int] = {}
+        self._changed = changed
+        try:
+            sizes = {digest: _size(self.path_of(digest)) or 0 for digest in self.digests()}
+            with self.lock:
+                self.bytes_used = sum((sizes | changed).values())
+            return list(sizes)
+        finally:
+            with self.lock:
+                self._changed = None
+
+    def _resize(self, digest: bytes, old: int, new: int) -> None:
+        if self.bytes_used is not None:
+            self.bytes_used = max(self.bytes_used + new - old, 0)
+        if self._changed is not None:
+            self._changed[digest] = new
+
+
+class ChunkDirectories:
+    """All chunk directories below `root`, with the byte counts that the last process saved."""
+
+    def __init__(self, root: str) -> None:
+        self._root = root
+        self.all = [ChunkDirectory(os.path.join(root, name)) for name in NAMES]
+        self.next_count: int | None = None
+        """The directory that was counted longest ago, or None if any count is unknown."""
+        self._saved = b""
+        with suppress(OSError, struct.error):
+            if sys.platform == "linux":
+                self._saved = os.getxattr(root, USAGE_ATTRIBUTE)
+            self.next_count, *sizes = _USAGE.unpack(self._saved)
+            for directory, size in zip(self.all, sizes, strict=True):
+                directory.bytes_used = size
+
+    def of(self, digest: bytes) -> ChunkDirectory:
+        return self.all[digest[0]]
+
+    def bytes_used(self) -> int:
+        return sum(directory.bytes_used or 0 for directory in self.all)
+
+    def count(self, first: int) -> list[bytes]:
+        digests = self.all[first].count()
+        if all(directory.bytes_used is not None for directory in self.all):
+            self.next_count = (first + 1) % len(self.all)
+        return digests
+
+    def save_usage(self) -> None:
+        """Save the byte counts without a sync, if the file system has extended attributes."""
+        if self.next_count is not None and sys.platform == "linux":
+            usage = _USAGE.pack(self.next_count, *(each.bytes_used for each in self.all))
+            if usage != self._saved:
+                with suppress(OSError):
+                    os.setxattr(self._root, USAGE_ATTRIBUTE, usage)
+                    self._saved = usage
+
+
+def parse_digest(name: str) -> bytes | None:
+    """Return the digest in a file name, or None if the file is not a chunk."""
+    return bytes.fromhex(name) if _CHUNK_NAME.fullmatch(name) else None
+
+
+def _size(path: str) -> int | None:
+    try:
+        return os.stat(path).st_size
+    except OSError:
+        return None
