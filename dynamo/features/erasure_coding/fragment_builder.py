@@ -6,12 +6,13 @@ chunks are pinned like an upload's until the fragment row is committed.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from math import inf
 
 import attrs
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredLock, DeferredSemaphore
+from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore
 
 from dynamo.errors import DynamoError, MissingChunks, NotReady, Overloaded, StorageFull
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader, Readers
@@ -19,6 +20,7 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.stripes import StripeChunk, Stripes
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows
@@ -119,24 +121,58 @@ class Builder:
         build = self.builds[row] = Build(plan, row, fragment, reader, upload, uses_reserve)
         return build
 
-    async def advance(self, build: Build, until: float) -> None:
-        """Work on a build until the given time. Transient read errors preserve its progress."""
+    async def advance(self, builds: Sequence[Build], seconds: float) -> None:
+        """Work on builds for one time slice, then commit all complete ones together.
+
+        A commit costs the same syncs for any number of fragments. So the rest of the slice is spent
+        waiting for the builds of concurrent requests.
+        """
         clock = self.readers.clock
-        build.asked_at = clock.seconds()
+        until = clock.seconds() + seconds
+        writing, others, storing = (Poll[bytes, None](clock) for _ in range(3))
+        for build in dict.fromkeys(builds):
+            build.asked_at = clock.seconds()
+            writing.ask(build.row, Deferred.fromCoroutine(self._write_chunks(build, until)))
+        await writing.wait(seconds)
+        if not any(build.is_complete for build in builds):
+            return
+        for build in list(self.builds.values()):
+            others.ask(build.row, build.turn.run(lambda: None))
+        await others.wait(max(until - clock.seconds(), 0))
+        for build in [each for each in self.builds.values() if each.is_complete]:
+            storing.ask(build.row, Deferred.fromCoroutine(self._finish(build)))
+        await storing.wait(seconds)
+
+    async def _write_chunks(self, build: Build, until: float) -> None:
         async with build.turn, self._slots:
-            try:
-                while not build.is_over and clock.seconds() < until:
+            with self._recording_errors(build):
+                while (
+                    not (build.is_over or build.is_complete)
+                    and self.readers.clock.seconds() < until
+                ):
                     build.error = None
-                    await (self._store(build) if build.is_complete else self._make_next(build))
-            except DynamoError as error:
-                build.error = error
-                if isinstance(error, StorageFull):
-                    self.is_full = True
-                    self._full_until[build.uses_reserve] = clock.seconds() + FULL_S
-                is_passing = isinstance(error, MissingChunks | Overloaded)
-                if build.is_complete or isinstance(error, FileLost) or not is_passing:
-                    self._end(build)
+                    await self._make_next(build)
             if not build.made:
+                self._end(build)
+
+    async def _finish(self, build: Build) -> None:
+        async with build.turn:
+            if not build.is_over:
+                with self._recording_errors(build):
+                    await self._store(build)
+
+    @contextmanager
+    def _recording_errors(self, build: Build) -> Iterator[None]:
+        """Record a failure, and abort the build unless an input was temporarily unavailable."""
+        try:
+            yield
+        except DynamoError as error:
+            build.error = error
+            if isinstance(error, StorageFull):
+                self.is_full = True
+                self._full_until[build.uses_reserve] = self.readers.clock.seconds() + FULL_S
+            is_transient = isinstance(error, MissingChunks | Overloaded)
+            if build.is_complete or isinstance(error, FileLost) or not is_transient:
                 self._end(build)
 
     def drop_unwanted(self) -> None:

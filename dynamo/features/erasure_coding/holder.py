@@ -10,7 +10,6 @@ from functools import partial
 from math import inf
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import BadRequest, DynamoError, NotReady
@@ -30,7 +29,6 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.hosts import spoken_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
-from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
@@ -229,13 +227,9 @@ class Holder:
                 state.answer, state.why = "no", str(error)
 
     async def _build(self, plan: CodePlan, states: list[_FileState]) -> None:
-        clock = self.builder.readers.clock
-        work, until = Poll[bytes, None](clock), clock.seconds() + SLICE_S
         for each in states:
             each.build = self._find_build(plan, each)
-            if each.build is not None:
-                work.ask(each.row, Deferred.fromCoroutine(self.builder.advance(each.build, until)))
-        await work.wait(SLICE_S)
+        await self.builder.advance([each.build for each in states if each.build], SLICE_S)
         for each in states:
             if each.build is None:
                 continue
@@ -260,6 +254,8 @@ class Holder:
 
     async def _confirm(self, op: KeepFragments, states: list[_FileState]) -> None:
         """Confirm the rows that still exist after all previously submitted jobs."""
+        if not states:
+            return
         records = self.plans.records
         for each in states:
             records.watches.key_touched(op.bucket_id, each.file.key)
