@@ -15,7 +15,6 @@ from dynamo.features.erasure_coding.forecasts import Forecasts
 from dynamo.features.erasure_coding.messages import FragmentsReply
 from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.rules.descriptions import (
-    count_spare,
     describe_code,
     describe_file,
     describe_risk,
@@ -40,7 +39,7 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import is_id, record_key
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.kernel.redundancy.rules.shards import Location
+from dynamo.kernel.redundancy.rules.shards import Location, count_spare, group_shards
 from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.json_body import read_json
@@ -344,7 +343,8 @@ def _versions_json(
             shown.copies += [] if is_coded else [name]
     for (_, content), shown in versions.items():
         held = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
-        shown.spare = count_spare([(k, index) for _, k, index in held], len(shown.copies))
+        replicas = {(name, 1, 0) for name in shown.copies}
+        shown.spare = count_spare(group_shards(held | replicas), replies)
         location = located[content]
         if replies.keys() <= location.holdings.keys():  # Release 0.4.0 reports only rows.
             shown.spare = location.spare

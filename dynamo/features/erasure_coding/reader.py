@@ -19,7 +19,6 @@ from dynamo.features.erasure_coding.chunk_lookup import WINDOW
 from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, Stripe
 from dynamo.features.erasure_coding.parity import compute
 from dynamo.features.erasure_coding.plans import Plans
-from dynamo.features.erasure_coding.rules.descriptions import count_spare
 from dynamo.features.erasure_coding.rules.tail_split import locate
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.model.chunk_spans import ChunkSpan
@@ -27,6 +26,7 @@ from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.poll import Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
 from dynamo.kernel.replica.transfer import Fetch
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
@@ -237,7 +237,8 @@ class FragmentReader:
             for stripe in reply.stripes:
                 for chunk in stripe.chunks:
                     self._stripes.setdefault(chunk, {})[stripe] = None
-        self.spare = count_spare((each for reply in found.values() for each in reply.fragments), 0)
+        held = ((name, *each) for name, reply in found.items() for each in reply.fragments)
+        self.spare = count_spare(group_shards(held), found)
         return {reply.layout for reply in found.values()}
 
     async def _gather(

@@ -10,11 +10,12 @@ import pytest
 
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
 from dynamo.features.disks.rules.plan import find_room, find_shares
-from dynamo.features.erasure_coding.rules.descriptions import count_spare, describe_code
+from dynamo.features.erasure_coding.rules.descriptions import describe_code
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, Free
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import CODE, read_code
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
 from dynamo.kernel.ring.ring import Ring, RingMember
 from tests.features.erasure_coding.cluster import BODY, CodedCluster
 
@@ -76,9 +77,13 @@ def test_the_zones_that_a_file_survives_are_those_of_its_real_holders(zones: str
 
 
 def test_fragments_of_different_codes_do_not_add_up() -> None:
-    assert count_spare([(4, 0), (4, 1), (4, 2), (4, 2), (3, 0), (3, 1)], 0) == -1
-    assert count_spare([(4, index) for index in range(6)], 0) == 2
-    assert count_spare([(4, 0), (1, 0)], 2) == 2
+    def spare(*fragments: tuple[int, int]) -> int:
+        held = {f"n{at}": each for at, each in enumerate(fragments)}
+        return count_spare(group_shards((name, *each) for name, each in held.items()), held)
+
+    assert spare((4, 0), (4, 1), (4, 2), (4, 2), (3, 0), (3, 1)) == -1
+    assert spare(*[(4, index) for index in range(6)]) == 2
+    assert spare((4, 0), (1, 0), (1, 0), (1, 0)) == 2
 
 
 def test_a_leave_that_shrinks_the_code_moves_all_and_may_not_fit() -> None:

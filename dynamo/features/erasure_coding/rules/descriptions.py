@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.hosts import host_of, spoken_member
@@ -76,18 +75,6 @@ def list_down(members: Collection[str]) -> str:
 
 def _nodes(count: int) -> str:
     return f"any {count} nodes" if count > 1 else "any one node" if count else "no node"
-
-
-def count_spare(fragments: Iterable[tuple[int, int]], copies: int) -> int:
-    """Return how many more members a file can lose. It is negative if too few are left.
-
-    `fragments` has k and the index of each one that is within reach, and `copies` counts the full
-    copies. A mix of several codes may survive more.
-    """
-    found = list(fragments)
-    different = Counter(k for k, _ in set(found) if k > 1)
-    whole = copies + sum(k == 1 for k, _ in found)
-    return max([whole - 1, *(count - k for k, count in different.items())])
 
 
 def describe_file(plan: CodePlan, spare: int, found: Collection[int], *, is_coded: bool) -> str:

@@ -89,6 +89,14 @@ def count_spare(sets: Iterable[ShardSet], usable: Container[str]) -> int:
     return max((_spare_of(each, usable) for each in sets), default=-1)
 
 
+def group_shards(shards: Iterable[tuple[str, int, int]]) -> list[ShardSet]:
+    """Group (member, k, index) triples of intact shards by k, for `count_spare`."""
+    by_k: dict[int, list[tuple[int, str]]] = {}
+    for name, k, index in sorted(shards):
+        by_k.setdefault(k, []).append((index, name))
+    return [ShardSet(k, tuple(holders)) for k, holders in by_k.items()]
+
+
 def _spare_of(shards: ShardSet, usable: Container[str]) -> int:
     held = [(index, host_of(name)) for index, name in shards.holders if name in usable]
     if shards.needed == 1:
