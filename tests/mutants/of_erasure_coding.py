@@ -37,7 +37,7 @@ MUTANTS = (
     _without(
         "code-frees-before-the-last-yes",
         "An owner frees its copy although one holder has no fragment.",
-        tests.test_copies_stay_until_the_last_holder_has_said_yes,
+        tests.test_copies_stay_until_the_last_holder_has_confirmed,
         Edit(f"{CODES}.holder_client:_judge", "== holders", ">= holders - 1"),
     ),
     _without(
@@ -62,13 +62,13 @@ MUTANTS = (
     _without(
         "code-says-yes-under-other-terms",
         "A holder answers for its own code, whichever the asker has.",
-        tests.test_holders_with_another_code_do_not_say_yes,
+        tests.test_holders_with_another_code_do_not_confirm,
         Edit(f"{HOLDER}._require_terms", " or plan.terms != op.terms", ""),
     ),
     _without(
         "code-frees-for-an-old-yes",
         "A member frees a fragment that has become its own again while it was asking.",
-        tests.test_an_old_yes_frees_nothing_after_the_code_has_changed_back,
+        tests.test_an_old_confirmation_frees_nothing_after_the_code_has_changed_back,
         Edit(
             f"{REBALANCE}._hand_over", "not plans.are_current(plan.bucket_id, plan.terms)", "False"
         ),

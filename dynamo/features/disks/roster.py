@@ -34,14 +34,14 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.log import FaultLog, make_logger
 from dynamo.runtime.worker_threads import Run
 
-LOOK_S = 1.0
-SILENT_LOOKS = 10
+POLL_S = 1.0
+UNRESPONSIVE_POLLS = 10
 """Polls after which a disk with an unfinished probe counts as unresponsive."""
 
-OPENING_LOOKS = 30
+OPENING_POLLS = 30
 """Polls after which a disk whose process has not started counts as down."""
 
-STILL_LOOKS = 5
+STALLED_POLLS = 5
 """Polls after which a disk with a stalled process counts as unresponsive."""
 
 LANES_MIN = 24
@@ -73,13 +73,13 @@ class DiskRoster(Roster):
         self._listed, self._seen = listed, dict(seen)
         self._is_directory_new = not seen[str(self.node.data_dir)].has_store
         self._reactor, self._in_thread = reactor, in_thread
-        self._looks = LoopingCall(self._look)
-        self._looks.clock = reactor
+        self._polls = LoopingCall(self._poll)
+        self._polls.clock = reactor
         self._unanswered: dict[str, int] = {}
         """The age of each unfinished probe, in polls."""
         self._opening: dict[int, int] = {}
         """How many polls each starting process has taken so far."""
-        self._still: dict[int, int] = {}
+        self._stalled: dict[int, int] = {}
         """For how many polls each stalled process has been stalled."""
         self._own_faults: dict[int, str] = {}
         """The latest fault reported by each disk's process."""
@@ -87,16 +87,16 @@ class DiskRoster(Roster):
         self._first: ProcessStatus | None = None
         self._emptied: set[str] = set()
         """The ids of the disks whose members have left."""
-        self._told: dict[int, str] = {}
+        self._logged: dict[int, str] = {}
         self._is_revising = False
         self._store_fault = FaultLog(log, NOT_STORED)
 
     def start(self) -> None:
-        self._looks.start(LOOK_S, now=False)
+        self._polls.start(POLL_S, now=False)
 
     def stop(self) -> None:
-        if self._looks.running:
-            self._looks.stop()
+        if self._polls.running:
+            self._polls.stop()
 
     def count_lanes(self) -> int:
         return max(LANES_MIN, 2 * len(self._listed.disks))
@@ -136,7 +136,9 @@ class DiskRoster(Roster):
         self._running = set(children)
         opening = (i for i, child in children.items() if child.has_begun and child.status is None)
         self._opening = {index: self._opening.get(index, 0) for index in opening}
-        self._still = {i: self._still.get(i, 0) for i, child in children.items() if child.is_still}
+        self._stalled = {
+            i: self._stalled.get(i, 0) for i, child in children.items() if child.is_still
+        }
         for index, child in children.items():
             if child.left is not None:
                 self._own_faults.pop(index, None)  # Its disk stays listed until it is emptied.
@@ -177,22 +179,22 @@ class DiskRoster(Roster):
             return ""  # Newly listed, and not probed yet.
         if fault := find_fault(disk, self.node.name, self._seen.get(disk.folder)):
             return fault
-        if self._still.get(disk.index, 0) >= STILL_LOOKS:
+        if self._stalled.get(disk.index, 0) >= STALLED_POLLS:
             return SILENT.fault
-        is_slow = self._opening.get(disk.index, 0) >= OPENING_LOOKS
+        is_slow = self._opening.get(disk.index, 0) >= OPENING_POLLS
         return "takes long to open" if is_slow else self._own_faults.get(disk.index, "")
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._opening = {index: looks + 1 for index, looks in self._opening.items()}
-        self._still = {index: looks + 1 for index, looks in self._still.items()}
+        self._stalled = {index: looks + 1 for index, looks in self._stalled.items()}
         paths = {*map(str, self.node.disks), *(d.folder for d in self._listed.disks if d.folder)}
         self._seen = {folder: seen for folder, seen in self._seen.items() if folder in paths}
         for folder in sorted(paths):
             if folder not in self._unanswered:
                 self._unanswered[folder] = 0
-                tell = partial(self._reactor.callFromThread, self._saw, folder)
+                tell = partial(self._reactor.callFromThread, self._probed, folder)
                 folders.look_in_thread(folder, tell)
-            elif self._unanswered[folder] < SILENT_LOOKS:
+            elif self._unanswered[folder] < UNRESPONSIVE_POLLS:
                 self._unanswered[folder] += 1
             else:
                 self._seen[folder] = SILENT
@@ -204,10 +206,10 @@ class DiskRoster(Roster):
         self._log_faults()
         self.on_change()
 
-    def _saw(self, folder: str, seen: Sighting) -> None:
+    def _probed(self, folder: str, seen: Sighting) -> None:
         del self._unanswered[folder]
         before, self._seen[folder] = self._seen.get(folder), seen
-        if self._looks.running and (before is None or before.label != seen.label):
+        if self._polls.running and (before is None or before.label != seen.label):
             self.on_change()
 
     def _is_gone(self, disk: ListedDisk) -> bool:
@@ -258,7 +260,7 @@ class DiskRoster(Roster):
         self._is_revising = False
         self._store_fault.succeeded()
         before, self._listed = self._listed, listed
-        if listed == before or not self._looks.running:
+        if listed == before or not self._polls.running:
             return
         for disk in before.disks:
             if self._find(disk.index) is None:
@@ -277,13 +279,13 @@ class DiskRoster(Roster):
     def _log_faults(self) -> None:
         faults = {disk.index: self._fault(disk) for disk in self._listed.staying}
         for disk in self._listed.staying:
-            if faults[disk.index] != self._told.get(disk.index, ""):
+            if faults[disk.index] != self._logged.get(disk.index, ""):
                 if faults[disk.index]:
                     text = "The disk {disk} {fault}. This node continues with its other disks."
                     log.error(text, disk=self._name(disk), fault=faults[disk.index])
                 else:
                     log.info("The disk {disk} is back.", disk=self._name(disk))
-        self._told = faults
+        self._logged = faults
 
     def _name(self, disk: ListedDisk) -> str:
         return disk.folder or member_name(self.node.name, disk.index)

@@ -160,14 +160,18 @@ class DiskService:
         try:
             stored = await in_thread(partial(self.folders.read_list, self.data_dir))
             paths = filter(None, (asked.add, "/", str(self.data_dir)))
-            seen = {path: await self._look_at(path) for path in paths}
+            seen = {path: await self._probe(path) for path in paths}
             if asked.add is not None:
-                await self._refuse_twin(asked.add, seen[asked.add], stored or DiskList())
-            draft = _Draft(self.kernel, self.data_dir, asked, stored, seen, coded, load)
-            loss = draft.check_loss(await self.kernel.redundancy.survey()) if draft.gives_up else ""
-            made = await in_thread(partial(draft.make_plan, loss))
+                await self._reject_duplicate(asked.add, seen[asked.add], stored or DiskList())
+            pending = _PendingChange(self.kernel, self.data_dir, asked, stored, seen, coded, load)
+            loss = (
+                pending.check_loss(await self.kernel.redundancy.survey())
+                if pending.gives_up
+                else ""
+            )
+            made = await in_thread(partial(pending.make_plan, loss))
             if not asked.dry_run:
-                await in_thread(partial(draft.store, self.folders))
+                await in_thread(partial(pending.store, self.folders))
         except OSError as error:
             why = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
             raise Refused("bad_folder", why) from None
@@ -215,24 +219,24 @@ class DiskService:
                 "older_members", f"Disks need this release on all nodes. Upgrade {older}."
             )
 
-    async def _refuse_twin(self, folder: str, seen: Sighting, listed: DiskList) -> None:
+    async def _reject_duplicate(self, folder: str, seen: Sighting, listed: DiskList) -> None:
         """Raise `Refused` if a directory duplicates the label of a disk mounted elsewhere."""
         for disk in listed.disks:
             is_elsewhere = is_at(disk, seen) and disk.folder != folder
-            if is_elsewhere and is_at(disk, await self._look_at(disk.folder)):
+            if is_elsewhere and is_at(disk, await self._probe(disk.folder)):
                 raise Refused(
                     "bad_folder",
                     f"{folder} is the disk {disk.folder} under another path, or a copy of it. To "
                     f"use it in its place, unmount {disk.folder} first.",
                 )
 
-    def _look_at(self, folder: str) -> Deferred[Sighting]:
+    def _probe(self, folder: str) -> Deferred[Sighting]:
         reactor, seen = self.kernel.env.reactor, Deferred[Sighting]()
         self.folders.look_in_thread(folder, partial(reactor.callFromThread, seen.callback))
         return seen.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
 
 
-class _Draft:
+class _PendingChange:
     """A requested disk change with a snapshot of the cluster state, for use in a thread."""
 
     def __init__(
@@ -369,19 +373,20 @@ class _Draft:
             ring if each == ring.members else Ring(each, ring.partitions, ring.copies)
             for each in (members, with_member(members, *wanted))
         )
-        whole, coded = self._find_whole(), self._coded
+        whole, coded = self._find_complete(), self._coded
         plain = plan.estimate_files(ring, whole)
         used = plain + coded.size
-        room_before, room = (
-            plan.find_room(each, self._uses, plan.find_shares(each, plain, coded))
+        room_before, capacity = (
+            plan.find_capacity(each, self._uses, plan.find_shares(each, plain, coded))
             for each in (before, after)
         )
-        shrinks = room is not None and (room_before is None or room.size < room_before.size)
-        if room is not None and shrinks and room.size < used and not self._asked.force:
+        shrinks = capacity is not None and (room_before is None or capacity.size < room_before.size)
+        if capacity is not None and shrinks and capacity.size < used and not self._asked.force:
             raise Refused(
                 "too_little_room",
-                f"The files take {spoken_size(used)}, and only {spoken_size(room.size)} would fit. "
-                f'Add a disk to {room.limited_by} first, or send {{"force": true}}.',
+                f"The files take {spoken_size(used)}, and only "
+                f"{spoken_size(capacity.size)} would fit. "
+                f'Add a disk to {capacity.limited_by} first, or send {{"force": true}}.',
             )
         leaving = [d.index for d in (self._stored or DiskList()).disks if d.state == "leaves"]
         return DiskPlan(
@@ -390,8 +395,8 @@ class _Draft:
             size=None if new is None else new.size,
             used=used,
             room_before=None if room_before is None else room_before.size,
-            room_after=None if room is None else room.size,
-            limited_by=None if room is None else room.limited_by,
+            room_after=None if capacity is None else capacity.size,
+            limited_by=None if capacity is None else capacity.limited_by,
             moved=plan.count_moves(before, after) * plain // ring.partitions
             + coded.plan_change(before, after, whole).bytes,
             is_lost=self.gives_up,
@@ -418,7 +423,7 @@ class _Draft:
             )
         return loss
 
-    def _find_whole(self) -> dict[str, int]:
+    def _find_complete(self) -> dict[str, int]:
         """Return the replicated bytes of each member that is healthy and has all its data."""
         failing = {
             member_name(name, disk.index)

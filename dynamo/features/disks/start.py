@@ -82,7 +82,7 @@ class _Start:
         self._processes = list_processes(self._data_dir, (0, *find_used(self._data_dir)))
         disks = (*(stored.disks if stored else ()), *self._processes.disks)
         known = [disk.folder for disk in disks if disk.folder]
-        self._seen = _look_at_all((*self._named, *known, "/"))
+        self._seen = _probe_all((*self._named, *known, "/"))
         self._has_store = self._seen[str(self._data_dir)].has_store
 
     def run(self) -> FoundDisks:
@@ -160,7 +160,7 @@ class _Start:
         return listed
 
 
-def _look_at_all(paths: Iterable[str]) -> dict[str, Sighting]:
+def _probe_all(paths: Iterable[str]) -> dict[str, Sighting]:
     looks = {path: Future[Sighting]() for path in paths}
     for path, look in looks.items():
         folders.look_in_thread(path, look.set_result)

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.features.disks import folders
-from dynamo.features.disks.roster import SILENT_LOOKS, DiskRoster
+from dynamo.features.disks.roster import UNRESPONSIVE_POLLS, DiskRoster
 from dynamo.features.disks.rules.disk_list import DiskList
 from dynamo.features.multicore.child import Child
 from dynamo.features.multicore.directories import note_handed_over
@@ -47,7 +47,7 @@ class Host:
         self.roster.observe(
             {i: Mock(status=status, left=None, is_still=i in self.still) for i in (0, *running)}
         )
-        self._clock.pump([1] * (SILENT_LOOKS + 2))
+        self._clock.pump([1] * (UNRESPONSIVE_POLLS + 2))
 
     def set_state(self, state: str) -> None:
         """Let an operator remove the disk `a`."""

@@ -86,7 +86,7 @@ def small(machine: Machine) -> str:
     return folder
 
 
-def test_a_new_disk_adds_its_room_and_a_dry_run_leaves_no_trace(
+def test_a_new_disk_adds_its_space_and_a_dry_run_leaves_no_trace(
     machine: Machine, small: str
 ) -> None:
     folder = machine.mount("c", 4)
@@ -108,7 +108,7 @@ def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -
     assert states(machine)[0] == ("copy", "stays", 1)
 
 
-def test_a_change_that_shrinks_the_room_says_so(machine: Machine, small: str) -> None:
+def test_a_change_that_shrinks_the_space_says_so(machine: Machine, small: str) -> None:
     plan = msgspec.to_builtins(change(machine, remove=small))
     said = " ".join(describe_plan({"node": "n1", "remove": small}, plan))
     assert "Usable capacity shrinks from 4 GB to 3 GB." in said

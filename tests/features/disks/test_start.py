@@ -120,7 +120,7 @@ def test_a_lost_list_does_not_make_the_data_directory_a_disk(machine: Machine) -
 
 
 @pytest.mark.parametrize("loss", ["list", "damage", "directory"])
-def test_a_lost_list_is_made_anew_from_the_labels(machine: Machine, loss: str) -> None:
+def test_a_lost_list_is_made_again_from_the_labels(machine: Machine, loss: str) -> None:
     machine.mount("a", 1), machine.mount("b", 2)
     before = machine.start("a", "b").listed
     if loss == "directory":

@@ -53,7 +53,7 @@ def test_rot_that_only_a_rebuild_finds_does_not_stop_it(lost: int) -> None:
     assert disks(cluster) == before
 
 
-def test_a_stripe_that_is_lost_is_named_and_the_others_are_still_mended() -> None:
+def test_a_stripe_that_is_lost_is_named_and_the_others_are_still_repaired() -> None:
     cluster = stored()
     first = cluster.holders()[0]
     later = cluster.fragments(first)[0].own_chunks[1]
@@ -193,7 +193,7 @@ def test_the_fragments_of_a_wider_code_are_shown_until_they_are_freed() -> None:
     assert sum(len(reply.fragments) for reply in replies.values()) == 6
 
 
-def test_off_brings_back_no_deleted_file_and_the_room_waits_for_a_member_that_is_down() -> None:
+def test_off_brings_back_no_deleted_file_and_the_space_waits_for_a_member_that_is_down() -> None:
     cluster = stored(7)
     down = cluster.ranking("k")[6]
     cluster.cut(down)

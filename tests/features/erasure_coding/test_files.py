@@ -40,7 +40,7 @@ def problems(cluster: CodedCluster) -> set[tuple[str, str]]:
     return {(p.code, p.severity) for p in found}
 
 
-def test_a_coded_file_takes_half_the_room_and_survives_any_two_losses() -> None:
+def test_a_coded_file_takes_half_the_space_and_survives_any_two_losses() -> None:
     cluster = CodedCluster()
     cluster.store()
     assert cluster.marks() == [True] * 3
@@ -78,7 +78,7 @@ def test_a_holder_that_hangs_delays_a_download_once() -> None:
     assert cluster.schedule.now - began < 5
 
 
-def test_small_young_and_unfinished_files_keep_their_copies() -> None:
+def test_small_young_and_unfinished_files_keep_their_replicas() -> None:
     cluster = CodedCluster()
     cluster.set_code("4+2", after_s=600)
     for key, size in (("small", CHUNK), ("k\0part/1/00001", 900), ("young", 900)):
@@ -136,7 +136,7 @@ def test_files_from_before_the_code_are_coded_and_counted(monkeypatch: pytest.Mo
     assert (total.coded, total.saved, total.waiting, total.is_exact) == (2400, 2400, 0, True)
 
 
-def test_replaced_and_deleted_files_free_their_room() -> None:
+def test_replaced_and_deleted_files_free_their_space() -> None:
     cluster = CodedCluster()
     cluster.store()
     cluster.store(body=content(seed="new"))
@@ -259,7 +259,7 @@ def test_a_corrupt_row_is_made_again_and_a_recount_keeps_the_chunks() -> None:
     assert cluster.stored_bytes() == 0
 
 
-def test_the_code_follows_the_ring_and_off_brings_copies_back() -> None:
+def test_the_code_follows_the_ring_and_off_brings_replicas_back() -> None:
     cluster = CodedCluster(members=4)
     cluster.store()
     assert {k for found in cluster.placed().values() for k, _ in found} == {2}
@@ -300,7 +300,7 @@ def test_a_file_without_a_spare_fragment_gets_one_although_a_holder_is_down() ->
     assert [k for name in others for k, _ in cluster.placed()[name]].count(3) == 4
 
 
-def test_a_full_disk_leaves_the_copies_says_why_and_fills_no_other() -> None:
+def test_a_full_disk_leaves_the_replicas_says_why_and_fills_no_other() -> None:
     cluster = CodedCluster()
     with cluster.filled(cluster.ranking("k")[5]):
         cluster.store()
@@ -377,7 +377,7 @@ def test_builds_are_no_uploads_of_clients() -> None:
     assert not noted
 
 
-def test_a_copy_of_a_coded_file_gets_full_copies_although_a_holder_is_down() -> None:
+def test_a_copy_of_a_coded_file_gets_replicas_although_a_holder_is_down() -> None:
     cluster = CodedCluster()
     cluster.store()
     lost, entry = cluster.holders()[0], cluster.holders()[5]

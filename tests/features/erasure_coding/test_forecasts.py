@@ -9,7 +9,7 @@ from itertools import combinations
 import pytest
 
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
-from dynamo.features.disks.rules.plan import find_room, find_shares
+from dynamo.features.disks.rules.plan import find_capacity, find_shares
 from dynamo.features.erasure_coding.rules.descriptions import describe_code
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, Free
 from dynamo.features.erasure_coding.rules.placement import CodePlan
@@ -97,7 +97,7 @@ def test_a_leave_that_shrinks_the_code_moves_all_and_may_not_fit() -> None:
         assert bool(moves.warnings) != fit
 
 
-def test_full_copies_come_back_only_if_they_fit() -> None:
+def test_replicas_come_back_only_if_they_fit() -> None:
     plan = plan_of("aaaaaa")
     more = 100 * GB * (largest_share(plan.ring) - 1 / 4)
     for free, words in ((round(more) + GB, ""), (round(more) - GB, "more for the existing")):
@@ -125,13 +125,13 @@ def test_to_give_up_a_member_says_what_is_left(down: list[str], spare: int, word
     assert words in (moves.warnings or moves.notes)[-1]
 
 
-def test_the_room_of_disks_is_for_files_such_as_the_present_ones() -> None:
+def test_the_space_of_disks_is_for_files_such_as_the_present_ones() -> None:
     plan = plan_of("aaaaaa")
     uses = {name: Use(name, 100 * GB + RESERVED_BYTES, 0) for name in names(plan.ring)}
     copied = largest_share(plan.ring)
     for plain, coded, share in ((0, 0, copied), (0, GB, 1 / 4), (GB, GB, (copied + 1 / 4) / 2)):
         shares = find_shares(plan.ring, plain, CodedFilesForecast({plan: coded}))
-        memory = find_room(plan.ring, uses, shares)
+        memory = find_capacity(plan.ring, uses, shares)
         assert memory is not None
         assert memory.size == pytest.approx(100 * GB / share)
 

@@ -31,7 +31,7 @@ def stored(size: int = 6, members: int = 0) -> CodedCluster:
     return cluster
 
 
-def test_copies_stay_until_the_last_holder_has_said_yes() -> None:
+def test_copies_stay_until_the_last_holder_has_confirmed() -> None:
     cluster = CodedCluster()
     for link in cluster.around(cluster.ranking("k")[5]):
         link.refuse = lambda op: Overloaded("disk") if isinstance(op, KeepFragments) else None
@@ -54,14 +54,14 @@ def test_a_fragment_that_is_still_being_made_frees_nothing() -> None:
     assert cluster.marks() == [False] * 3
 
 
-def test_holders_with_another_code_do_not_say_yes() -> None:
+def test_holders_with_another_code_do_not_confirm() -> None:
     cluster = stored()
     cluster.set_code("2+2", at=cluster.ranking("k")[:1])
     cluster.work("rebalance")
     assert spare(cluster) == 2
 
 
-def test_an_old_yes_frees_nothing_after_the_code_has_changed_back() -> None:
+def test_an_old_confirmation_frees_nothing_after_the_code_has_changed_back() -> None:
     cluster, gate, usual = stored(), Deferred[None](), HolderClient.ask
     slow, *others = cluster.ranking("k")
     rebalance = cluster.nodes[slow].erasure_coding.rebalance
@@ -169,7 +169,7 @@ def test_nothing_is_freed_for_a_member_that_only_joins() -> None:
     assert spare(cluster, cluster.names[:6]) == 2
 
 
-def test_a_file_is_coded_although_a_holder_was_away_between_two_looks() -> None:
+def test_a_file_is_coded_although_a_holder_was_down_between_two_looks() -> None:
     cluster = CodedCluster()
     first, *_, away = cluster.ranking("k")
     cluster.work("coding")

@@ -76,7 +76,7 @@ def scanning_members():
     names = set()
     with (
         spy(scanner.ScanningTask, "begin_scan") as scans,
-        spy(inventory.Inventory, "_walk") as pages,
+        spy(inventory.Inventory, "_read_suspects") as pages,
     ):
         yield names
     names.update(call.args[0].plans.view.name for call in scans.mock_calls)

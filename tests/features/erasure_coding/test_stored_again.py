@@ -9,7 +9,7 @@ from tests.features.erasure_coding.cluster import BODY, CodedCluster
 from tests.kernel.replica.test_verified_chunks import spoil
 
 
-def test_the_new_copies_are_not_freed_for_corrupt_fragments_of_the_same_content() -> None:
+def test_the_new_replicas_are_not_freed_for_corrupt_fragments_of_the_same_content() -> None:
     cluster = CodedCluster(6, "4+2")
     cluster.store()
     spoil(cluster, *cluster.ranking("k")[3:])

@@ -96,7 +96,7 @@ def test_each_new_owner_copies_its_data_once(
 
 @properties
 @given(some_members, some_members, some_names, st.integers(1, 4))
-def test_the_plan_tells_the_lowest_number_of_live_copies(
+def test_the_plan_tells_the_lowest_number_of_live_replicas(
     before: list[RingMember], after: list[RingMember], alive: set[str], copies: int
 ) -> None:
     """Reads use the old ring first and then the new one. So the smallest number over both rings
@@ -147,7 +147,7 @@ def test_a_limit_on_the_listed_moves_does_not_change_the_totals(
 
 @properties
 @given(some_members, some_members)
-def test_shares_are_fractions_of_all_copies_in_the_new_ring(
+def test_shares_are_fractions_of_all_replicas_in_the_new_ring(
     before: list[RingMember], after: list[RingMember]
 ) -> None:
     """Ideally, as many copies move as the members' shares grow by."""
@@ -162,7 +162,7 @@ def test_shares_are_fractions_of_all_copies_in_the_new_ring(
         assert found.ratio * grown == pytest.approx(found.moved)
 
 
-def test_a_fourth_node_takes_a_quarter_of_the_copies() -> None:
+def test_a_fourth_node_takes_a_quarter_of_the_replicas() -> None:
     """No other node receives data, and each partition always has three live copies."""
     ring = Ring(plain("abc"), 1024, 3)
     held = {name: Held(100_000, 1024 * 10**6) for name in "abc"}
@@ -303,7 +303,7 @@ def test_changes_that_would_do_harm_are_refused(
         assert told.endswith(".")
 
 
-def test_force_only_allows_fewer_members_than_copies() -> None:
+def test_force_only_allows_fewer_members_than_replicas() -> None:
     """Even with `force`, the last member cannot leave, and a live member cannot be removed."""
     dead = {**ALIVE, "c": "dead"}
     assert refusal("leave", "c", THREE, ALIVE, force=True) == ""

@@ -32,7 +32,7 @@ def room(ring: Ring) -> float:
 
 
 @pytest.mark.parametrize("hosts", [3, 5])
-def test_disks_of_one_two_and_four_parts_give_nearly_all_their_room(hosts: int) -> None:
+def test_disks_of_one_two_and_four_parts_give_nearly_all_their_space(hosts: int) -> None:
     ring = Ring([m for n in range(hosts) for m in host(f"n{n}", (0, 100, 200, 400))], Q, 3)
     assert room(ring) >= 0.9 * hosts * 700 / 3
 

@@ -130,7 +130,7 @@ def test_copies_are_spread_evenly_over_the_zones(
 
 @properties
 @given(members_of_any_kind, some_partitions, some_copies)
-def test_shares_and_owned_partitions_add_up_to_all_copies(
+def test_shares_and_owned_partitions_add_up_to_all_replicas(
     members: list[RingMember], partitions: int, copies: int
 ) -> None:
     """No share is larger than the number of partitions."""

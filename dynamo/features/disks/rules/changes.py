@@ -90,6 +90,6 @@ def measure(listed: DiskList, uses: Mapping[int, Use], file_systems: Collection[
         users = {index: use for index, use in uses.items() if use.file_system == file_system}
         if disks := [disk for disk in listed.staying if disk.index in users]:
             free = min(use.free for use in users.values()) - RESERVED_BYTES
-            room = free + sum(use.stored for use in users.values())
-            listed = listed.put(*(replace(d, size=max(room // len(disks), 1)) for d in disks))
+            capacity = free + sum(use.stored for use in users.values())
+            listed = listed.put(*(replace(d, size=max(capacity // len(disks), 1)) for d in disks))
     return listed

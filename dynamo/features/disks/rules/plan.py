@@ -14,35 +14,37 @@ from dynamo.kernel.ring.ring import Ring
 
 
 @attrs.frozen
-class Room:
+class Capacity:
     """A ring's logical capacity in bytes, and the host that fills up first."""
 
     size: int
     limited_by: str
 
 
-def find_room(ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]) -> Room | None:
+def find_capacity(
+    ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]
+) -> Capacity | None:
     """Return a ring's capacity, or None if no member's is known.
 
     `uses` and `shares` are keyed by member. A disk that is down counts with its nominal size.
     """
-    room: Counter[str] = Counter({use.file_system: use.free for use in uses.values()})
+    capacity: Counter[str] = Counter({use.file_system: use.free for use in uses.values()})
     for use in uses.values():
-        room[use.file_system] += use.stored
+        capacity[use.file_system] += use.stored
     taken: dict[str, float] = {}
     hosts: dict[str, str] = {}
     for member in ring.members:
         if member.name in uses or member.size:
             where = uses[member.name].file_system if member.name in uses else member.name
-            room.setdefault(where, member.size + RESERVED_BYTES)
+            capacity.setdefault(where, member.size + RESERVED_BYTES)
             taken[where] = taken.get(where, 0.0) + shares[member.name]
             hosts[where] = host_of(member.name)
-    rooms = [
-        (int(max(room[where] - RESERVED_BYTES, 0) / share), hosts[where])
+    capacities = [
+        (int(max(capacity[where] - RESERVED_BYTES, 0) / share), hosts[where])
         for where, share in taken.items()
         if share
     ]
-    return Room(*min(rooms)) if rooms else None
+    return Capacity(*min(capacities)) if capacities else None
 
 
 def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, float]:
