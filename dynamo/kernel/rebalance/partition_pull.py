@@ -60,7 +60,7 @@ STEP_BYTES = 2 * 1024 * 1024
 """Data that a step should pull. Clients have to wait while its records are read, sent and
 stored."""
 
-STEP_CHUNK_BYTES = 64 * 1024 * 1024
+STEP_CHUNK_BYTES = 256 * 1024 * 1024
 """Bytes in chunks that a step should pull. They may be more, because it pauses between them."""
 
 CHUNKS_AT_ONCE = 8

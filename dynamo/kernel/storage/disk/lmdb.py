@@ -260,7 +260,8 @@ class LmdbEngine:
             env = None
             try:
                 env = open_environment(self._path, self._map_bytes)
-                self._dbs = {table: env.open_db(table.encode()) for table in TABLES}
+                with env.begin(write=True) as txn:
+                    self._dbs = {table: env.open_db(table.encode(), txn) for table in TABLES}
                 self._env = env
                 return
             except (lmdb.Error, OSError) as error:
