@@ -1,22 +1,15 @@
-"""Copies partitions from other members to this node, as fast as clients allow.
+"""Streams partitions from other members, for `OwnershipTransfer` and `DiskRecovery`.
 
-This serves two tasks: `OwnershipTransfer` before the ring changes, and `DiskRecovery` after a disk
-was lost. The work is a list of pairs, each of a partition and a member that holds it
-(`dynamo.kernel.ring.recovery`).
+The unit of work is a *pair* of a partition and a source member (`dynamo.kernel.ring.recovery`). A
+source first hands over feature state such as votes (`MovedState`). Each round then compares a batch
+of Merkle roots, and pulls the differing keys, records and chunks. One pass completes a pair,
+because later writes reach this node directly. Nothing is pushed to the source.
 
-A member first hands over what features keep beside the records (`MovedState`), such as its votes.
-A round then takes some partitions and compares the Merkle tree of each with that of one member. One
-request carries many roots. What differs is pulled: the keys, then their records in batches, then
-missing chunks. After one pass through the differences the pair is complete. Later writes need no
-second pass, because they reach this node like any write.
+A file that cannot be copied keeps its pair incomplete. A record is only stored without a chunk if
+every member confirms that it has no intact copy.
 
-A pair with a file that cannot be copied stays incomplete, however often it is tried. Only if every
-member answers that it has no intact copy of a chunk is the record stored without that chunk.
-
-Only clients bound the rate: the runner pauses after each step, and between the chunks of a long
-one. Members also say which share of their time background work may use, and the runner respects
-that. A member that failed is left alone for a while. Nothing is sent to other members, because
-anti-entropy does that.
+There is no fixed rate limit. The runner throttles between steps and chunks, according to client
+load on this node and on the sources. A failed source is retried after a delay.
 """
 
 from __future__ import annotations
@@ -45,41 +38,39 @@ from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.text.phrases import spoken_size
 
 ROUND_MIN, ROUND_MAX = 8, 64
-"""Partitions that one round compares. With few of them, the first are complete soon. The first
-rounds take even fewer, so that the time left can be estimated early."""
+"""Partitions compared per round. Early rounds are small, to yield a time estimate quickly."""
 
 AT_ONCE = 8
 AT_ONCE_MAX = 64
-"""Partitions that are pulled at the same time, at first and at most.
+"""The initial and maximum number of concurrent partition pulls.
 
-Requests that begin in the same turn of the reactor travel together. Requests and commits take the
-time, not records. So the number is adjusted until a step is as large as the limits below."""
+Concurrent pulls share requests and commits, so the number adapts to reach the step sizes below.
+"""
 
 STEP_KEYS = 256
 STEP_BYTES = 2 * 1024 * 1024
-"""Data that a step should pull. Clients have to wait while its records are read, sent and
-stored."""
+"""The target size of the records in one step. Processing them delays client requests."""
 
 STEP_CHUNK_BYTES = 256 * 1024 * 1024
-"""Bytes in chunks that a step should pull. They may be more, because it pauses between them."""
+"""The target size of the chunks in one step. It is larger, because a step yields between chunks."""
 
 CHUNKS_AT_ONCE = 8
-"""Chunks that are fetched at the same time, of up to 1 MiB each."""
+"""The number of concurrent chunk fetches."""
 
 RETRY_S = 5.0
-"""Seconds until a member that failed is asked again."""
+"""The retry delay for a failed source."""
 
 BLOCKED_RETRY_S = 15.0
-"""Seconds until a pair is tried again if some of its records could not be copied."""
+"""The retry delay for a partition with records that could not be copied."""
 
 LOGGED_BYTES, LOGGED_S = 1_000_000, 5.0
-"""The log shows the progress once this many bytes were copied, or after so many seconds."""
+"""Progress is only logged for transfers that exceed this size or duration."""
 
 GRANT_S = 10.0
-"""Seconds for which the share that a member reported is valid."""
+"""How long a source's reported time budget stays valid."""
 
 GRANT_RENEWED_S = 1.0
-"""Seconds after which a member that sends only chunks is asked for its share again."""
+"""The interval for refreshing a source's time budget during chunk transfers."""
 
 NO_ROOM = "The disk of this node is full, so it cannot copy the files that it lacks. Make room."
 
@@ -88,52 +79,51 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class PartitionPuller:
-    """A worker that copies the missing data of all pairs in `state`. `clock` is monotonic."""
+    """Copies the missing data of all partitions in `state`. `clock` is monotonic."""
 
     context: RepairContext
     state: RecoveryProgress
     clock: IReactorTime
     sources: StateSources
     moves: bool = False
-    """True if the ring changes, and False if this node lost its disk.
-
-    A member that has lost data itself is no source for a new ring."""
+    """True for a ring change, in which recovering members are no valid sources. False for disk
+    recovery."""
 
     pace: Pace = attrs.field(init=False)
     """Set by the task that runs this worker."""
 
     needs_all_owners: set[tuple[int, int]] = attrs.field(factory=set)
-    """The partitions, each with its number of copies, of which a source was incomplete."""
+    """The (partition, replication factor) pairs for which a source was incomplete."""
 
     _told: int = -1
-    """The tenths of the work whose end was logged last. Below 0, not even the beginning was."""
+    """The last logged progress in tenths, or -1 if the start has not been logged."""
 
     _began: tuple[float, int] | None = None
-    """When the present work began, and how many bytes had been copied by then."""
+    """The time and the byte counter when the current transfer began."""
 
     _queue: deque[PartitionPull] = attrs.field(factory=deque)
     _held_until: dict[str | Pair, float] = attrs.field(factory=dict)
-    """Time when a member, or a single pair, may be tried again."""
+    """The earliest retry time, by source or by (partition, source) pair."""
 
     _chunks: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(CHUNKS_AT_ONCE))
     _chunk_bytes: int = 0
-    """Bytes in chunks that the present step has fetched."""
+    """Chunk bytes fetched in the current step."""
 
     _blockers: dict[Pair, str] = attrs.field(factory=dict)
-    """By pair, why its last pass could not copy a file."""
+    """The error that blocks each (partition, source) pair."""
 
     _unready: set[Pair] = attrs.field(factory=set)
-    """Pairs whose member could not tell yet what it holds."""
+    """The (partition, source) pairs whose source has no Merkle root to offer yet."""
 
     _underway: list[PartitionPull] = attrs.field(factory=list)
     _at_once: int = AT_ONCE
     _grants: dict[str, tuple[float, float]] = attrs.field(factory=dict)
-    """By member, when it reported its share, and that share."""
+    """(report time, background time budget) by source."""
 
     async def step(self) -> bool:
-        """Pull a bounded piece. Return True if there may be more to do now.
+        """Pull one batch, and return True if more work may be ready.
 
-        Do not call this before the node has counted its keys, nor when `state` is done.
+        Requires complete Merkle trees and an unfinished `state`.
         """
         if not self._queue and not await self._compare():
             return False
@@ -149,30 +139,26 @@ class PartitionPuller:
         return True
 
     def _learn(self, partitions: int, full: float) -> None:
-        """Adjust the number of partitions that the next step pulls.
-
-        The last step pulled from so many `partitions`. `full` is its size, where 1.0 is the size
-        that a step should have.
-        """
+        """Adapt the concurrency. The last step pulled `partitions`, at `full` times the target
+        size."""
         if full > 1.0:
             self._at_once = max(1, int(partitions / full))
         elif full < 0.5 and partitions == self._at_once:
             self._at_once = min(AT_ONCE_MAX, 2 * self._at_once)
 
     def limit_share(self, peer: str, share: float) -> None:
-        """Note which share of its time a member allows for background work, from 0 to 1."""
         self._grants[peer] = (self.clock.seconds(), share)
 
     def granted_share(self) -> float:
-        """Return the smallest share that any member has reported lately."""
+        """Return the smallest background time budget that a source has recently reported."""
         since = self.clock.seconds() - GRANT_S
         self._grants = {peer: told for peer, told in self._grants.items() if told[0] > since}
         return min((share for _, share in self._grants.values()), default=1.0)
 
     def check_counts(self) -> bool:
-        """Return True if the trees are up to date with the buckets' numbers of copies.
+        """Return True if the Merkle trees match the current replication factors.
 
-        If not, all keys are counted again, and then all pairs have to be compared again.
+        Otherwise they are rebuilt, and the transfer starts over.
         """
         if self.context.are_trees_current():
             return True
@@ -180,7 +166,7 @@ class PartitionPuller:
         return False
 
     def begin_anew(self) -> None:
-        """Forget which pairs are complete, so that all are compared again."""
+        """Discard all progress, so that every partition is compared again."""
         self.state.begin_anew()
         self.sources.begin_anew()
         self._queue.clear()
@@ -190,11 +176,11 @@ class PartitionPuller:
         self._blockers.clear()
 
     def restart_log(self) -> None:
-        """Let the next `log_progress` log the beginning of new work."""
+        """Make the next `log_progress` announce a new transfer."""
         self._told, self._began = -1, None
 
     def is_worth_a_line(self) -> bool:
-        """Return True if the present work has copied much data, or has taken long."""
+        """Return True if the current transfer is large or slow enough to be logged."""
         if self._began is None:
             self._began = (self.clock.seconds(), self.state.bytes)
         began, size = self._began
@@ -202,10 +188,10 @@ class PartitionPuller:
         return copied >= LOGGED_BYTES or took >= LOGGED_S
 
     def log_progress(self, beginning: str, done: str) -> None:
-        """Log the beginning, and then each tenth of the partitions, unless it is little work.
+        """Log the start of a large transfer, and each 10% of its progress.
 
-        `beginning` is the first message, with a place for `{left}`. `done` is the word for a
-        partition that is complete.
+        `beginning` is a format string with `{left}`; `done` is the adjective for finished
+        partitions.
         """
         tenths = self.state.tenths()
         if tenths == self._told or self.state.is_done or not self.is_worth_a_line():
@@ -226,14 +212,11 @@ class PartitionPuller:
             )
 
     def appeared(self, peer: str) -> None:
-        """Ask a member at the next step, because it has come up."""
+        """Clear the retry delay of a member that has come up."""
         self._held_until.pop(peer, None)
 
     def members_not_ready(self) -> list[str]:
-        """Return the members that cannot tell yet what they hold.
-
-        They are still counting their keys, or copying back what they lost themselves.
-        """
+        """Return the sources that are still building their Merkle trees or recovering."""
         return sorted({pair[1] for pair in self._unready if not self.state.is_complete(pair)})
 
     def why_blocked(self) -> str:
@@ -243,13 +226,13 @@ class PartitionPuller:
         return blocker and f"{blocker} {BLOCKED_ADVICE}"
 
     def partitions_moving(self, now: float) -> list[Moving]:
-        """Return what operators see of the partitions being pulled, for `MOVING_MAX` at most."""
+        """Return the progress of up to `MOVING_MAX` active pulls, for status output."""
         pulls = [*self._underway, *(p for p in self._queue if p not in self._underway)]
         begun = [pull for pull in pulls if pull.began is not None]
         return [pull.moving(now) for pull in begun[:MOVING_MAX]]
 
     def _assign(self) -> dict[tuple[str, int], list[int]]:
-        """Choose the partitions for the next round. Return them by member and number of copies."""
+        """Choose the next round's partitions, grouped by source and replication factor."""
         now, view, held = self.clock.seconds(), self.context.view, self._held_until
         peers = [m.name for m in view.ring.members if view.is_healthy(m.name)]
         asked = {p for p in peers if held.get(p, 0.0) <= now}
@@ -265,8 +248,6 @@ class PartitionPuller:
                 if not left:
                     break
         return found
-
-    # Comparing and pulling.
 
     async def _compare(self) -> bool:
         """Begin a round. Return True if any member answered."""
@@ -302,7 +283,7 @@ class PartitionPuller:
         )
         reply = await self.context.ask_roots(peer, op)
         if peer not in self.sources.copied:
-            return  # The work began anew meanwhile.
+            return  # The transfer was restarted meanwhile.
         self.needs_all_owners.update((partition, copies) for partition in reply.incomplete)
         for partition, theirs in zip(partitions, reply.roots, strict=True):
             here = records.merkle_index.root(copies, partition)
@@ -322,7 +303,7 @@ class PartitionPuller:
                 )
 
     async def _pull(self, pull: PartitionPull) -> None:
-        """Pull a piece of one partition, and queue it again if there is more."""
+        """Pull one batch of a partition, and requeue the partition if it is unfinished."""
         if not self.context.view.is_healthy(pull.peer):
             return
         with self.context.records.in_flight.work():
@@ -341,7 +322,7 @@ class PartitionPuller:
                 log.failure("Copying a partition from {peer} failed", peer=pull.peer)
                 return
         if pull not in self._underway:
-            return  # The work began anew meanwhile.
+            return  # The transfer was restarted meanwhile.
         pair = (pull.partition, pull.peer, pull.copies)
         if not done:
             self._queue.append(pull)
@@ -352,14 +333,14 @@ class PartitionPuller:
             self._held_until[pair] = self.clock.seconds() + BLOCKED_RETRY_S
 
     def _hold(self, peer: str, why: object) -> None:
-        """Leave a member alone for a while."""
+        """Back off from a failed source for `RETRY_S`."""
         log.debug("{peer} is asked again later: {why}", peer=peer, why=why)
         self._held_until[peer] = self.clock.seconds() + RETRY_S
 
     async def fetch(self, digest: bytes, peer: str) -> int:
-        """Make sure that a chunk is intact on this disk. Return the bytes that were copied for it.
+        """Fetch a chunk unless it is intact locally, and return the number of bytes copied.
 
-        It comes from `peer` or any other member. Raises the errors of `fetch_chunk`.
+        `peer` is tried first, then all other members. Raises the errors of `fetch_chunk`.
         """
         return await self._chunks.run(self._fetch, digest, peer)
 
@@ -376,11 +357,11 @@ class PartitionPuller:
         return len(data)
 
     async def _renew_grant(self, peer: str) -> None:
-        """Ask a member for its share, unless it has told it lately. A large file takes hours."""
+        """Refresh a source's time budget if it is stale, since one file can take hours."""
         told, share = self._grants.get(peer, (-inf, 1.0))
         if self.clock.seconds() - told < GRANT_RENEWED_S:
             return
-        self.limit_share(peer, share)  # The other chunks need not ask too.
+        self.limit_share(peer, share)  # Prevents duplicate requests from concurrent fetches.
         with suppress(DynamoError):  # The chunks may still come from other members.
             reply = await self.context.ask(peer, Pull(()))
             self.limit_share(peer, reply.share)

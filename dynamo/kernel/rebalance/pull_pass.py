@@ -1,7 +1,6 @@
-"""Copies one partition from one member, in one pass.
+"""Copies the differing records of one partition, with their chunks, from one member.
 
-`dynamo.kernel.rebalance.partition_pull` describes the whole process. This module does the part
-after the comparison: it lists the keys that differ, and copies their records and chunks.
+`dynamo.kernel.rebalance.partition_pull` schedules these passes.
 """
 
 from __future__ import annotations
@@ -27,24 +26,24 @@ from dynamo.log import make_logger
 from dynamo.runtime.outcomes import results_in_batches
 
 KEYS_AT_ONCE = 32
-"""Keys in one request. Their records are also written in one job."""
+"""Keys per pull request, and per merge job."""
 
 FILES_AT_ONCE = 8
-"""Files of one partition whose chunks are fetched side by side."""
+"""The number of files per partition whose chunks are fetched concurrently."""
 
 log = make_logger()
 
 
 class Puller(Protocol):
-    """The worker that runs the passes, and keeps the limits and counts that they share."""
+    """The scheduler of partition pulls, which holds their shared limits and counters."""
 
     state: RecoveryProgress
 
     def limit_share(self, peer: str, share: float) -> None:
-        """Note which share of its time a member allows for background work, from 0 to 1."""
+        """Record the fraction of time, from 0 to 1, that a peer allows for background work."""
 
     async def fetch(self, digest: bytes, peer: str) -> int:
-        """Make sure that a chunk is intact on this disk. Return the bytes that were copied."""
+        """Fetch a chunk unless it is intact locally. Return the number of bytes copied."""
 
 
 @attrs.define(eq=False)
@@ -54,7 +53,7 @@ class PartitionPull(PartitionSync):
     puller: Puller = attrs.field(kw_only=True)
     leaves_at_once: int = 256
     began: float | None = None
-    """Time when the first step began, in seconds of the clock that `now` is read from."""
+    """The value of `now` at the first step."""
 
     size: int = 0
     """Bytes copied."""
@@ -66,7 +65,7 @@ class PartitionPull(PartitionSync):
     """Keys known to differ, including those that are copied already."""
 
     blocker: str = ""
-    """A sentence about the first file that could not be copied."""
+    """The error message for the first file that could not be copied."""
 
     async def step(self, now: float) -> bool:
         """Copy one batch of keys. Return True if the pass is complete."""
@@ -93,7 +92,7 @@ class PartitionPull(PartitionSync):
         return list(range(len(leaves))) if 2 * filled < len(leaves) else []
 
     def moving(self, now: float) -> Moving:
-        """Return what operators see of this transfer. `now` is in seconds, as in `step`."""
+        """Return this transfer's progress for status output."""
         seconds = max(now - (self.began or 0.0), 0.001)
         left = None
         # The number of keys is unknown until all leaves are listed.
@@ -104,7 +103,7 @@ class PartitionPull(PartitionSync):
         return Moving(self.peer, me, self.partition, self.size, rate, left)
 
     async def _take(self, keys: list[tuple[bytes, bytes]]) -> int:
-        """Merge the peer's records of the first keys. Return how many keys it answered for."""
+        """Pull and merge the records of `keys`. Return how many the peer's response covered."""
         reply = await self.context.ask(self.peer, Pull(tuple(keys)))
         if not 0 < len(reply.records) <= len(keys):
             raise PeerBroke(self.peer, "did not answer with records")
@@ -117,7 +116,7 @@ class PartitionPull(PartitionSync):
             try:
                 record = RECORD_ROWS[RECORDS].decode(row_keys.row(bucket_id, key), data)
             except Corrupt as error:
-                # The peer may still repair it, so the pair is not complete without this record.
+                # The peer may still repair the record, so the partition must be pulled again.
                 self._fail((bucket_id, key), f"its record on {self.peer} is corrupt ({error})")
                 continue
             found.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
@@ -148,7 +147,7 @@ class PartitionPull(PartitionSync):
         await results_in_batches((self._complete(*each) for each in with_chunks), FILES_AT_ONCE)
 
     async def _complete(self, merging: Merging, outcome: Record | DynamoError) -> None:
-        """Fetch the chunks of a record. Merge it again if it was refused for the lack of them."""
+        """Fetch a record's chunks, and retry its merge if that failed with `MissingChunks`."""
         bucket_id, key, record, latest = merging
         records = self.context.records
         try:
@@ -184,9 +183,9 @@ class PartitionPull(PartitionSync):
             self.blocker = f"The file {name} cannot be copied: {why.rstrip('.')}."
 
     async def _fetch_chunks(self, record: Record) -> list[bytes]:
-        """Fetch a record's chunks that are missing or corrupt here. The source may drop its own.
+        """Fetch a record's missing or corrupt chunks, before the source drops its replica.
 
-        Return those that no member has. Raises `ChunkUnavailable` if a member cannot tell.
+        Return the chunks that no member has. Raises `ChunkUnavailable` if that is uncertain.
         """
         lost: list[bytes] = []
 

@@ -1,9 +1,8 @@
-"""Compares all chunk files with the references of the store, after the two were apart.
+"""Reconciles chunk files with references after a rebuild, a restore or lost directories.
 
-That is so if the store was rebuilt or restored from a copy, or if chunks have disappeared. Chunks
-that the store names and that are missing are fetched from other nodes. Chunks that it does not name
-may belong to files that it has forgotten, so they are set aside and not deleted. The audit waits
-until the node has recovered its records, because these name most of the chunks again.
+Missing chunks are fetched from other nodes. Unreferenced chunks may belong to lost records, so they
+are moved to `unclaimed/` rather than deleted. The audit waits for disk recovery, which restores
+most references.
 """
 
 from __future__ import annotations
@@ -27,23 +26,23 @@ from dynamo.log import make_logger
 FETCHED_AT_ONCE = 8
 ROWS_AT_ONCE = 500
 NAMED_MAX = 1000
-"""The number of files that the log names as incomplete."""
+"""The limit on incomplete files listed in the log."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class ChunkAudit:
-    """The audit of one node's chunks. It runs while they are `is_doubted`."""
+    """The audit of one node's chunks, which runs while `Chunks.is_doubted` is set."""
 
     records: RecordStore
     repair: CorruptionRepair
     _next: int = 0
-    """The first byte of the chunks that come next."""
+    """The next chunk directory to compare."""
 
     _missing: list[bytes] = attrs.field(factory=list)
     _unnamed: list[tuple[bytes, bytes]] = attrs.field(factory=list)
-    """The buckets that are still to be searched for incomplete files, each with the next key."""
+    """(bucket id, next key) of each bucket still to be searched for incomplete files."""
 
     _set_aside: int = 0
     _not_fetched: int = 0
@@ -51,13 +50,12 @@ class ChunkAudit:
 
     @property
     def is_due(self) -> bool:
-        """True if there is something to audit, and the node has all its records."""
+        """True if an audit is needed, and disk recovery has finished."""
         if not (self.records.chunks.is_doubted and self.repair.view.joined):
             return False
         return self.records.engine.view().get("meta", REFILL) is None
 
     async def step(self) -> None:
-        """Do a bounded piece of the audit."""
         if self._missing:
             some = self._missing[-FETCHED_AT_ONCE:]
             self._not_fetched += await self.repair.fetch_now(some)
@@ -87,7 +85,7 @@ class ChunkAudit:
         self._missing = sorted(named.difference(found))
 
     def _move(self, digests: Sequence[bytes]) -> int:
-        """Set aside the chunks that no record, upload or download needs. Return their number."""
+        """Move unreferenced, unpinned chunks to `unclaimed/`, and return their number."""
         view, uses = self.records.engine.view(), self.records.uses
         unused = [d for d in digests if not (references(view, d) or uses.is_used(d))]
         for digest in unused:
@@ -123,7 +121,7 @@ class ChunkAudit:
 
 
 def _incomplete(records: RecordStore, bucket_id: bytes, start: bytes) -> tuple[list[bytes], bytes]:
-    """Return those of the next keys whose chunks are missing, and where to go on, or b""."""
+    """Scan a page of records. Return the keys with missing chunks, and the next key or b""."""
     walk = row_keys.walk(records.engine.view(), "records", bucket_id, start)
     rows, keys = list(islice(walk, ROWS_AT_ONCE + 1)), []
     for key, data in rows[:ROWS_AT_ONCE]:

@@ -42,7 +42,6 @@ class ChunkSweep(Task):
 
     records: RecordStore
     removed: int = 0
-    """The number of chunks that were deleted."""
 
     _logged: int = 0
     _first: int | None = attrs.field(init=False)
@@ -54,13 +53,13 @@ class ChunkSweep(Task):
 
     _recount: Recount | None = None
     _is_counted: bool = False
-    """True once the references were counted again, or that has failed."""
+    """True once the reference recount has finished or failed."""
 
     _has_failed: bool = False
-    """True if a corrupt row has stopped the count. It may name any chunk."""
+    """True if the recount hit a corrupt row, which could reference any chunk."""
 
     _unused: list[bytes] = attrs.field(factory=list)
-    """Chunks without a reference that wait for the count."""
+    """Unreferenced chunks whose deletion awaits the recount."""
 
     def __attrs_post_init__(self) -> None:
         chunks = self.records.chunks
@@ -110,7 +109,7 @@ class ChunkSweep(Task):
         self._logged = self.removed
 
     async def _count_references(self) -> bool:
-        """Count the references in some records, if that is needed. Return True if more are left."""
+        """Advance the reference recount, if one is needed. Return True until it is finished."""
         records = self.records
         if self._recount is None:
             is_needed = self._unused or needs_recount(records.engine.view())
@@ -130,13 +129,13 @@ class ChunkSweep(Task):
             self._has_failed = True
             log.debug("A record is still corrupt, so references are counted after the next start")
         except DynamoError:
-            self._recount = None  # Its snapshot may be closed, so the next step begins anew.
+            self._recount = None  # Its snapshot may be closed, so the next step starts over.
             raise
         self._recount, self._is_counted = None, True
         return False
 
     def _set_aside(self, digests: Sequence[bytes], surplus: Mapping[bytes, int]) -> None:
-        """Set aside the chunks whose references are all surplus. Call this between commits."""
+        """Move chunks with only stale references to `unclaimed/`. Call this between commits."""
         records, view = self.records, self.records.engine.view()
         for digest in digests:
             if references(view, digest) <= surplus[digest] and not records.uses.is_used(digest):

@@ -1,10 +1,11 @@
-"""This node as a replica: its answers to the requests of coordinators and of other owners.
+"""The replica role: serves requests from coordinators and other owners.
 
-local                  reads, merges and chunks; the table of all handlers
-scanning               the records of a bucket in order, and the jumps over folders
-read_dependencies      when this node's answer counts only together with those of others
-tree_responder         the comparison of Merkle trees
-tombstone_responder    the agreement that a tombstone can go
-fan_out                sends a request to several members, and gathers the replies
-transfer               brings records and chunks to a replica that lacks them
+- `local`: reads, merges and chunks; the handler table
+- `scanning`: ordered scans for listings
+- `read_dependencies`, `new_owners`: when a stale replica's response does not count on its own
+- `tree_responder`, `write_barrier`: Merkle tree comparison
+- `tombstone_responder`, `fences`: the tombstone purge protocol
+- `chunk_leases`: pins chunks for downloads
+- `transfer`, `chunk_verification`: copy records and chunks to other replicas, and verify them
+- `fan_out`: sends a request to several members
 """

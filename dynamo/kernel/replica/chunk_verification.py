@@ -1,7 +1,7 @@
-"""Makes sure that another node has intact chunks, before this node frees its own.
+"""Verifies a peer's chunks before this node drops its own copies.
 
-A node accepts a record if files with the names of its chunks are there. One of them may have been
-damaged since it was written, and then the sender's chunk may be the last intact one.
+A merge only checks that chunk files exist. If one is corrupt, the sender may hold the last intact
+copy.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dynamo.kernel.wire.message import PeerReply
 from dynamo.runtime.byte_source import LARGE_READ
 
 VERIFIED_AT_ONCE = 8
-"""Chunks that one request makes a node read."""
+"""The limit on chunks per verification request."""
 
 
 async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[bytes]:
@@ -52,10 +52,10 @@ async def read_each(holder: Replica, digests: Sequence[bytes]) -> list[bytes]:
 async def confirm_chunks(
     view: ClusterView, target: Replica, record_id: RecordId, digests: Sequence[bytes]
 ) -> None:
-    """Return when `target` needs none of this node's chunks `digests` for the file `record_id`.
+    """Verify and repair the chunks on `target`, so that this node can drop its copies.
 
-    `target` has merged the file's record. It gets those chunks that its record names, and that it
-    does not have intact. Raises the errors of `target` and of this node's disk.
+    `target` must have merged the record. Only chunks that it still references are sent. Raises the
+    errors of `target` and of the local disk.
     """
     if target.name == view.name:
         return
@@ -72,5 +72,5 @@ async def _send_if_intact(here: Replica, target: Replica, digest: bytes) -> None
     try:
         data = await here.read_chunk(digest)
     except (MissingChunks, Corrupt):
-        return  # This node has nothing to lose. The target asks the others for it.
+        return  # There is no intact local copy to lose. The target repairs from other nodes.
     await target.write_chunk(digest, data)

@@ -1,4 +1,4 @@
-"""Sends requests to several members at once, and gathers their replies."""
+"""Sends concurrent requests to several members, and collects their responses."""
 
 from __future__ import annotations
 
@@ -18,10 +18,7 @@ T = TypeVar("T")
 async def gather_replies(
     clock: IReactorTime, calls: Mapping[str, Deferred[T]], seconds: float
 ) -> tuple[dict[str, T], dict[str, BaseException]]:
-    """Return the replies and the errors that arrive within `seconds`, by member.
-
-    A member that stays silent is in neither.
-    """
+    """Return the responses and errors by member, omitting members that exceed the timeout."""
     poll = Poll[str, T](clock)
     for name, call in calls.items():
         poll.ask(name, call)
@@ -36,6 +33,6 @@ async def ask_members(
     request: PeerRequest[Reply],
     seconds: float,
 ) -> tuple[dict[str, Reply], dict[str, BaseException]]:
-    """Send the same request to these members, and return what `gather_replies` does."""
+    """Send one request to all `names`. Return their responses and errors, by member."""
     calls = {name: view.replica(name).call(request) for name in names}
     return await gather_replies(clock, calls, seconds)

@@ -1,7 +1,7 @@
-"""Refuses the requests of a member that are older than a given one.
+"""Fencing of delayed peer requests.
 
-Such a request may have waited in the network, or in a socket of a paused process. It could bring
-back a key whose tombstone is purged (`dynamo.kernel.quorum.barriers`).
+A request that was stuck in the network or in a paused process could resurrect a key whose tombstone
+has been purged (`dynamo.kernel.quorum.barriers`).
 """
 
 from __future__ import annotations
@@ -15,19 +15,16 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 class RequestFences:
     """The oldest request that is still accepted from each member.
 
-    Members number their requests by (incarnation, number). An incarnation rises with each start of
-    a process, and it is on disk before it is used. A fence says that the member has no request in
-    progress below a certain number.
+    Requests are ordered by (incarnation, number). The incarnation is incremented and persisted at
+    each startup. With a fence, a member declares that it has no older request in flight.
     """
 
     by_name: dict[str, MessageOrigin] = attrs.field(factory=dict)
-    """The fence of each member."""
 
     refused: int = 0
-    """Number of requests that were refused."""
 
     def raise_fence(self, fence: MessageOrigin) -> None:
-        """Refuse all requests of the fence's member that are older than `fence`."""
+        """Reject all future requests of this member that are older than `fence`."""
         known = self.by_name.get(fence.name)
         if known is None or _order(fence) > _order(known):
             self.by_name[fence.name] = fence

@@ -1,7 +1,6 @@
-"""This node's own stored data as a `Replica`, and the answers to requests of peers.
+"""The local `Replica`, which also serves the requests of peers.
 
-Each request has one function in `LocalReplica.handlers`. The responders of this package, the
-coordinator and the features add theirs while the node is built.
+`LocalReplica.handlers` maps request types to handlers. Other components register theirs at startup.
 """
 
 from __future__ import annotations
@@ -31,15 +30,15 @@ from dynamo.kernel.wire.error_codec import AGAIN, encode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 
 Handler = Callable[[Any], Any]
-"""Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
+"""A request handler. It returns the response directly or as a Deferred."""
 
 Replies = list[PeerReply] | Deferred[list[PeerReply]]
-"""One reply for each request of a batch, in its order. A Deferred if one is not there at once."""
+"""The responses to a batch in request order, directly or as a Deferred."""
 
 
 @attrs.define(eq=False, slots=False)
 class LocalReplica:
-    """The data stored on this node, with the same interface as another node's."""
+    """This node's storage, behind the same interface as a remote replica."""
 
     name: str
     _records: RecordStore
@@ -48,7 +47,6 @@ class LocalReplica:
     _tree_responder: TreeResponder
     _reserver: DotReserver
     _hybrid: HybridClock
-    """Has the highest stamp that this node has given or seen."""
 
     def __attrs_post_init__(self) -> None:
         self.handlers: dict[type[AnyRequest], Handler] = {
@@ -80,15 +78,14 @@ class LocalReplica:
         return maybeDeferred(self.handlers.get(type(op), _refuse), op)
 
     def answer(self, ops: Sequence[AnyRequest]) -> Replies:
-        """Answer a peer's batch.
+        """Handle a peer's batch. Each failed request gets an `ErrorReply`.
 
-        A request that fails gets an `ErrorReply`. All merges of the batch are written in one job,
-        because most of a small write's cost can then be shared.
+        All merges share one job, which amortizes the overhead of small writes.
         """
         merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
         if len(merges) < 2:
             return self._answer_each(ops)
-        # If the peer gives up, only `done` is cancelled, and the merges go on.
+        # Cancellation only affects `done`; the merges continue.
         done: Deferred[list[PeerReply]] = Deferred()
         if len(merges) == len(ops):
             self._merge_together(merges).chainDeferred(done)
@@ -112,7 +109,7 @@ class LocalReplica:
             return [self._merged(outcome, op) for op, outcome in zip(merges, outcomes, strict=True)]
 
         def merge_each(_: Failure) -> Replies:
-            # The common job failed, for example because the disk is full. Alone, some may succeed.
+            # The shared job failed, perhaps on a full disk. Individual merges may succeed.
             return self._answer_each(merges)
 
         stored = self._records.merge_all(
@@ -130,7 +127,7 @@ class LocalReplica:
             except Exception:
                 reply = _fault(Failure())
             replies.append(reply)
-            if not isinstance(reply, PeerReply):  # Most replies are there at once.
+            if not isinstance(reply, PeerReply):  # Most handlers are synchronous.
                 waiting[index] = reply
         return _when_complete(replies, waiting) if waiting else replies
 
@@ -185,7 +182,7 @@ class LocalReplica:
         if isinstance(failure.value, StorageFault):
             self._records.request_chunk_repair(digest, failure.value)
         if isinstance(failure.value, Corrupt) and isinstance(failure.value.__cause__, OSError):
-            # An I/O error calls for a repair, but may pass. It does not prove that the copy is bad.
+            # An I/O error triggers a repair, but may be transient, so it is not corruption.
             raise StorageFault(str(failure.value))
         return failure
 
@@ -207,8 +204,7 @@ class LocalReplica:
 
     def _stamp(self, op: peer_messages.StampRead) -> PeerReply:
         record, is_lost = self._records.read_replaced(op.bucket_id, op.key, whole=False)
-        # The stamp of a lost version is not known, but it is at most the highest that this node
-        # has given or seen.
+        # The hybrid clock is an upper bound on the timestamp of a lost version.
         stamp = self._hybrid.last if is_lost else 0
         for version in record.versions:
             stamp = max(stamp, version.stamp)
@@ -231,10 +227,7 @@ class LocalReplica:
         return stored.addCallback(self._merged, merge)
 
     def _keeps_latest(self, op: peer_messages.Merge) -> bool:
-        """Return True if only the latest version is kept.
-
-        The sender may have slept while the bucket was changed to keep siblings.
-        """
+        """Return True if last-write-wins applies. The sender's bucket state may be stale."""
         return op.latest and self._buckets.may_keep_latest(op.bucket_id)
 
     def _merged(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
@@ -279,12 +272,12 @@ class LocalReplica:
         self._records.uses.renew_upload(op.upload)
         for digest in op.digests:
             self._records.free(self._records.uses.add_upload(digest, op.upload))
-        # This runs after chunks that are being freed now, so that all it finds here will stay.
+        # Run after deletes in progress, so that every chunk found is protected by its pin.
         return self._records.committer.between_commits(look)
 
     def _chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
         self._records.uses.end_upload(op.digests, op.upload)
-        # A large file has so many chunks that the writes of this batch must not wait for them.
+        # Delete in the background, so that a large file does not delay this batch's writes.
         self._records.free(op.digests)
         return peer_messages.ChunksReply(())
 
@@ -297,7 +290,7 @@ class LocalReplica:
 def _when_complete(
     replies: list[PeerReply], waiting: dict[int, Deferred[PeerReply]]
 ) -> Deferred[list[PeerReply]]:
-    """Fire with `replies` when those that are `waiting` have taken their places in it."""
+    """Fill `replies` with the `waiting` results by index, and fire once all have arrived."""
     done: Deferred[list[PeerReply]] = Deferred()
 
     def took(result: PeerReply | Failure, index: int) -> None:
@@ -312,7 +305,7 @@ def _when_complete(
 
 
 def _refuse(op: AnyRequest) -> PeerReply:
-    """Stand in for a handler that the node has not added yet."""
+    """Reject a request whose handler is not registered yet."""
     raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
 
 
@@ -324,14 +317,13 @@ def _fault(failure: Failure) -> PeerReply:
 
 
 REPLIES_BYTES_MAX = 16 * 1024 * 1024
-"""Bytes of records in one message, if it has more than one."""
+"""The size limit on a response batch with more than one record."""
 
 
 def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
-    """Return the replies, with `AGAIN` in place of records that do not fit into one message.
+    """Replace the responses that exceed the batch size limit with `AGAIN`.
 
-    A batch of reads is small, but it may ask for hundreds of large records. The peer asks for the
-    missing ones in its next batch. The first reply always stays, so that each batch has a result.
+    The peer retries those requests. The first response is always kept, to guarantee progress.
     """
     if len(replies) < 2:
         return replies

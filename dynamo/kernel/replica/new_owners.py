@@ -1,8 +1,7 @@
-"""Owners that keys have got because their bucket has more copies of each file than before.
+"""Tracks re-replication after a bucket's replication factor is increased.
 
-A new owner has none of the files at first. Anti-entropy brings them. Until then an answer of this
-node must not count by itself, or a read would miss files that are there. So this node names the
-owners from before, until it has found the key's partition equal to theirs.
+A new owner starts empty, and is filled by anti-entropy. Until a partition matches its previous
+owners, the new owner's response only counts together with theirs, or reads could miss files.
 """
 
 from __future__ import annotations
@@ -23,21 +22,21 @@ class NewOwners:
     buckets: BucketTable
     merkle_index: MerkleIndex
     exchanges: ExchangeHistory
-    """The comparisons of this node's partitions with their other owners."""
+    """The results of this node's anti-entropy comparisons."""
 
     _basis: tuple[str, int] = ("", 0)
-    """The versions of the ring and of the comparisons from which `_missing` was made."""
+    """The versions of the ring and of `exchanges` for which `_missing` is valid."""
 
     _missing: dict[tuple[int, int], tuple[str, ...]] = attrs.field(factory=dict)
-    """By the number of copies before and now, the owners that may have something for this node."""
+    """A cache of the unsynchronized previous owners, by (old, new) replication factor."""
 
     def copies_changed(self, bucket_id: bytes) -> None:
-        """Forget comparisons that do not include the bucket's keys. Its keys are counted anew."""
+        """Invalidate the Merkle trees and comparisons that a new replication factor affects."""
         self.exchanges.forget(self.merkle_index.copies_of(bucket_id))
         self.merkle_index.check_copies([bucket_id])
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
-        """Return the owners of a key from before that may have what this node still lacks."""
+        """Return a key's previous owners that this node has not synchronized with yet."""
         before = self.buckets.spreading.get(bucket_id)
         if before is None:
             return ()
@@ -45,7 +44,7 @@ class NewOwners:
         return self._unsettled(self.view.ring.partition(bucket_id, key), before, copies)
 
     def any_missing_from(self, bucket_id: bytes) -> tuple[str, ...]:
-        """Return the owners from before that may have files of a bucket for this node."""
+        """Return a bucket's previous owners that this node has not synchronized with yet."""
         before = self.buckets.spreading.get(bucket_id)
         if before is None:
             return ()
@@ -61,8 +60,7 @@ class NewOwners:
         return self._missing[case]
 
     def sources(self, partition: int, copies: int) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
-        """Return the owners from before of each bucket that has files in a partition, and those of
-        them that may have something for this node."""
+        """Return a partition's (previous owners, unsynchronized ones) per re-replicating bucket."""
         owners = self.view.ring.owners(partition, copies)
         return [
             (owners[:before], self._unsettled(partition, before, copies))
@@ -71,13 +69,13 @@ class NewOwners:
         ]
 
     async def settle(self) -> None:
-        """Forget the buckets whose files are here."""
+        """End the re-replication of buckets that are complete or deleted."""
         for bucket_id in sorted(self.buckets.spreading):
             if bucket_id not in self.buckets.by_id or not self.any_missing_from(bucket_id):
                 await self.buckets.end_spreading(bucket_id)
 
     def _unsettled(self, partition: int, before: int, copies: int) -> tuple[str, ...]:
-        """Return the owners from before that this node, if it is a new one, is not equal to."""
+        """Return a partition's unsynchronized previous owners, if this node is a new owner."""
         owners, me = self.view.ring.owners(partition, copies), self.view.name
         former = owners[:before]
         if me in former or me not in owners:

@@ -1,20 +1,15 @@
-"""Tells which members must also answer a read before this node's answer counts.
+"""Determines which members must also respond before this node counts toward a read quorum.
 
-There are four reasons for that:
+This node may be stale because:
 
-- A member holds hints for this node, so it knows of writes that this node missed.
-- This node lost its disk, and has not copied everything back from the other owners yet
-  (`dynamo.kernel.ring.recovery`).
-- This node owns the key only since its bucket's number of copies was changed
-  (`dynamo.kernel.replica.new_owners`).
-- The reads switched to a new ring while this node was down. It has not stored the new layout yet,
-  and lacks the data that it owns only by the new ring.
+- Another member holds hints for it.
+- Its disk recovery is incomplete (`dynamo.kernel.ring.recovery`).
+- It became an owner through a higher replication factor (`dynamo.kernel.replica.new_owners`).
+- Reads switched to a new ring while it was down, and it has not pulled its new partitions.
 
-A normal read does not depend on members that are down. Otherwise it would fail for as long as they
-are. A strict read does, because a member that is down may hold the only other copy of a write. No
-read depends on a member that is down while an operator removes it from the ring.
-
-A node with an empty disk that has not heard of its ring yet cannot tell, and raises `NotReady`.
+For availability, normal reads ignore members that are down. Strict reads do not, because such a
+member may hold the only other copy of a write. No read waits for a member that is down and being
+removed. An empty node that does not know its ring yet raises `NotReady`.
 """
 
 from __future__ import annotations
@@ -33,22 +28,21 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
 
 BLOCKED_RETRY_S = 0.1
-"""Seconds after which a replica is asked again if its answer depends on an unreachable member."""
+"""The retry delay for a replica whose response depends on an unreachable member."""
 
 
 @attrs.define(eq=False)
 class ReadDependencies:
-    """The members that reads of single keys, and scans of buckets, depend on."""
+    """Computes the members that must confirm this node's reads and scans."""
 
     view: ClusterView
     merkle_index: MerkleIndex
     node_state: NodeState
-    """Says whether this node has lost data (`has_all_data` is False then)."""
 
     state: RecoveryProgress
     new_owners: NewOwners
     _of_bucket: dict[object, tuple[str, ...]] = attrs.field(factory=dict)
-    """The last result for a bucket, because it takes a walk through all partitions."""
+    """Caches the last result of `_lost_of_bucket`, which iterates over all partitions."""
 
     @property
     def has_missed_writes(self) -> bool:
@@ -57,8 +51,7 @@ class ReadDependencies:
 
     @property
     def _has_all(self) -> bool:
-        """True if this node lost no data, no bucket is being copied to new owners, and nobody reads
-        by a ring for which this node is not ready."""
+        """True unless disk recovery, re-replication or a missed ring change is pending."""
         return (
             self.node_state.has_all_data
             and not self.new_owners.buckets.spreading
@@ -68,7 +61,7 @@ class ReadDependencies:
     def members_awaited(
         self, bucket_id: bytes, key: bytes, strict: bool = False
     ) -> tuple[str, ...]:
-        """Return the members that must also answer before this node's answer for a key counts."""
+        """Return the members that must also respond before this node's read of a key counts."""
         hinted = self.view.hint_holders()
         if self._has_all:
             return hinted
@@ -76,7 +69,7 @@ class ReadDependencies:
         return _both(hinted, self._expected(lacked) if strict else self._there(lacked))
 
     def lacks_data(self, bucket_id: bytes, key: bytes) -> bool:
-        """Return True if this node has lost what it held of a key, or does not have it yet."""
+        """Return True if this node has yet to recover or receive its replica of a key."""
         return not self._has_all and bool(self._expected(self._lacks(bucket_id, key)))
 
     def members_awaited_for_listing(
@@ -90,8 +83,7 @@ class ReadDependencies:
         return _both(hinted, self._expected(lacked) if strict else self._there(lacked))
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
-        """Return the key's other owners that may be up and may know of writes that this node lost
-        or missed."""
+        """Return the key's other live owners that may have writes that this node lacks."""
         lost = () if self._has_all else self._there(self._lacks(bucket_id, key))
         if not (self.view.was_away() or self.view.hint_holders()):
             return lost
@@ -100,11 +92,10 @@ class ReadDependencies:
         return _both(self._there(n for n in owners if n != self.view.name), lost)
 
     def missing_from_leavers(self) -> tuple[str, ...]:
-        """Return the members that leave the ring and may still have what this node lacks.
+        """Return the leaving members that may still hold data that this node lacks.
 
-        A node that lost its disk, or that owns keys only since their bucket has more copies, may
-        own a partition before and after the change. So it pulls nothing for the new ring. But when
-        the leaving member is out, nobody copies from it any more.
+        A ring change transfers nothing for partitions that this node already owns, so disk recovery
+        and re-replication must finish before their source leaves.
         """
         coming = self.view.second_ring
         if self._has_all or coming is None:
@@ -131,7 +122,7 @@ class ReadDependencies:
             new = _both(new, self._not_pulled_from(partition, copies))
         if self.node_state.has_all_data:
             return new
-        # Without an actor this node does not know yet what it owned before, so anybody may know.
+        # Without an actor id, previous ownership is unknown, so any member may have data.
         if not self.node_state.actor:
             return self._others()
         ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
@@ -140,12 +131,10 @@ class ReadDependencies:
         return _both(self.state.owners_with_missed_writes(partition, copies, owners), new)
 
     def is_pair_recovering(self, pair: Pair) -> bool:
-        """Return True if the pair's other member must not compare the partition with this node yet,
-        because this node still has to copy back what it lost.
+        """Return True if this node's partition is too incomplete for the peer to compare.
 
-        If the other member runs anti-entropy, it waits until this node has copied what that member
-        holds. If it pulls the partition for a new ring, it waits for more: until this node has what
-        every owner holds that can still be reached.
+        Anti-entropy waits until this node has recovered that peer's data. A transfer for a new ring
+        waits until it has recovered the data of every reachable owner.
         """
         if self.new_owners.buckets.spreading and self._lacks_files(pair):
             return True
@@ -160,15 +149,18 @@ class ReadDependencies:
         return bool(self._expected(self.state.owners_with_missed_writes(partition, copies, owners)))
 
     def is_recovery_stalled(self, pair: Pair) -> bool:
-        """Return True if this node lacks only what the partition's other owners have, and is too
-        full to copy it. A new owner must not wait for that, since it may bring the free space."""
+        """Return True if a full disk blocks the recovery of data that other owners still have.
+
+        A new owner must not wait for such a recovery, since its joining may free the needed space.
+        """
         is_owner = self.view.name in self.view.ring.owners(pair[0], pair[2])
         return not self.state.has_room and is_owner and not self._lacks_files(pair)
 
     def _lacks_files(self, pair: Pair) -> bool:
-        """Return True if the pair's other member pulls the partition for a new ring, and this node
-        may lack an acknowledged write, because it owns the partition only since a bucket has more
-        copies. It lacks none once it has what most owners from before hold."""
+        """Return True if a new owner pulls a partition that this node is still re-replicating.
+
+        This node has all acknowledged writes once it matches a majority of the previous owners.
+        """
         partition, peer, copies = pair
         if peer in self.view.ring.owners(partition, copies):
             return False
@@ -213,7 +205,7 @@ class ReadDependencies:
         return found
 
     def _not_pulled_from(self, partition: int, copies: int) -> tuple[str, ...]:
-        """Return the present owners of a partition that this node owns only by the pending ring."""
+        """Return a partition's current owners, if this node only owns it in the pending ring."""
         me, coming = self.view.name, self.view.second_ring
         owners = self.view.ring.owners(partition, copies)
         is_new = coming is not None and me not in owners and me in coming.owners(partition, copies)
@@ -237,10 +229,9 @@ def is_there(view: ClusterView, name: str) -> bool:
 
 
 def is_given_up(view: ClusterView, name: str) -> bool:
-    """Return True if a member is down while it is being removed from the ring.
+    """Return True if a member is down and being removed, so that nothing may wait for it.
 
-    By removing it the operator says that it is gone for good, so nothing may wait for it. If it
-    comes back before it is out of the ring, it is asked like any other member.
+    If it returns before its removal completes, it is treated like any other member.
     """
     return name in view.layout.removed and not is_there(view, name)
 

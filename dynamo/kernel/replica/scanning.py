@@ -1,9 +1,9 @@
-"""This node's answer to a `Scan`: the next records of a bucket, in the order of their keys.
+"""Serves `Scan` requests: the next records of a bucket, in key order.
 
-One file is enough to list its folder, and one version to list its file. So for a listing the node
-sends records until it has sent such a one, and then jumps behind the rest. It names each *gap* that
-this leaves. Other nodes may know that the file was deleted, and the coordinator then asks for the
-gap (`dynamo.kernel.coordinator.scans`). So a wrong guess here costs time, but changes no listing.
+A listing needs only one file per common prefix, and one version per file, so the scan skips the
+rest and reports each skipped range as a *gap*. If another replica shows that the returned file was
+deleted, the coordinator requests the gap (`dynamo.kernel.coordinator.scans`). Skipping therefore
+never changes a listing.
 """
 
 from __future__ import annotations
@@ -28,12 +28,11 @@ from dynamo.kernel.wire.peer_messages import Scan, ScanReply
 
 SCAN_LIMIT = 2500
 SCAN_BYTES = 2 * 1024 * 1024
-"""A reply to a scan ends after so many keys, or so many bytes of keys and metadata."""
+"""Limits on the keys and bytes in one scan response."""
 
 SCAN_S = 0.05
 LOAD_S = 0.5
-"""A scan for a listing also ends after so many seconds, in the reactor's thread and in another one.
-Each jump may have to wait for the disk."""
+"""Time limits for a listing scan on the reactor and in a reader thread. Each skip may seek."""
 
 
 @attrs.define(eq=False)
@@ -44,7 +43,7 @@ class ScanResponder:
     read_dependencies: ReadDependencies
 
     def answer(self, op: Scan) -> PeerReply | Deferred[PeerReply]:
-        """Answer at once, or after another thread has loaded the records from a slow disk."""
+        """Serve a scan. On a slow disk, first preload its records in a reader thread."""
         preloader = self.records.preloader
         if not preloader.is_needed:
             return self._answer(op)
@@ -67,7 +66,7 @@ class ScanResponder:
         return reply
 
     def _read(self, op: Scan, awaits: tuple[str, ...], seconds: float) -> ScanReply:
-        """Return the reply. Any thread may call this."""
+        """Run the scan for at most `seconds`. Thread-safe."""
         entries: list[tuple[bytes, Record]] = []
         gaps: list[tuple[int, int]] = []
         corrupt: set[bytes] = set()
@@ -101,7 +100,7 @@ class ScanResponder:
 
 @attrs.define(eq=False)
 class _PageGuess:
-    """The page that a listing would have if this node's records were the only ones."""
+    """Predicts a listing's page from the local records alone."""
 
     _op: Scan
     is_full: bool = False
@@ -109,14 +108,14 @@ class _PageGuess:
     _folders: int = 0
 
     def add(self, key: bytes, record: Record) -> bytes:
-        """Take the next record. Return the prefix of the keys to leave out behind it, or b""."""
+        """Process the next record. Return the key prefix to skip after it, or b""."""
         file, is_companion, _ = key.partition(b"\0")
-        if is_companion:  # The parts of an upload may be thousands.
+        if is_companion:  # A multipart upload may have thousands of part records.
             return file + is_companion
         return self._count(key) if record.siblings() else b""
 
     def _count(self, file: bytes) -> bytes:
-        """Put a file on the page. Return the folder that stands for it there, or b""."""
+        """Count a file toward the page. Return the common prefix that it rolls up into, or b""."""
         op = self._op
         folder = op.delimiter and group_of(file, op.prefix, op.delimiter)
         if folder:
@@ -129,20 +128,20 @@ class _PageGuess:
 
 @attrs.define(eq=False)
 class _VersionedPageGuess(_PageGuess):
-    """The same for a bucket with versioning.
+    """Predicts a listing's page in a versioned bucket.
 
-    A version with an id may be newer than the one in the file's own record. So a file counts only
-    when the next record has come, which the coordinator needs for the same reason.
+    A separate version record may be newer than the file's main record, so a file is only counted
+    after the following record, which the coordinator needs too.
     """
 
     _file: bytes = b""
     """The file to which the last record belongs."""
 
     _own: Version | None = None
-    """The version in that file's own record, until it is counted."""
+    """The version in the current file's main record, until it is counted."""
 
     _unneeded: bytes = b""
-    """The prefix of the keys that can add nothing to the page."""
+    """The key prefix to skip."""
 
     def add(self, key: bytes, record: Record) -> bytes:
         file, is_companion, name = key.partition(b"\0")
@@ -163,7 +162,7 @@ class _VersionedPageGuess(_PageGuess):
         return b""
 
     def _show(self, newest: Version | None) -> None:
-        """Take this version as the next one of the present file, or else the file's own."""
+        """Count `newest` as the current file's next version, or else its main record's."""
         version, self._own = newest or self._own, None
         if version is None:
             return

@@ -1,20 +1,17 @@
-"""Answers the requests by which all members agree to delete a tombstone.
+"""The participant side of the tombstone purge protocol.
 
-A tombstone may go when no older version of its key is left, on any disk or in any message. Its
-first owner finds that out (`dynamo.kernel.repair.tombstone_collector`). It sends four requests to
-every member, and each only after all have answered the one before:
+A tombstone can be purged once no older version of its key exists on any disk or in any message. Its
+primary owner (`dynamo.kernel.repair.tombstone_collector`) runs four phases with all members:
 
-1. `TombstoneCheck`: does this node hold anything of the key besides this very tombstone? From now
-   on the node watches the key, and notes if anything is stored for it.
-2. `TombstoneDrain`: has all work ended that was in progress during the check and may carry an older
-   version? The node also returns a fence, which is the number of its next request.
-3. `TombstoneFence`: refuse all merges from before these fences. Was nothing stored for the key
-   since the check?
+1. `TombstoneCheck`: confirm that nothing but this tombstone is stored, and start watching the key.
+2. `TombstoneDrain`: confirm that the work in flight during the check has finished, and return a
+   fence, the number of this node's next request.
+3. `TombstoneFence`: reject merges from before the fences, and confirm that the key is untouched.
 4. `TombstonePurge`: delete the tombstone.
 
-docs/internals/kernel/tombstones.md explains why that is enough. The first three requests name their
-layout, so a new layout between two of them ends the attempt. `TombstoneCheck` also fails during a
-ring change, because a member that is being removed may still return with an older version.
+A layout change during the first three phases aborts the round. The check also fails during a ring
+change, because a member being removed may return with an older version. The proof is in
+docs/internals/kernel/tombstones.md.
 """
 
 from __future__ import annotations
@@ -35,17 +32,17 @@ from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 GRAVES_MAX = 1024
-"""Keys in one request."""
+"""The limit on tombstones per request."""
 
 
 def ring_of(view: ClusterView) -> str:
-    """Return a text that names the ring and the layout. Requests about tombstones carry it."""
+    """Return the identifier of the ring and layout that purge requests carry."""
     return f"{view.ring.version}/{view.layout.version}"
 
 
 @attrs.define(eq=False)
 class TombstoneResponder:
-    """The handlers of requests about tombstones, and what this node remembers between them."""
+    """Handles the requests of the tombstone purge protocol."""
 
     records: RecordStore
     view: ClusterView
@@ -58,7 +55,6 @@ class TombstoneResponder:
     """Tombstones deleted from this disk."""
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
-        """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             control_messages.TombstoneCheck: self._check_tombstones,
             control_messages.TombstoneDrain: self._drain,
@@ -67,8 +63,10 @@ class TombstoneResponder:
         }
 
     def begin_round(self, sender: str, ring: str, number: int, keys: Sequence[RecordId]) -> None:
-        """Begin to answer the first question. Call this before looking at the keys, so that no
-        write can slip in between. Raises `NotReady` if the sender has another layout."""
+        """Start watching a purge round's keys. Call this before reading them, to miss no write.
+
+        Raises `NotReady` if the sender has a different layout.
+        """
         self._require_same_ring(ring, len(keys))
         self.records.watches.watch(sender, number, keys)
 
@@ -113,7 +111,7 @@ class TombstoneResponder:
         if ring != ring_of(self.view):
             raise NotReady("This node has another list of members.")
         if self.view.min_layout < self.view.layout.version:
-            # A member that has just left the ring is not asked. Its old requests must be refused.
+            # A member that just left takes no part, so its requests must already be rejected.
             raise NotReady("Some members may still use an earlier list of members.")
         if number > GRAVES_MAX:
             raise BadRequest("bad_graves", f"One request may name at most {GRAVES_MAX} keys.")

@@ -1,7 +1,7 @@
-"""Functions that bring records and chunks to the nodes that lack them.
+"""Copies records and chunks to the replicas that lack them.
 
-Background work hands in its task as `pace`. Several chunks then travel at once, with the pauses
-between them that clients need. Each chunk waits for memory before it is read.
+Background tasks pass themselves as `pace`, which enables concurrent, throttled transfers. Each
+chunk reserves memory before it is read.
 """
 
 from __future__ import annotations
@@ -28,33 +28,33 @@ from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import all_results
 
 ASK_MAX = 1000
-"""Chunks that one request asks about."""
+"""The limit on digests per `ChunksMissing` request."""
 
 SENT_AT_ONCE = 4
-"""Chunks of one file that background work reads, sends and syncs at the same time."""
+"""Concurrent chunk transfers per file in background work."""
 
 TELL_TRIES, TELL_AGAIN_S = 60, 5.0
-"""Tries to tell a node something that nobody waits for, and the seconds between them."""
+"""The number of attempts for a notification, and the delay between them."""
 
 T = TypeVar("T")
 Fetch = Callable[[bytes], Awaitable[bytes]]
 
 
 class ChunkUnavailable(StorageFault):
-    """No member sent a chunk, and at least one could not tell whether it has an intact copy."""
+    """A chunk could not be fetched, but a member that failed may still have an intact copy."""
 
 
 class Pace(Protocol):
-    """The `dynamo.kernel.background.task.Task` that copies something."""
+    """The throttle of the background task that runs a transfer."""
 
     async def give_way(self) -> None:
-        """Make the pause that the work has cost so far."""
+        """Pause as long as the task's time budget requires."""
 
 
 def tell_until_heard(
     target: Replica, op: AnyRequest, clock: IReactorTime, tries: int = TELL_TRIES
 ) -> None:
-    """Send a request whose answer nobody needs. Repeat it while the target is out of reach."""
+    """Send a fire-and-forget request, and retry while the target is unreachable."""
 
     def try_again(failure: Failure) -> None:
         if tries > 1 and failure.check(PeerUnreachable):
@@ -92,12 +92,11 @@ async def send_missing_chunks(
     bytes_max: float = math.inf,
     pace: Pace | None = None,
 ) -> int:
-    """Send `target` those of the chunks that it lacks.
+    """Send `target` its missing chunks from `source`, stopping after `bytes_max` bytes.
 
-    `source(digest)` returns a chunk's bytes. If `upload` is given, the target keeps all of the
-    chunks until the upload ends. This stops when it has sent `bytes_max` bytes. Return how many of
-    the `digests` the target has now, from the first one on. Errors of the target and of the source
-    are raised, and `Overloaded` if `memory` has no room for long.
+    Return how many leading `digests` the target has received. New chunks become durable with their
+    record. `upload` pins all of them. Raises the errors of the target and the source, or
+    `Overloaded` if no memory becomes available.
     """
     sent, lacking = 0, deque[bytes]()
 
@@ -116,13 +115,13 @@ async def send_missing_chunks(
                 with await memory.take(LARGE_READ):
                     await copy(digest)
         except Exception:
-            lacking.clear()  # The other senders end too.
+            lacking.clear()  # Stop the other senders too.
             raise
 
     for at in range(0, len(digests), ASK_MAX):
         some = tuple(digests[at : at + ASK_MAX])
         reply = await target.call(peer_messages.ChunksMissing(some, upload))
-        lacking.extend(dict.fromkeys(reply.digests))  # Equal pieces of a file are the same chunk.
+        lacking.extend(dict.fromkeys(reply.digests))  # A file may repeat a chunk.
         await all_results(send() for _ in range(1 if pace is None else SENT_AT_ONCE))
         if lacking:
             return at + some.index(lacking[0])
@@ -153,10 +152,10 @@ async def deliver_record(
     pace: Pace | None = None,
     source: Fetch | None = None,
 ) -> Context:
-    """Make `target` merge a record, and first send it the chunks that it lacks.
+    """Merge a record on `target`, sending its missing chunks first.
 
-    Return what `target` knows of the key now. That is nothing if it knows that the bucket was
-    deleted. Raises the errors of the target, and those of `fetch_chunk`.
+    Return the target's causal context, which is empty if the bucket is deleted. Raises the errors
+    of the target and of `fetch_chunk`.
     """
     if pace is not None:
         merge = msgspec.structs.replace(merge, is_background=True)
@@ -171,7 +170,7 @@ async def hand_over_record(
     pace: Pace | None = None,
     source: Fetch | None = None,
 ) -> None:
-    """Deliver a record, and return when this node may free its chunks as far as `target` goes."""
+    """Deliver a record and verify its chunks on `target`, so that local copies can be dropped."""
     await deliver_record(view, target, merge, pace, source)
     digests = sorted(merge.record.chunk_digests())
     await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
@@ -184,9 +183,9 @@ async def with_chunks(
     pace: Pace | None = None,
     source: Fetch | None = None,
 ) -> T:
-    """Return the result of `store`. If `target` lacks chunks for it, bring them and try again.
+    """Call `store`. On `MissingChunks`, send those chunks to `target` and retry once.
 
-    They come from `source`, or else from any member that has them.
+    They are read from `source`, or else from any member that has them.
     """
     try:
         return await store()
@@ -209,10 +208,9 @@ async def deliver_to_owners(
     pace: Pace | None = None,
     source: Fetch | None = None,
 ) -> None:
-    """Store a record on all owners of its key in both rings. `copies` is their number in each.
+    """Store a record on its `copies` owners in both the current and the pending ring.
 
-    For an owner that is down, this node keeps the record with a hint. Raises the errors of the
-    owners, or `MissingChunks`.
+    Owners that are down get a hint. Raises the errors of the owners, or `MissingChunks`.
     """
     owners: dict[str, None] = {}
     for ring in (view.ring, view.second_ring):

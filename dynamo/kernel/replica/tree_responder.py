@@ -1,8 +1,7 @@
-"""Answers requests of other owners that compare their Merkle trees with this node's (Dynamo §4.7).
+"""Serves Merkle tree comparisons for other owners (Dynamo §4.7).
 
-A tree covers the keys of one partition. Buckets may ask for different numbers of copies, and two
-nodes own the same keys only for the same number. So there is a tree for each number, and `copies`
-says which one is meant.
+There is one tree per partition and replication factor (`copies`), because the set of owners depends
+on both.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 PARTITIONS_MAX = 1024
 NODES_MAX = 256
 KEYS_MAX = 1000
-"""Keys that one answer covers at most, including those that are left out of it."""
+"""The limit on keys scanned for one response, including filtered ones."""
 
 PULL_KEYS_MAX = 256
 PULL_BYTES = 512 * 1024
-"""An answer with records ends when it has this many bytes."""
+"""The size at which a pull response is cut off."""
 
 
 @attrs.define(eq=False)
@@ -47,8 +46,7 @@ class TreeResponder:
     """Return seconds since the epoch."""
 
     read_dependencies: ReadDependencies
-    """Knows the peers from which this node still has to copy data back, after it lost its disk.
-    They get no root to compare, so that they do not try to repair the differences."""
+    """Identifies partitions under recovery. Their roots are withheld to avoid duplicate repairs."""
 
     share: Callable[[], float]
     """Return the share of time that background work may use on this node, from 0 to 1."""
@@ -57,7 +55,6 @@ class TreeResponder:
     earlier_writes: EarlierWrites
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
-        """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             peer_messages.TreeRoots: self._roots_when_final,
             peer_messages.TreeLevel: self._level,
@@ -70,7 +67,7 @@ class TreeResponder:
         return f"{self.buckets.digest()}/{self.buckets.default_copies}"
 
     def note_comparison(self, pair: Pair, equal: bool, basis: str) -> None:
-        """Note a comparison of roots. `basis` is that of the other node."""
+        """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
         # Equal trees prove nothing if one of them does not have all keys yet.
         if not self.buckets.spreading or basis == self.basis():
             self.exchanges.record_comparison(pair, self.wall_clock(), equal)
@@ -83,11 +80,9 @@ class TreeResponder:
     def listing(
         self, copies: int, partition: int, leaves: Sequence[int], after: bytes
     ) -> tuple[dict[bytes, IndexEntry], bytes]:
-        """Return the next keys of some leaves by index key, in order, and where to go on.
+        """Return a page of key index entries for some leaves, and the next cursor or b"".
 
-        `after` is where the last call ended. The result is complete up to the returned index key.
-        That is b"" if nothing is left. Keys of deleted buckets are left out, and so are keys of
-        buckets that want another number of copies.
+        `after` is the previous cursor. Deleted buckets and other replication factors are omitted.
         """
         found: dict[bytes, IndexEntry] = {}
         view = self.records.engine.view()
@@ -105,7 +100,7 @@ class TreeResponder:
         return bucket_id in self.buckets.by_id and self.merkle_index.copies_of(bucket_id) == copies
 
     def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
-        """Answer with the roots. A new owner compares only once, so it has to wait for them."""
+        """Return the Merkle roots. A new owner compares only once, so it waits for older writes."""
         earlier, is_new_owner = self.earlier_writes, not (op.refills or op.basis)
         if not (is_new_owner and earlier.may_come):
             return self._roots(op)
@@ -122,7 +117,7 @@ class TreeResponder:
         for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
             self._check(partition)
             pair = (partition, op.sender, op.copies)
-            # While this node copies its lost data back, its root would only show what is missing.
+            # During disk recovery, the root would only reveal what is known to be missing.
             known = op.refills or not self.read_dependencies.is_pair_recovering(pair)
             if not known and op.takes_incomplete:
                 known = self.read_dependencies.is_recovery_stalled(pair)
@@ -162,7 +157,7 @@ class TreeResponder:
                     self.records.request_repair(*record_id)
             return peer_messages.PullReply(tuple(found), self.share())
 
-        # These files are seldom in memory, so another thread reads them.
+        # These records are rarely cached, so read them in a worker thread.
         rows = partial(self.records.rows_to_send, keys, PULL_BYTES)
         return self.records.preloader.call(rows).addCallback(answer)
 
@@ -172,5 +167,5 @@ class TreeResponder:
 
 
 def _no_roots(op: peer_messages.TreeRoots) -> PeerReply:
-    """Return the answer that tells the sender to ask again later."""
+    """Return empty roots, which tell the sender to retry later."""
     return peer_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))

@@ -1,9 +1,8 @@
-"""Keeps a new owner from copying a partition while older writes can still arrive in it.
+"""Delays a partition transfer until no write under the previous layout can arrive.
 
-A write under the layout before a change reaches only the present owners. A new owner begins to copy
-when all members that it waits for use the new layout. But it does not wait for one that is blocked
-or seems to be dead, and such a member may still write. So each source looks for itself: it shows
-its trees only when it refuses such writes, and has stored those that it took before.
+Such writes only reach the current owners. A new owner does not wait for members that are blocked or
+appear dead, although they may still write. Each source therefore withholds its Merkle roots until
+it rejects the old layout, and has committed the writes that it already accepted.
 """
 
 from __future__ import annotations
@@ -19,36 +18,36 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 PATIENCE_S = 3.0
-"""Seconds for which the request of a new owner waits. Members learn at different moments that
-another one is blocked."""
+"""How long a new owner's request may wait, since members detect a blocked peer at different
+times."""
 
 LOOK_S = 0.05
 
 
 @attrs.define(eq=False)
 class EarlierWrites:
-    """The writes that other members send under a layout without the pending ring."""
+    """A barrier for writes that were coordinated without knowledge of the pending ring."""
 
     view: ClusterView
     records: RecordStore
     clock: Any
     _ended: int = 0
-    """The latest layout version before which no write can be stored here any more."""
+    """The newest layout version for which the barrier has completed."""
 
     @property
     def may_come(self) -> bool:
-        """True if a ring is pending, and this node may still store such a write."""
+        """True if a ring is pending, and a write under an older layout may still be committed."""
         layout = self.view.layout
         return layout.stage == "coming" and self._ended != layout.version
 
     async def wait_for_end(self) -> None:
-        """Wait until `may_come` is False. Give up if a member keeps its layout for `PATIENCE_S`."""
+        """Wait until `may_come` is False, or for at most `PATIENCE_S` if a member lags behind."""
         version, until = self.view.layout.version, self.clock.seconds() + PATIENCE_S
         while self.view.min_layout < version:
             if self.clock.seconds() >= until:
                 return
             await deferLater(self.clock, LOOK_S)
         if not self.records.committer.is_idle:
-            with suppress(StorageFault):  # Jobs end in order, also if the disk refuses them.
+            with suppress(StorageFault):  # Jobs complete in order, even if they fail.
                 await self.records.submit(lambda txn, effects: None, frees_space=True)
         self._ended = version

@@ -1,12 +1,12 @@
-"""Everything that a node keeps on its disk.
+"""A node's persistent storage.
 
-disk/         bytes: an ordered store (LMDB), chunk files, and group commit
-row_codec     the formats of rows, with their checksums
-row_summaries  how a record is read without its long lists of chunks
-facts         single values in table `meta`
-bucket_table  the states of all buckets
-records/      versioned records and hints, with their indexes and counts; seams for features
-state/        what the node knows of itself, the ring's layout and the protocol
-salvage/      the rebuild of a damaged store
-directory/    the checks of the data directory at a start
+- `disk/`: the key-value engine (LMDB), chunk files and group commit
+- `row_codec`: row formats and checksums
+- `row_summaries`: reading records without their chunk lists
+- `facts`: checksummed values in table `meta`
+- `bucket_table`: the states of all buckets
+- `records/`: records and hints, with their indexes, counters and commit hooks
+- `state/`: node identity, ring layout and protocol version
+- `salvage/`: rebuilding a corrupt store
+- `directory/`: startup checks of the data directory
 """

@@ -1,7 +1,6 @@
-"""The bucket table: the states of all buckets, which every node keeps whole.
+"""The states of all buckets, fully replicated on every node.
 
-It is read once at the start and kept in memory. Changes are jobs of the group commit. They take
-effect in memory only when they are on disk.
+The table is loaded at startup and cached in memory. Changes take effect once committed.
 """
 
 from __future__ import annotations
@@ -26,36 +25,33 @@ from dynamo.kernel.storage.state.store_format import mark_retaining
 from dynamo.log import make_logger
 
 SPREADING = b"spreading:"
-"""The beginning of the rows of `meta` for buckets that got more copies of each file. A new owner
-may still lack their files. The bucket id follows. The value is the number of copies before."""
+"""Key prefix in `meta`, followed by a bucket id, for buckets that are being re-replicated. The
+value is the previous replication factor."""
 
 COPIES = b"copies"
-"""The row of `meta` with the number of copies in buckets that ask for none, as last configured."""
+"""The key in `meta` of the last configured default replication factor."""
 
 SMALL_BYTES = 4096
-"""Size of the largest state of a bucket that a full disk stores too (`size_of`).
+"""The largest bucket state (`size_of`) that a full disk still accepts.
 
-All members have to store a change. So otherwise one full disk would keep all clients from making
-and changing buckets. Ten thousand states of this size leave room for deletes."""
+All members must store a change, so one full disk would otherwise block bucket operations. The
+reserve fits ten thousand such states and still allows deletes.
+"""
 
 _COMMON_FIELDS = Bucket.__struct_fields__.index("data_generation")
-"""The number of fields of a state that releases before 0.5.0 know."""
+"""The number of bucket fields in releases before 0.5.0."""
 
 log = make_logger()
 
 
 @attrs.define
 class BucketTable:
-    """The states of all buckets that this node knows, including deleted ones.
-
-    It also has the entries that are replicated like buckets (`ENTRY_MARK`).
-    """
+    """All known bucket states, including deleted buckets and replicated entries (`ENTRY_MARK`)."""
 
     engine: Engine
     committer: GroupCommitter
 
     states: dict[str, Bucket] = attrs.field(factory=dict)
-    """The state of each bucket, by name."""
 
     by_id: dict[bytes, Bucket] = attrs.field(factory=dict)
     """The buckets whose data is stored and repaired, by bucket id: `live` and `retained` ones."""
@@ -73,40 +69,34 @@ class BucketTable:
     """The names of purged buckets, by bucket id."""
 
     doubtful: set[bytes] = attrs.field(factory=set)
-    """The ids of the buckets that an earlier deletion may still end (`Bucket.is_in_doubt`)."""
+    """Ids of buckets that an earlier deletion may still apply to (`Bucket.is_in_doubt`)."""
 
     sizes: Counter[bytes] = attrs.field(factory=Counter)
-    """The memory that each bucket takes with its rights, by bucket id. It also has the rights in
-    deleted buckets."""
+    """The memory used by each bucket and its permissions, by bucket id, even after deletion."""
 
     default_copies: int = 0
-    """The number of copies in buckets that ask for none."""
+    """The default replication factor."""
 
     spreading: dict[bytes, int] = attrs.field(factory=dict)
-    """The ids of the buckets that got more copies of each file, and whose files this node may still
-    lack. Each has the number of copies before."""
+    """The previous replication factor of each bucket that is being re-replicated, by id."""
 
     freed: Counter[str] = attrs.field(factory=Counter)
     """By bucket name, the number of deleted generations that this process has cleaned up."""
 
     copies_watchers: list[Callable[[bytes], object]] = attrs.field(factory=list)
-    """Called with the id of a bucket as soon as its new number of copies is in force here."""
+    """Called with a bucket's id when its new replication factor takes effect on this node."""
 
     watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
-    """Called with each state that was merged, as soon as it is stored."""
+    """Called with each merged bucket state after its commit."""
 
     unstored: dict[str, Bucket] = attrs.field(factory=dict)
-    """Newer states than those in `states`, which the disk has not taken yet (`hold`)."""
+    """Bucket states that are in effect but could not be committed yet (see `hold`)."""
 
     _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     _digest: str = ""
 
     def load(self) -> None:
-        """Load the states from the data directory.
-
-        A corrupt state is left out. Members compare their states and exchange those that differ, so
-        it comes back.
-        """
+        """Load all bucket states from disk. Corrupt ones are skipped; peers will restore them."""
         for row, data in self.engine.view().scan("buckets", b""):
             try:
                 self._take(STATE.decode(row, data))
@@ -121,10 +111,9 @@ class BucketTable:
         self.spreading = {row[len(SPREADING) :]: int.from_bytes(was) for row, was in rows}
 
     def use_default_copies(self, copies: int) -> None:
-        """Take `copies` as the number for buckets that ask for none. Call this once after `load`.
+        """Set the default replication factor. Call this once, after `load`.
 
-        If the configuration has a higher number than before, this node may lack files of all these
-        buckets.
+        An increase starts the re-replication of all buckets that use the default.
         """
         self.default_copies = copies
         held = read_fact(self.engine.view(), COPIES)
@@ -141,10 +130,7 @@ class BucketTable:
             self.spreading.update({bucket.bucket_id: before for bucket in grown})
 
     def watch_entries(self, changed: Callable[[Bucket], object]) -> None:
-        """Call `changed` with the state of each entry: now, and whenever a newer one is in force.
-
-        Features keep their own tables of entries so, such as that of access keys.
-        """
+        """Call `changed` for each replicated entry, such as an access key, now and on updates."""
         self._entry_watchers.append(changed)
         for state in (self.states | self.unstored).values():
             if state.is_entry:
@@ -155,7 +141,7 @@ class BucketTable:
             changed(state)
 
     def digest(self) -> str:
-        """Return a fingerprint of all states. It is equal on nodes that know the same states."""
+        """Return a hash of all bucket states, for comparison between nodes."""
         if not self._digest:
             whole = hashlib.blake2b(digest_size=8)
             for name in sorted(self.states):
@@ -168,7 +154,7 @@ class BucketTable:
         return self.unstored.get(name) or self.states.get(name) or Bucket(name)
 
     def stored(self, name: str) -> Bucket:
-        """Return the state of a bucket that is on disk."""
+        """Return a bucket's committed state, ignoring `unstored`."""
         return self.states.get(name) or Bucket(name)
 
     def deleted_name(self, bucket_id: bytes) -> str | None:
@@ -177,12 +163,12 @@ class BucketTable:
         return self.gone.get(bucket_id) if retained is None else retained.bucket.name
 
     def refuse_deleted(self, bucket_id: bytes) -> None:
-        """Raise `NoSuchBucket` if a bucket is deleted, and so takes no writes from clients."""
+        """Raise `NoSuchBucket` if the bucket is deleted."""
         if (name := self.deleted_name(bucket_id)) is not None:
             raise NoSuchBucket(name)
 
     def hold(self, incoming: Iterable[Bucket]) -> None:
-        """Serve clients by states that the disk has not taken. No data is freed or moved yet."""
+        """Apply uncommitted bucket states to client requests, without freeing or moving data."""
         for bucket in incoming:
             state = self.get(bucket.name).merge(bucket)
             if state != self.stored(bucket.name) and state.generation <= GENERATIONS_MAX:
@@ -191,7 +177,7 @@ class BucketTable:
                     self._entry_changed(state)
 
     def copies_of(self, bucket_id: bytes, default: int) -> int:
-        """Return how many copies of its keys a bucket wants, or `default` if that is not known."""
+        """Return a bucket's replication factor, or `default` if it has none or is unknown."""
         bucket = self.by_id.get(bucket_id)
         return (bucket.properties.n if bucket is not None else None) or default
 
@@ -201,24 +187,24 @@ class BucketTable:
         return bucket is None or bucket.properties.conflicts == "latest"
 
     def expects_files(self, bucket_id: bytes) -> bool:
-        """Return True if an earlier generation of this bucket may still have files for it here."""
+        """Return True if cleaning up a deleted predecessor may still move files to this bucket."""
         bucket = self.by_id.get(bucket_id)
         return bucket is not None and self.freed[bucket.name] < bucket.generations_gone
 
     def copies_wanted(self, default: int) -> int:
-        """Return the highest number of copies that any bucket wants."""
+        """Return the highest replication factor of any bucket."""
         return max(self.copy_counts(default))
 
     def copy_counts(self, default: int) -> frozenset[int]:
-        """Return all numbers of copies that buckets want, including `default`."""
+        """Return all replication factors in use, including `default`."""
         asked = [bucket.properties.n or default for bucket in self.by_id.values()]
         return frozenset([default, *asked])
 
     def merge(self, incoming: Iterable[Bucket]) -> Deferred[list[Bucket]]:
-        """Merge states from another node. The Deferred fires with the stored results.
+        """Merge and commit bucket states from another node, and return the results.
 
-        A state with more than `GENERATIONS_MAX` generations is false, and is left out. On a full
-        disk only deletions, small states and the votes on retained buckets are stored.
+        States beyond `GENERATIONS_MAX` are invalid and ignored. A full disk only accepts deletions,
+        small states and votes on retained buckets.
         """
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
         grown: dict[bytes, int] = {}
@@ -238,7 +224,7 @@ class BucketTable:
                 for bucket_id, stored in new.stored_buckets().items():
                     before = self._copies(earlier.get(bucket_id, stored))
                     if before != self._copies(stored):
-                        # If it grows in two steps, the first owners have the files.
+                        # After two consecutive increases, only the original owners have the files.
                         before = min(before, self.spreading.get(bucket_id, before))
                         txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
                         grown[bucket_id] = before
@@ -261,7 +247,7 @@ class BucketTable:
         return self.committer.submit(job, take)
 
     def end_spreading(self, bucket_id: bytes) -> Deferred[None]:
-        """Store that this node has the files of a bucket that got more copies of each."""
+        """Record that a bucket's re-replication to this node is complete."""
         self.spreading.pop(bucket_id, None)
         row = SPREADING + bucket_id
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", row)))
@@ -274,7 +260,7 @@ class BucketTable:
         return bucket.properties.n or self.default_copies
 
     def _stored(self, txn: Transaction, row: bytes, name: str) -> tuple[Bucket, bool]:
-        """Return the state on disk. If it is corrupt, return the one in memory, and False."""
+        """Return (stored state, True), or (cached state, False) if the row is corrupt."""
         data = txn.get("buckets", row)
         if data is None:
             return Bucket(name), True
@@ -299,8 +285,8 @@ class BucketTable:
             self._index(old or Bucket(bucket.name), bucket)
 
     def _index(self, old: Bucket, bucket: Bucket) -> None:
-        """Update the tables by bucket id. The commit thread reads them, so a stored bucket must
-        not be in `gone` even for a moment."""
+        """Update the indexes by bucket id. The commit thread reads them concurrently, so a stored
+        bucket must never appear in `gone`."""
         stored = bucket.stored_buckets()
         ended = range(old.generations_gone + 1, bucket.generations_gone + 1)
         for bucket_id in [*old.stored_buckets(), *(Bucket(old.name, g).bucket_id for g in ended)]:
@@ -322,7 +308,6 @@ class BucketTable:
         (self.retaining.add if bucket.is_retaining else self.retaining.discard)(bucket.name)
 
     def _count(self, state: Bucket, size: int) -> None:
-        """Add the size of a state to that of its bucket."""
         bucket_id = bucket_id_of(state)
         if size and bucket_id is not None:
             self.sizes[bucket_id] += size
@@ -331,7 +316,7 @@ class BucketTable:
 
 
 def _digested(state: Bucket) -> bytes:
-    """Encode a state for the digest, as older releases do whenever they may be members."""
+    """Encode a bucket state for hashing, compatibly with older releases where they can exist."""
     if state.is_retaining:
         return BUCKET.encode(state)
     return FORMAT + msgspec.msgpack.encode(msgspec.structs.astuple(state)[:_COMMON_FIELDS])

@@ -1,4 +1,4 @@
-"""Facts: the single values that a node stores in table `meta`, each with a checksum."""
+"""Reads and writes *facts*: individual checksummed values in table `meta`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def read_fact(view: View, key: bytes) -> bytes | None:
 
 
 def read_sound_fact(view: View, key: bytes) -> bytes:
-    """Return a value that the node can do without, or b"" if it is missing or corrupt."""
+    """Return an optional value from `meta`, or b"" if it is missing or corrupt."""
     try:
         return read_fact(view, key) or b""
     except Corrupt:
@@ -25,7 +25,7 @@ def read_sound_fact(view: View, key: bytes) -> bytes:
 
 @lru_cache(maxsize=64)
 def _unseal(key: bytes, data: bytes) -> bytes:
-    """Check and return a stored value. Each write reads some that hardly ever change."""
+    """Verify a value's checksum. Cached, because every write reads the same few values."""
     return bytes(META.unseal(key, data))
 
 

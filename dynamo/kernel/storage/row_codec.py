@@ -1,11 +1,8 @@
-"""The encoding of records, hints and bucket states on disk.
+"""The on-disk encoding of records, hints and bucket states.
 
-Everything starts with a format byte, so that later versions can recognise it. Equal values give
-equal bytes, because `dynamo.kernel.model` keeps maps and versions sorted.
-
-Rows also have a CRC-32 checksum (ISO 3309, as in zlib), because LMDB has none. It covers the table,
-the key of the row and its content. So it detects damaged rows, and also rows that appear under a
-wrong key. CRC-32 detects every burst of up to 32 wrong bits.
+Every value starts with a format byte. The encoding is deterministic, because `dynamo.kernel.model`
+keeps maps and versions sorted. LMDB has no checksums, so rows carry a CRC-32 over table name, key
+and content, which detects both corrupt and misplaced rows.
 """
 
 from __future__ import annotations
@@ -37,52 +34,48 @@ BROKEN_FORMAT = b"\x03"
 """First byte of a `CorruptedRow`."""
 
 APART_FORMAT = b"\x04"
-"""First byte that earlier releases gave to a record whose long bodies are stored apart."""
+"""Legacy format byte of a record whose bodies are in separate rows."""
 
 PACKED_FORMAT = b"\x05"
-"""First byte of a record whose long bodies are stored apart, and whose versions are packed
-(`RecordCodec`)."""
+"""Format byte of a record with separate body rows and packed versions (`RecordCodec`)."""
 
 SEAL_BYTES = 5
 """Length of the format byte and the checksum."""
 
 DIGEST_BYTES_MAX = 255
-"""An ETag that stands for more bytes is not packed."""
+"""The longest binary ETag that can be packed."""
 
 T = TypeVar("T")
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Hint(msgspec.Struct, frozen=True, array_like=True):
-    """A note that an absent owner still needs the record of a key."""
+    """A reminder that an unreachable owner still needs the record of a key."""
 
     sequence: int
-    """Number that changes with each new write of the key. A delivered hint is deleted only if the
-    number is still the same."""
+    """Changes with each write of the key. A delivered hint is only deleted if this is unchanged."""
 
     bucket_id: bytes
     key: bytes
 
 
 class CorruptedRow(msgspec.Struct, frozen=True, array_like=True):
-    """Replaces the row of a corrupt record until other replicas have sent their copies."""
+    """A placeholder for a corrupt record until it is repaired from other replicas."""
 
     known: Record
-    """Data that was merged since. It is not used to answer requests, because it may be
-    incomplete."""
+    """Versions merged since the corruption. They may be incomplete, so they are not served."""
 
     corrupt_bytes: bytes
-    """The corrupt row."""
 
     is_unrecoverable: bool = False
     """True if no other node can have a copy."""
 
 
 class ScrubPosition(msgspec.Struct, frozen=True, array_like=True):
-    """Position of the scrub, which continues after this entry."""
+    """The cursor after which the scrub resumes."""
 
     part: int = 0
-    """The kind of data (`dynamo.kernel.repair.scrub`)."""
+    """The phase of the pass (`dynamo.kernel.repair.scrub`)."""
 
     bucket_id: bytes = b""
     key: bytes = b""
@@ -111,19 +104,19 @@ class Codec(Generic[T]):
 
 
 class RowSeal:
-    """Puts a format byte and a checksum before the values of one table, and checks them.
+    """Adds and verifies the format byte and checksum of one table's rows.
 
-    `forms` are the format bytes that a row may have, the usual one first.
+    `forms` lists the valid format bytes, the default first.
     """
 
     def __init__(self, table: str, forms: tuple[bytes, ...] = (ROW_FORMAT,)) -> None:
         self._table = table
         self._form = forms[0]
-        # Each checksum continues from that of the part that all rows of the table share.
+        # Precompute the CRC of the prefix that all rows share.
         self._begun = {form: zlib.crc32(b"%b%b " % (form, table.encode())) for form in forms}
 
     def seal(self, row: bytes, said: bytes, form: bytes = b"") -> bytes:
-        """Return `said` with format byte and checksum, to be stored under the key `row`."""
+        """Prefix a value with its format byte and checksum, for storage under the key `row`."""
         form = form or self._form
         return form + zlib.crc32(said, zlib.crc32(row, self._begun[form])).to_bytes(4) + said
 
@@ -163,17 +156,15 @@ class RowCodec(Generic[T]):
 
 
 class RecordCodec(RowCodec[Record]):
-    """Encodes and decodes the records of one table, and packs those with `PACKED_FORMAT`.
+    """The codec for records. `PACKED_FORMAT` shrinks rows so that more fit in memory.
 
-    A store has a row for each small file, and all these rows should fit into memory. Two texts take
-    nearly half of such a row: the ETag, and the actor's name, which is in the context too. So in a
-    packed version
+    The ETag and actor name make up nearly half of a small file's row, so in a packed version:
 
-    - `actor` is empty if it is the first actor in the context;
-    - a hexadecimal `etag` is empty. The bytes that it stands for are at the beginning of `body`,
-      after one byte with their number. For any other ETag this number is 0.
+    - `actor` is empty if it equals the first actor in the context.
+    - A hexadecimal `etag` is moved to the start of `body` as length-prefixed binary. For any other
+      ETag, that length is 0.
 
-    A row with a long list of chunks ends with an outline (`dynamo.kernel.storage.row_summaries`).
+    Rows with long chunk lists end with a summary (`dynamo.kernel.storage.row_summaries`).
     """
 
     def __init__(self, table: str) -> None:
@@ -191,23 +182,23 @@ class RecordCodec(RowCodec[Record]):
         return self._seal.seal(row, said, form)
 
     def encode_to_send(self, row: bytes, value: Record) -> bytes:
-        """Encode a record that has all its bodies. An outline would repeat them."""
+        """Encode a record for a peer, without a summary, which would duplicate its bodies."""
         return super().encode(row, value)
 
     def decode_brief(self, row: bytes, data: bytes) -> Record:
-        """Return the record in the outline of a row. If there is none, decode the whole row."""
+        """Decode only a row's summary, or the whole row if it has none."""
         if len(data) >= row_summaries.ROW_BYTES_MIN and (outline := self.outline(row, data)):
             return outline.record
         return self.decode(row, data)
 
     def outline(self, row: bytes, data: bytes) -> row_summaries.Outline | None:
-        """Return the outline of a row, if it has an intact one. The rest is not verified."""
+        """Return a row's summary if it is intact, without verifying the rest of the row."""
         if len(data) < row_summaries.ROW_BYTES_MIN or data[:1] not in (ROW_FORMAT, PACKED_FORMAT):
             return None
         return row_summaries.find_outline(row, memoryview(data)[SEAL_BYTES:])
 
     def decode(self, row: bytes, data: bytes) -> Record:
-        record = RowCodec.decode(self, row, data)  # `super` would add a tenth to the time.
+        record = RowCodec.decode(self, row, data)  # `super()` would be 10% slower.
         if data[:1] == PACKED_FORMAT:
             try:
                 for version in record.versions:
@@ -222,7 +213,7 @@ def _pack(version: Version, first: str) -> Version:
         digest = bytes.fromhex(version.etag)
     except ValueError:
         digest = b""
-    # `fromhex` also takes capital letters and spaces, which could not be restored.
+    # `fromhex` accepts uppercase and spaces, which would not round-trip.
     if digest.hex() != version.etag or len(digest) > DIGEST_BYTES_MAX:
         digest = b""
     return replace(
@@ -234,7 +225,7 @@ def _pack(version: Version, first: str) -> Version:
 
 
 def _unpack(version: Version, context: Context) -> None:
-    """Restore a packed version in place. It was just decoded, so nobody else has it yet."""
+    """Unpack a freshly decoded version in place, before it is shared."""
     if not version.actor:
         force_setattr(version, "actor", next(iter(context), ""))
     body = version.body
@@ -245,21 +236,16 @@ def _unpack(version: Version, context: Context) -> None:
 
 
 META = RowSeal("meta")
-"""The seal of the facts that a node stores about itself."""
 
 REFS = RowSeal("refs")
-"""The seal of the numbers of references to chunks."""
 
 BODY = RowSeal("bodies")
-"""The seal of the bodies that are stored apart from their records."""
 
 RECORD_ROWS = {table: RecordCodec(table) for table in ("records", "held")}
-"""Codecs of the tables that hold records."""
 
 CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
     table: RowCodec(CorruptedRow, table, (BROKEN_FORMAT,)) for table in RECORD_ROWS
 }
-"""Codecs for corrupt rows in the same tables."""
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")
 PROPOSAL: RowCodec[Proposal] = RowCodec(Proposal, "proposals")

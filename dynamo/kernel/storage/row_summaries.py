@@ -1,13 +1,11 @@
-"""The outline of a long row: its record without the lists of chunks, and an index of these.
+"""Record summaries (`Outline`): a record without its chunk lists, plus an index into them.
 
-A file of 20 GiB has a list of 700 kB. To verify and decode it takes milliseconds, but a HEAD needs
-none of it, and a range only a name or two. So such a row ends with an outline, which has a checksum
-of its own. Its index says where each *page* of 128 names lies in the row, and has their checksum.
+A 20 GiB file has a 700 kB chunk list, which takes milliseconds to decode, although HEAD needs none
+of it and a range read only a digest or two. Such rows end with a separately checksummed summary.
+Its index holds the offset and checksum of each *page* of 128 digests.
 
-The outline is one more field of the encoded `Record`. So earlier releases read the row as before,
-and drop the outline when they change the record. It cannot be out of date.
-
-An outline only spares work. If it is missing or damaged, the whole row is read.
+The summary is an extra field of the encoded `Record`. Earlier releases ignore it, and drop it on
+update, so it is never stale. If it is missing or corrupt, the whole row is decoded.
 """
 
 from __future__ import annotations
@@ -24,24 +22,24 @@ from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.record import Record, Version
 
 PAGE_CHUNKS = 128
-"""A record with a longer list than this gets an outline."""
+"""Digests per index page. Only records with more chunks get a summary."""
 
 ROW_BYTES_MIN = 32 * PAGE_CHUNKS
-"""No shorter row has an outline."""
+"""Rows shorter than this never have a summary."""
 
 _PLAIN, _OUTLINED = 0x93, 0x94
-"""The first byte of a record in msgpack, which is an array of three fields, or of four."""
+"""The msgpack array headers of a record without and with a summary."""
 
 _PAGE = struct.Struct(">QIII")
-"""The byte of the content with which a page begins, where its digests and its sizes begin in the
-row, and their checksum. One more entry says where the last page ends."""
+"""An index entry: the page's file offset, the row offsets of its digests and sizes, and their
+checksum. A final entry marks the end of the last page."""
 
 _END = struct.Struct(">II")
-"""The length and the checksum of the outline, behind it."""
+"""The trailer with the summary's length and checksum."""
 
 
 class PageIndex(msgspec.Struct, frozen=True, array_like=True):
-    """The pages of one version."""
+    """The index into one version's chunk list."""
 
     chunks: int
     sizes: int
@@ -51,20 +49,20 @@ class PageIndex(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outline(msgspec.Struct, frozen=True, array_like=True):
-    """The end of a long row."""
+    """The summary stored at the end of a long row."""
 
     record: Record
-    """The record as it is stored, but versions with chunks are stripped."""
+    """The stored record without its chunk lists."""
 
     indexes: dict[str, PageIndex]
-    """The indexes of these versions, by their ids."""
+    """The chunk list indexes, by version id."""
 
     def chunks_of(
         self, said: memoryview, version_id: str, start: int, stop: int
     ) -> ChunkList | None:
-        """Return the pages of a version with its bytes from `start` up to `stop`.
+        """Decode the part of a version's chunk list that covers the bytes [start, stop).
 
-        `said` is the content of the row. Return None if the version or an intact page is missing.
+        `said` is the row's content. Return None if the version is missing or a page is corrupt.
         """
         index = self.indexes.get(version_id)
         if index is None:
@@ -100,7 +98,7 @@ def needs_outline(record: Record) -> bool:
 
 
 def add_outline(row: bytes, said: bytes, record: Record) -> bytes:
-    """Return `said`, which is the encoded `record`, with its outline. `row` is its row key."""
+    """Append a summary to `said`, the encoding of `record` under the key `row`."""
     assert said[0] == _PLAIN, "the outline takes the place of a fourth field of `Record`"
     versions = tuple([v.strip() if v.chunks else v for v in record.versions])
     indexes = {v.id: _index(said, v) for v in record.versions if v.chunks}
@@ -110,7 +108,7 @@ def add_outline(row: bytes, said: bytes, record: Record) -> bytes:
 
 
 def find_outline(row: bytes, said: memoryview) -> Outline | None:
-    """Return the outline in the content of a row, or None if there is no intact one."""
+    """Return the summary in a row's content, or None if it is missing or corrupt."""
     if len(said) < ROW_BYTES_MIN or said[0] != _OUTLINED:
         return None
     length, checksum = _END.unpack(said[-_END.size :])
@@ -120,7 +118,7 @@ def find_outline(row: bytes, said: memoryview) -> Outline | None:
 
 def _index(said: bytes, version: Version) -> PageIndex:
     chunks, sizes, pages = version.chunks, version.sizes, []
-    # If the same bytes lie at an earlier place, that will do as well.
+    # An earlier occurrence of the same bytes works equally well.
     offset, digests_at, sizes_at = 0, said.index(_items(chunks)), said.index(_items(sizes))
     for at in range(0, len(chunks), PAGE_CHUNKS):
         some = slice(at, at + PAGE_CHUNKS)
@@ -133,7 +131,7 @@ def _index(said: bytes, version: Version) -> PageIndex:
 
 
 def _items(values: tuple[Any, ...]) -> bytes:
-    """Return values as they lie in an array of msgpack, behind its head."""
+    """Encode values as a msgpack array without its header."""
     return _encode(values)[1 if len(values) < 16 else 3 if len(values) < 1 << 16 else 5 :]
 
 

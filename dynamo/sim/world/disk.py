@@ -1,12 +1,8 @@
-"""The simulated disk of a machine, and the faults that it can have.
+"""A simulated disk with fault injection.
 
-A `SimulatedDrive` holds the data and outlives the node. `SimulatedDrive.open` gives the node a
-`SimDisk`. This is a `dynamo.kernel.storage.disk.disk.Disk` that uses scheduled calls instead of
-threads. `memory_tables` and `disk_chunks` describe what remains of the tables and the chunk files
-after a kill or a power cut.
-
-All random numbers come from the `rng` that the drive is given. So the same seed and the same order
-of calls give the same run.
+A `SimulatedDrive` holds the data and outlives its node. Opening it yields a `SimDisk`, which uses
+scheduled calls instead of threads. `memory_tables` and `disk_chunks` define what survives a kill or
+a power cut. All randomness comes from the drive's `rng`, so runs are reproducible.
 """
 
 from __future__ import annotations
@@ -29,7 +25,7 @@ from dynamo.sim.world.memory_engine import SimEngine
 from dynamo.sim.world.memory_tables import Changes, DriveReader, Store, StoreView, Table
 
 LATENCY_S = (0.0002, 0.002)
-"""Shortest and longest time that an operation usually takes, in seconds."""
+"""The normal range of I/O latency, in seconds."""
 RECORD_TABLES = ("records", "held")
 """The tables whose records `flip_record` may corrupt."""
 
@@ -64,16 +60,13 @@ class SimDisk:
         return self.process.dead or (self.engine.closed and self._ended)
 
     def check(self) -> Deferred[None]:
-        """Succeed at once. A simulated disk is always there, and its other faults show when it is
-        used."""
+        """Do nothing: simulated faults surface when the disk is used."""
         return succeed(None)
 
     def stop_reading(self) -> Deferred[None]:
-        """Succeed at once. A simulated disk can be read until the node dies."""
         return succeed(None)
 
     def stop(self) -> Deferred[None]:
-        """End the threads after their last calls. The caller closes the engine before."""
         written = self.writer.stop()
 
         def end(_: None) -> None:
@@ -83,10 +76,9 @@ class SimDisk:
 
 
 class SimulatedDrive:
-    """The disk of one machine, with its data and its faults.
+    """The disk of one machine, with its data and injected faults.
 
-    `latency_s` is the shortest and the longest time of an operation, in seconds. If it `is_read`,
-    the node finds nothing in memory that it has not loaded.
+    `latency_s` is the range of I/O latency. `is_read` simulates a cold page cache.
     """
 
     def __init__(
@@ -105,29 +97,27 @@ class SimulatedDrive:
         self._checker = DriveReader()
         self._disk: SimDisk | None = None
         self.full = False
-        """While this is true, every operation that needs room fails with `StorageFull`."""
+        """If True, every operation that needs space fails with `StorageFull`."""
         self.has_reserve = True
-        """If this is false, a full drive also refuses the commits that free space."""
+        """If False, a full drive also rejects commits that free space."""
         self.bytes_max = bytes_max
         """Size of the drive in bytes, or None if it is unlimited."""
         self.counts: Counter[str] = Counter()
-        """Number of events by kind, for tests. The kinds are:
+        """Event counts for tests:
 
         - "crash" and "kill"
         - "commit_kept", "chunk_kept" and "delete_kept": unsynced changes that survived
-        - "commit_lost", "chunk_lost" and "delete_lost": unsynced changes that did not survive
+        - "commit_lost", "chunk_lost" and "delete_lost": unsynced changes that were lost
         - "torn": incomplete files that remained
-        - "refused": operations for which a full disk had no room
+        - "refused": operations rejected by a full disk
         - "chunk_flipped", "record_flipped", "wiped" and "rolled_back": injected faults
         """
         self.limbo: list[Any] = []
-        """Deferreds and calls of dead processes. If they were freed, Python would run the
-        `finally` blocks of the coroutines that wait for them. A caller that no longer needs the
-        dead nodes may clear the list."""
+        """Keeps the Deferreds of dead processes alive, because garbage collection would run the
+        `finally` blocks of their coroutines."""
 
     def open(self) -> SimDisk:
-        """Return the disk for a new start of the node. Raises `StorageFault` if a node still uses
-        it."""
+        """Open the drive for a new process. Raises `StorageFault` if it is still in use."""
         if self.is_open:
             raise StorageFault("The data directory is in use by another process.")
         process = Process(self._pace, self.limbo)
@@ -145,8 +135,10 @@ class SimulatedDrive:
         return self._disk is not None and not self._disk.closed
 
     def room(self, uses_reserve: bool = False) -> int | None:
-        """Return how many more bytes fit, or None if the drive is unlimited. The result is -1 if
-        it is full. The reserve for conversions is a quarter on top of `bytes_max`."""
+        """Return the free bytes: None if unlimited, and -1 if `full` is set.
+
+        The reserve for erasure coding adds a quarter of `bytes_max`.
+        """
         if self.full:
             self.counts["refused"] += 1
             return -1
@@ -155,33 +147,23 @@ class SimulatedDrive:
         size = self.bytes_max + (self.bytes_max // 4 if uses_reserve else 0)
         return max(0, size - self._store.bytes_used() - self._shelves.bytes_used)
 
-    # Sudden ends of the node.
-
     def crash(self) -> None:
-        """Cut the power. A random part of the unsynced changes survives.
-
-        The open disk is dead. Its Deferreds never fire.
-        """
+        """Cut the power: a random subset of unsynced changes survives, and no Deferred fires."""
         self.counts["crash"] += 1
         self._end_commit(lambda: self._rng.random() < 0.5)
         self._shelves.crash(self._rng, self.counts)
         self._bury()
 
     def kill(self) -> None:
-        """Kill the process that uses the drive. All written data survives, synced or not.
-
-        The open disk is dead. Its Deferreds never fire.
-        """
+        """Kill the process: all written data survives, synced or not, and no Deferred fires."""
         self.counts["kill"] += 1
         self._end_commit(lambda: True)
         self.counts["torn"] += sum(data is None for data in self._shelves.temps.values())
         self._bury()
 
-    # Faults.
-
     @property
     def slow(self) -> float:
-        """A factor on the time of all operations that begin from now on."""
+        """The latency multiplier for new operations."""
         return self._pace.slow
 
     @slow.setter
@@ -190,10 +172,7 @@ class SimulatedDrive:
 
     @property
     def stalled(self) -> bool:
-        """While this is true, the disk hangs and no operation ends.
-
-        Afterwards the overdue operations end in their order.
-        """
+        """True while the disk hangs. Afterwards, overdue operations complete in order."""
         return self._pace.stalled
 
     @stalled.setter
@@ -224,13 +203,9 @@ class SimulatedDrive:
         may: Callable[[str, bytes, bytes], bool] = lambda table, row, value: True,
         rather: Callable[[bytes], bool] = lambda row: True,
     ) -> str | None:
-        """Flip a bit in a random record for which `may` returns True.
+        """Flip a bit in a random record that `may` allows, preferring keys that `rather` selects.
 
-        Records are preferred if `rather` returns True for their row key. Return a description of
-        the bit, or None if there is no such record.
-
-        Open snapshots of the tables show the flipped bit too. They only keep the values that a
-        commit replaces.
+        Return a description, or None if there is no candidate. Open snapshots see the flip too.
         """
         tables = self._store.tables
         places = [
@@ -270,7 +245,7 @@ class SimulatedDrive:
         self._shelves.replace(snapshot.chunks)
         self._shelves.clear_temps()
 
-    # For the oracle. Nothing here changes the drive, takes time or uses random numbers.
+    # Accessors for the oracle. They have no side effects, and consume no time or randomness.
 
     def placed(self, digest: bytes) -> float | None:
         """Return when a chunk was stored, or None if it is not here."""
@@ -278,7 +253,7 @@ class SimulatedDrive:
         return shelves.placed.get(digest) if digest in shelves.live else None
 
     def watch(self, on_commit: Callable[[Changes], None]) -> None:
-        """Hand over the changes of each commit that becomes durable, which may be in a crash."""
+        """Call `on_commit` with the changes of each durable commit, even during a crash."""
         self._store.on_commit = on_commit
 
     @property
@@ -298,16 +273,14 @@ class SimulatedDrive:
         return MappingProxyType(self._shelves.live)
 
     def view(self) -> StoreView:
-        """Return a snapshot of the tables. A node sees in them just what a power cut leaves."""
+        """Return a snapshot of the durable tables."""
         return self._store.view(self._checker)
 
     def _end_commit(self, survives: Callable[[], bool]) -> None:
-        """Decide whether the commit in progress survives the end of the process.
+        """Decide whether the commit in flight survives the death of its process.
 
-        A commit first syncs its data, and then the page that makes it current. Each takes about
-        half of the time. Before that page is written, the commit is lost. Afterwards it survives a
-        kill, because a killed process ends only after the sync that it has begun. In a power cut
-        it survives half of the time.
+        It is lost during its first half, the data sync. During the second half, the meta page
+        write, it survives a kill, and survives a power cut with a probability of 50%.
         """
         if self._disk is None or self._disk.closed or self._disk.engine.owed is None:
             return

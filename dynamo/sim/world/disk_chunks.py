@@ -1,14 +1,10 @@
-"""The chunk files of a simulated machine, and the chunk store that a node has on them.
+"""A crash model of chunk files, and the simulated chunk store on top of it.
 
-The files behave as on a real file system (Pillai et al., "All file systems are not created equal",
-2014):
+The model follows Pillai et al., "All file systems are not created equal" (2014):
 
-- A power cut may tear a file whose data was not synced, even if its name is durable.
-- A new or deleted name is durable after the next sync of its directory. The kernel may also write
-  it back earlier by itself.
-- A power cut keeps a random part of the changes that are not durable. For each name it keeps the
-  first ones.
-- A power cut may leave temporary files, complete or torn.
+- A rename or unlink is durable after its directory is synced, or after kernel writeback.
+- A power cut keeps a random prefix of the unsynced changes to each name.
+- A power cut tears files whose data was not synced, and may leave temporary files.
 """
 
 from __future__ import annotations
@@ -31,7 +27,7 @@ from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
 from dynamo.sim.world.disk_timing import Process
 
 WRITEBACK_S = 30.0
-"""Seconds after which the kernel has written back a change of a directory by itself."""
+"""The delay after which the kernel has written back a directory change."""
 
 TEMP_ODDS = 0.5
 """Probability that a temporary file remains after a power cut."""
@@ -48,10 +44,10 @@ Call = Generator[float, None, Any]
 
 @attrs.define
 class ChunkChange:
-    """A change of a directory: a name got new bytes, or was deleted."""
+    """A directory change: a chunk file was created, replaced or deleted."""
 
     number: int
-    """The position among all changes of the drive."""
+    """The change's sequence number on its drive."""
 
     when: float
     digest: bytes
@@ -79,7 +75,6 @@ class ChunkFiles:
         self._live_bytes = 0
         self._seconds = seconds
         self.changes = 0
-        """Number of changes so far."""
         self._written_back = 0.0
 
     @property
@@ -109,7 +104,7 @@ class ChunkFiles:
         self._synced_temps.clear()
 
     def set(self, digest: bytes, data: bytes | None) -> None:
-        """Give these bytes to the name, or delete the name if `data` is None."""
+        """Create or replace a chunk file without a sync, or delete it if `data` is None."""
         now = self._seconds()
         if now - self._written_back > WRITEBACK_S:
             self._write_back(now)
@@ -164,7 +159,7 @@ class ChunkFiles:
         self._live_bytes = sum(map(len, stored.values()))
 
     def rot(self, digest: bytes, data: bytes) -> None:
-        """Corrupt a chunk on the disk, without a change that the file system knows of."""
+        """Simulate bit rot: change a chunk's content without a file system operation."""
         old = self.live[digest]
         self.live[digest] = data
         self.flipped.add(digest)
@@ -185,17 +180,16 @@ class ChunkFiles:
 
 
 class SimChunks:
-    """The `Chunks` of a node, with a pool of simulated threads.
+    """A `Chunks` implementation with a simulated thread pool.
 
-    `room` returns how many more bytes fit, or None if the drive is unlimited. It returns a
-    negative number if the drive is full.
+    `room` returns the free bytes: None if unlimited, and negative if the drive is full.
     """
 
     is_doubted = False
     """A simulated drive only loses its store and its chunks together."""
 
     before_compressing: Callable[[], Deferred[None]] | None = None
-    """A simulated drive keeps each chunk as it is."""
+    """Simulated drives do not compress."""
 
     def __init__(
         self, shelves: ChunkFiles, process: Process, room: Callable[[bool], int | None]
@@ -265,13 +259,13 @@ class SimChunks:
         return self._shelves.bytes_used
 
     def stop(self) -> Deferred[None]:
-        """Accept no more calls. The Deferred fires when all earlier calls have ended."""
+        """Reject new calls. The Deferred fires when the queued ones have completed."""
         if self._stopped is None:
             self._stopped = Deferred()
             self._look_for_the_end()
         return self._stopped
 
-    # The work of the threads.
+    # Blocking operations.
 
     def _write(self, digest: bytes, data: bytes, uses_reserve: bool, defers_sync: bool) -> Call:
         verify(digest, data)
@@ -316,7 +310,7 @@ class SimChunks:
         try:
             return verify(digest, data)[start:stop]
         except Corrupt:
-            # `FileChunks` also takes a corrupt chunk away.
+            # Quarantine the chunk, as `FileChunks` does.
             self.set_aside(digest)
             raise
 
@@ -333,7 +327,7 @@ class SimChunks:
         if self._process.dead:
             raise StorageFault("The process that uses this disk is dead.")
 
-    # The threads themselves.
+    # The simulated thread pool.
 
     def _give(self, call: Call) -> Deferred[Any]:
         if self._process.dead or self._stopped is not None:

@@ -1,11 +1,8 @@
-"""The timing of a simulated disk, and the simulated thread that commits.
+"""Simulated disk latency and I/O threads.
 
-A simulated thread is a series of scheduled steps. Each wait of the thread ends in a new step. If
-the process dies, its steps no longer run.
-
-The steps and Deferreds of a dead process are kept in memory. If they were freed, Python would run
-the `finally` blocks of the coroutines that wait for them. A process that was really killed runs
-nothing more.
+A simulated thread is a series of scheduled steps, which stop when its process dies. The steps and
+Deferreds of a dead process stay referenced, because garbage collection would run `finally` blocks
+that a killed process never reaches.
 """
 
 from __future__ import annotations
@@ -26,10 +23,10 @@ from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import SimEngine
 
 WAKE_S = 0.0001
-"""Longest time in seconds until a thread or the reactor notices new work."""
+"""The maximum wake-up latency of a thread or the reactor."""
 
 SLOW_ODDS = 0.01
-"""Share of the operations that take `SLOW_FACTOR` times as long, because the disk is busy."""
+"""The probability that an operation takes `SLOW_FACTOR` times as long."""
 SLOW_FACTOR = 10
 
 T = TypeVar("T")
@@ -45,31 +42,31 @@ class Scheduler(Protocol):
 
 @attrs.define
 class DiskLatency:
-    """The speed of a disk."""
+    """The latency model of a disk."""
 
     scheduler: Scheduler
     rng: random.Random
 
     latency_s: tuple[float, float]
-    """The shortest and the longest time that an operation usually takes, in seconds."""
+    """The normal range of I/O latency, in seconds."""
 
     is_read: bool = False
-    """True if values count as missing in memory, as when the store is larger than that."""
+    """True to simulate page cache misses, as in a store that is larger than memory."""
 
     slow: float = 1.0
-    """A factor on the length of all waits."""
+    """A multiplier for all delays."""
 
     stalled: bool = False
-    """True while the disk hangs, so that no operation ends."""
+    """True while the disk hangs."""
 
     def draw(self) -> float:
-        """Draw the time of the next operation, in seconds."""
+        """Return a random I/O latency, in seconds."""
         low, high = self.latency_s
         latency = low + (high - low) * self.rng.random()
         return latency * SLOW_FACTOR if self.rng.random() < SLOW_ODDS else latency
 
     def wake(self) -> float:
-        """Draw the time until a thread or the reactor notices new work, in seconds."""
+        """Return a random wake-up latency, in seconds."""
         return WAKE_S * self.rng.random()
 
 
@@ -79,7 +76,6 @@ class Process:
     def __init__(self, pace: DiskLatency, limbo: list[Any]) -> None:
         self.pace = pace
         self.dead = False
-        """If this is true, no more steps run."""
         self._limbo = limbo
         self._parked: list[Callable[[], None]] = []
 
@@ -88,10 +84,7 @@ class Process:
         self.pace.scheduler.callLater(delay * self.pace.slow, self._take, step)
 
     def read_memory(self, step: Callable[[], object]) -> None:
-        """Run a step that only reads rows in memory. It takes as long as the shortest operation.
-
-        A disk that is stalled does not hold it up.
-        """
+        """Schedule a cached read, which takes the minimum latency even on a stalled disk."""
         delay = self.pace.latency_s[0] * self.pace.slow
         self.pace.scheduler.callLater(
             delay, lambda: self._limbo.append(step) if self.dead else step()
@@ -119,14 +112,10 @@ class Process:
 
 
 class SimPreloader(Preloader):
-    """The simulated threads that read from the store.
-
-    They are needed while a fault makes the disk slow. The rows are in memory, because the node has
-    written them lately.
-    """
+    """Simulated reader threads, used while the disk is slow. All their reads hit the cache."""
 
     def __init__(self, process: Process) -> None:
-        # What the real machine reads from its disk must not change a run.
+        # The host's real page faults must not affect a run.
         super().__init__(self._read, seconds=lambda: 0.0, pages=lambda: 0)
         self._process = process
 
@@ -147,11 +136,10 @@ class SimPreloader(Preloader):
 
 
 class SimWriter:
-    """The simulated thread that commits. Its method `run` follows the rules of `WorkerThreads`.
+    """The simulated commit thread, with the interface of `WorkerThreads`.
 
-    If a call has committed, the thread waits as long as a sync takes, and then publishes the
-    commit. The caller gets the result when the reactor next wakes up. By then the next call may
-    have begun.
+    A commit becomes visible after its sync latency. The caller gets the result at the next reactor
+    wake-up, when the following call may already be running.
     """
 
     def __init__(self, process: Process, engine: SimEngine) -> None:
@@ -183,7 +171,7 @@ class SimWriter:
         return answer
 
     def stop(self) -> Deferred[None]:
-        """Accept no more calls. The Deferred fires when all earlier calls have ended."""
+        """Reject new calls. The Deferred fires when the queued ones have completed."""
         if self._stopped is None:
             self._stopped = Deferred()
             self._look_for_the_end()

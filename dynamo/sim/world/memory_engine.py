@@ -1,4 +1,4 @@
-"""The `Engine` of a simulated node, and one for tests. Both keep their rows in memory."""
+"""In-memory `Engine` implementations for the simulator and for tests."""
 
 from __future__ import annotations
 
@@ -19,14 +19,11 @@ from dynamo.sim.world.memory_tables import (
 
 
 class SimEngine(DriveReader):
-    """The `Engine` of a node, which works on a `Store`.
+    """An `Engine` on an in-memory `Store`.
 
-    `room` returns how many more bytes fit, or None if the drive is unlimited. If it returns a
-    negative number, only jobs that free space can be committed, and these only if `has_reserve()`
-    or if they change no row.
-
-    After `hold`, a commit is only prepared. `settle` makes it visible and durable. Without `hold`,
-    this happens at once.
+    `room` returns the free bytes, or None if unlimited. While it is negative, only `frees_space`
+    jobs run, and they may only change rows if `has_reserve()`. After `hold`, a commit stays
+    invisible and volatile until `settle`.
     """
 
     def __init__(
@@ -43,7 +40,6 @@ class SimEngine(DriveReader):
         """The changes of the prepared commit, or None."""
 
     def view(self) -> StoreView:
-        """Return a snapshot of the last commit, valid until control returns to the reactor."""
         if self.closed:
             raise StorageFault("The store is closed.")
         return self._store.view(self)
@@ -52,7 +48,6 @@ class SimEngine(DriveReader):
         return self.view()
 
     def snapshot(self) -> StoreView:
-        """Return a view, since these stay valid anyway."""
         return self.view()
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
@@ -70,7 +65,7 @@ class SimEngine(DriveReader):
         self.closed = True
 
     def hold(self) -> None:
-        """Let the next commit wait for `settle`."""
+        """Defer the publication of the next commit until `settle`."""
         self._holding = True
 
     def settle(self) -> None:
@@ -80,7 +75,7 @@ class SimEngine(DriveReader):
             owed, self.owed = self.owed, None
             self._store.publish(owed)
 
-    # All rows are in memory. Until a `load` they count as missing, so that nodes load rows too.
+    # Rows count as uncached until `load`, so that the preloading code is exercised.
 
     def load(self, table: str, key: bytes) -> None:
         self._loaded.add((table, key))
@@ -95,13 +90,12 @@ class SimEngine(DriveReader):
         return True
 
     def give_back(self, table: str, key: bytes) -> None:
-        """Do nothing."""
+        """Do nothing, because there is no page cache."""
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return (table, key) in self._loaded
 
     def pages(self, table: str) -> int:
-        """Return 0, because there are no pages."""
         return 0
 
     def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
@@ -109,8 +103,7 @@ class SimEngine(DriveReader):
 
     def _attempt(self, jobs: Sequence[Job]) -> list[Any]:
         if self.owed is not None:
-            # This is the second commit in one call of the thread. The first one has returned, so it
-            # must be durable by now.
+            # An earlier commit in the same call has returned, so it must be durable.
             self.settle()
             self.hold()
         growing = not all(map(is_freeing, jobs))
@@ -129,9 +122,9 @@ class SimEngine(DriveReader):
 
 
 class MemoryEngine(SimEngine):
-    """An engine without a drive. A node can start again on the `tables` of the last one.
+    """An engine for tests. Pass the `tables` of an earlier one to simulate a restart.
 
-    `bytes_max` is the size of the disk, which may change at any time. None means no limit.
+    `bytes_max` is the capacity, or None if unlimited. It may change at any time.
     """
 
     def __init__(

@@ -1,12 +1,9 @@
-"""The tables of a simulated drive, their snapshots, and the changes of one commit.
+"""In-memory tables with snapshots and transactions, for the simulated drive.
 
-As in LMDB, a commit becomes visible at the moment at which it becomes durable. LMDB shows a
-transaction to readers only after the synchronous write of its meta page (`mdb_env_write_meta`). If
-the machine crashes before that, all of the transaction survives or nothing. So `Store` contains
-both what a node sees and what a power cut leaves. `SimEngine.owed` contains a commit in progress.
+As in LMDB (`mdb_env_write_meta`), a commit becomes visible and durable atomically, so `Store` is
+both what a node sees and what survives a power cut. `SimEngine.owed` holds a commit in flight.
 
-The cost of a commit depends on its changes, not on the size of the tables. This also holds while
-snapshots are open, because each one only saves the rows that the commit replaces.
+Snapshots save only overwritten rows, so the cost of a commit does not depend on table size.
 """
 
 from __future__ import annotations
@@ -27,7 +24,7 @@ Rows = dict[bytes, bytes | None]
 
 
 class Table:
-    """The values of a table by key, and its keys in order."""
+    """A sorted in-memory table."""
 
     def __init__(self, values: dict[bytes, bytes] | None = None) -> None:
         self.values = dict(values or {})
@@ -54,10 +51,7 @@ class Table:
     def scan_below(
         self, rows: Rows, start: bytes, stop: bytes | None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in [start, stop) with their values, of which `rows` replace some.
-
-        Each key is looked up from the previous one, so writes meanwhile do not disturb this.
-        """
+        """Yield the rows in [start, stop), overlaid with `rows`. Safe against concurrent writes."""
         while True:
             at = bisect_left(self.keys, start)
             key = min([*self.keys[at : at + 1], *(k for k in rows if k >= start)], default=None)
@@ -70,7 +64,7 @@ class Table:
 
 
 class MemoryTransaction(JournaledTransaction):
-    """The changes of one commit, kept apart from the tables until it ends."""
+    """A transaction that buffers its changes until the commit."""
 
     def __init__(self, tables: dict[str, Table]) -> None:
         super().__init__()
@@ -150,7 +144,7 @@ class Store:
 
 
 class DriveReader:
-    """A reader of snapshots. After it is closed, its snapshots can no longer be read."""
+    """The owner of snapshots. Closing it invalidates them."""
 
     closed = False
 
@@ -176,7 +170,6 @@ class StoreView:
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in [start, stop) with their values, in byte order. None means no end."""
         held = self._tables[table]
         at = bisect_left(held.keys, start)
         while table not in self.replaced:
@@ -192,7 +185,6 @@ class StoreView:
             yield row
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
-        """Yield the keys from `start` on in byte order, without reading their values."""
         return (key for key, _ in self.scan(table, start))
 
     def shows(self, tables: dict[str, Table], reader: DriveReader) -> bool:

@@ -33,7 +33,7 @@ class MonitoredDrive(SimulatedDrive):
         self.unreadable: set[bytes] = set()
         """The chunks that are intact, but whose reads fail."""
         self.failed_reads: set[bytes] = set()
-        """Those of them that the present process has tried to read."""
+        """The unreadable chunks that the current process has tried to read."""
 
     @property
     def bytes_used(self) -> int:

@@ -1,1 +1,1 @@
-"""Bytes on a disk: the ordered store, chunk files and group commit. Nothing here knows records."""
+"""Low-level storage: the key-value engine, chunk files and group commit. Unaware of records."""

@@ -1,16 +1,14 @@
-"""The file of a chunk: how its bytes lie in it, and how a part of them is read and verified.
+"""The on-disk format of a chunk, and verified range reads.
 
-A chunk's name verifies only all of its bytes. So each *block* of 64 KiB also has a checksum, a
-CRC-32C that begins from the name. A range is read and verified in whole blocks.
+The digest can only verify a whole chunk, so each 64 KiB block also has a CRC-32C.
 
-- A **plain** file has the bytes as they are, and the checksums in an extended attribute. That fits
-  into the inode, so it takes no room and no further read. Earlier releases can use the file.
-- A **compressed** file has a zstd frame for each block, so `zstd -d` can unpack it. A skippable
-  frame (RFC 8878) comes first, with the chunk's name, and the end and the checksum of each block.
-  No chunk contains its own digest, so a client's bytes never pass for a compressed file.
+- A **plain** file holds the raw data. Its checksums are in an extended attribute that fits in the
+  inode, and that earlier releases ignore.
+- A **compressed** file has one zstd frame per block, and works with `zstd -d`. A leading skippable
+  frame (RFC 8878) holds the digest, and each block's end offset and checksum. No chunk can contain
+  its own digest, so client data is never mistaken for this format.
 
-Checksums only spare work. If they are missing or do not match, the whole chunk is read, and its
-name decides.
+If checksums are missing or do not match, the whole chunk is verified against its digest.
 """
 
 from __future__ import annotations
@@ -36,26 +34,26 @@ else:
     HAS_ZSTD = True
 
 BLOCK_BYTES = 64 * 1024
-"""The 16 checksums of a chunk are as many as an inode of ext4 has room for."""
+"""Yields 16 checksums per chunk, the most that fit in an ext4 inode."""
 
 ATTRIBUTE = "user.crc32c"
 
 LEVEL = 1
-"""The level of zstd. Higher ones take much longer, and gain little in so small frames."""
+"""The zstd level. Higher levels are much slower, and gain little on small frames."""
 
 SAVING_MIN = 1 / 8
-"""The part of its size that compression must save. Otherwise a chunk stays plain."""
+"""The minimum fraction that compression must save for a chunk to be stored compressed."""
 
 _SKIPPABLE = b"\x50\x2a\x4d\x18"
 _HEAD = struct.Struct("<4sI32s")
-"""The mark of a skippable frame, the length of its rest, and the chunk's name."""
+"""The skippable frame's magic number and length, and the chunk's digest."""
 
 _ENTRY = struct.Struct("<II")
 """The end of a block's frame in the file, and the checksum of the block."""
 
 _HEAD_BYTES_MAX = 4096
 _WINDOW_LOG_MAX = 20
-"""Keeps a damaged frame from asking for much memory."""
+"""Limits the memory that a corrupt frame can request."""
 
 
 def compress(digest: bytes, data: bytes) -> bytes | None:
@@ -71,7 +69,7 @@ def compress(digest: bytes, data: bytes) -> bytes | None:
 
 
 def content_of(digest: bytes, stored: bytes) -> bytes:
-    """Return the bytes that a chunk's file stands for. The caller verifies them by their name."""
+    """Decompress a chunk file's content if necessary. The caller verifies the digest."""
     bounds, _ = _table(digest, stored)
     return _unpack(stored, bounds) if bounds else stored
 
@@ -86,7 +84,7 @@ def content_bytes(handle: int, digest: bytes) -> int:
 
 
 def note_checksums(file: int | str, digest: bytes, data: bytes) -> None:
-    """Give a plain file the checksums of its verified bytes, if the file system keeps them."""
+    """Store the block checksums of verified data in an extended attribute, if supported."""
     if len(data) > BLOCK_BYTES and sys.platform == "linux":
         sums = _checksums(digest, data)
         with suppress(OSError):
@@ -94,7 +92,7 @@ def note_checksums(file: int | str, digest: bytes, data: bytes) -> None:
 
 
 def lacks_checksums(handle: int, *, are_doubted: bool) -> bool:
-    """Return True if a file's checksums are missing or doubted, and its file system keeps some."""
+    """Return True if block checksums are supported, and are missing or suspect for this file."""
     try:
         if sys.platform == "linux":
             os.getxattr(handle, ATTRIBUTE)
@@ -110,9 +108,9 @@ def read_range(
     stop: int,
     pread: Callable[[int, int, int], bytes | memoryview] = os.pread,
 ) -> bytes | None:
-    """Return the verified bytes of a chunk from `start` up to `stop`, and read little else.
+    """Read and verify only the blocks that cover [start, stop). Raises `OSError`.
 
-    Return None if only the whole chunk can tell. Raises `OSError`.
+    Return None if the checksums are missing or wrong, so that the whole chunk must be verified.
     """
     first, behind = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
     bounds, sums = list[int](), _noted_checksums(handle)
@@ -138,16 +136,15 @@ def _blocks(data: bytes) -> list[memoryview]:
 
 
 def _checksums(digest: bytes, data: bytes) -> list[int]:
-    # A file that has got the name of another chunk must not match its own checksums.
+    # Seeding with the digest detects a file that is stored under another chunk's name.
     begun = int.from_bytes(digest[:4])
     return [crc32c(block, begun) for block in _blocks(data)]
 
 
 def _is_intact(digest: bytes, data: bytes | memoryview, sums: list[int]) -> bool:
-    """Return True if these are the blocks with the checksums `sums`.
+    """Verify consecutive blocks against their checksums `sums`.
 
-    The checksums are combined into that of all blocks. One call for each block would have to wait
-    for Python's lock each time.
+    The checksums are combined, because one CRC call per block would reacquire the GIL each time.
     """
     if -(-len(data) // BLOCK_BYTES) != len(sums):
         return False
@@ -167,9 +164,9 @@ def _noted_checksums(handle: int) -> list[int]:
 
 
 def _table(digest: bytes, stored: bytes) -> tuple[list[int], list[int]]:
-    """Return the bounds of the frames in a compressed file, and the checksums of its blocks.
+    """Parse a compressed file's header into frame offsets and block checksums.
 
-    `stored` is the beginning of the file. Both lists are empty for a plain or a damaged one.
+    Both lists are empty for a plain or corrupt file.
     """
     if len(stored) < _HEAD.size:
         return [], []

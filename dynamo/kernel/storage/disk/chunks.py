@@ -47,37 +47,32 @@ DIGEST_BYTES = 32
 
 
 def digest_of(data: bytes) -> bytes:
-    """Return the name of the chunk with these bytes."""
     return blake3(data).digest()
 
 
 def verify(digest: bytes, data: bytes) -> bytes:
-    """Return the bytes if `digest` is their name. Raises `Corrupt` if it is not."""
+    """Return `data` if it matches `digest`, and raise `Corrupt` otherwise."""
     if digest_of(data) != digest:
         raise Corrupt(f"Chunk {digest.hex()} is corrupt: its bytes have another digest.")
     return data
 
 
 class ChunkSize(NamedTuple):
-    """The bytes of a chunk on the disk, and before compression."""
+    """A chunk's size on disk, and its uncompressed size."""
 
     stored: int = 0
     content: int = 0
 
 
 class Chunks(Protocol):
-    """The interface of a chunk store.
-
-    `has`, `delete` and `set_aside` block only shortly, and may be called from the committer's
-    thread.
-    """
+    """A chunk store. The commit thread may call `has`, `sync`, `delete` and `set_aside`."""
 
     is_doubted: bool
-    """True while the store may not know all chunks that files need, or may name missing ones
-    (`dynamo.kernel.repair.chunk_audit`). No chunk counts as left over meanwhile."""
+    """True while chunk files and references may disagree (`dynamo.kernel.repair.chunk_audit`). No
+    chunk is treated as orphaned meanwhile."""
 
     before_compressing: Callable[[], Deferred[None]] | None
-    """If this is set, new chunks may be compressed. It is awaited before the first one is."""
+    """Enables compression if set. It is awaited before the first chunk is compressed."""
 
     def write(
         self,
@@ -106,29 +101,26 @@ class Chunks(Protocol):
         """Return the size of a chunk, or zeros if it is missing or unreadable. Blocks."""
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
-        """Return the bytes of a chunk, or those from `start` up to `stop`.
+        """Return a chunk, or the range [start, stop) of it.
 
-        A staged chunk is synced first, because peers drop their copy after a successful read.
-        All of a chunk is verified by its name. With a `stop`, the checksums of the blocks in the
-        range may do instead, which is quicker. Damage outside that range may go unnoticed.
+        A staged chunk is synced first, because peers drop their copy after a successful read. Whole
+        reads verify the digest. Reads with a `stop` may verify only their blocks' checksums.
 
-        The Deferred fails with `MissingChunks` if the chunk is not there. It fails with `Corrupt`
-        if the chunk is corrupt, and the chunk is then removed. Another `StorageFault` means that
-        the disk could not read it now.
+        Fails with `MissingChunks`, with `Corrupt` (after quarantining the file), or with another
+        `StorageFault` if the error may be transient.
         """
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         """Return the digests of the chunks whose first byte is `first`, in order."""
 
     def has(self, digest: bytes) -> bool:
-        """Return True if the chunk is there and would survive a power cut. It may still be
-        corrupt."""
+        """Return True if the chunk exists and is durable. Its content is not verified."""
 
     def delete(self, digest: bytes) -> None:
         """Delete the chunk, if it exists."""
 
     def set_aside(self, digest: bytes) -> None:
-        """Take the chunk out of use, if it exists, and keep its bytes."""
+        """Move the chunk to `unclaimed/`, if it exists."""
 
     def count(self, first: int) -> Deferred[list[bytes]]:
         """Return `names(first)`, and correct `bytes_used` from the sizes of these files."""
@@ -171,12 +163,10 @@ class _LocalFiles:
 
 
 class FileChunks:
-    """A chunk store in `directory`. `run` runs blocking calls in a small pool of threads.
+    """The chunk store in `directory`, with blocking calls in the thread pool `run`.
 
-    Unfinished files of an earlier process are deleted at once.
-
-    Writes leave `reserve_bytes` of the file system free. The ordered store needs this room to
-    delete records on a disk that is full of chunks. With `warm`, a small range may be read at once.
+    Opening it deletes leftover temporary files. Writes leave `reserve_bytes` free, so that records
+    can still be deleted. With `warm`, small cached ranges are read without a thread switch.
     """
 
     def __init__(
@@ -220,7 +210,7 @@ class FileChunks:
             self._bulk.sync([d.path for d in self._directories.all if has_entries(d.path)])
 
     def doubt(self) -> None:
-        """Set `is_doubted` at a start, and bring back the chunks that were set aside."""
+        """Request an audit at startup, and restore the chunks in `unclaimed/` for it."""
         self.is_doubted = True
         self._directories.next_count = None
         with suppress(OSError):
@@ -270,7 +260,7 @@ class FileChunks:
         self._bulk.close()
 
     async def _begin_compressing(self, digest: bytes, data: bytes) -> None:
-        """Compress chunks from now on, if this one is worth it."""
+        """Enable compression if this chunk is compressible."""
         assert self.before_compressing is not None
         if await self._run(partial(chunk_files.compress, digest, data)) is not None:
             await self.before_compressing()
@@ -377,11 +367,11 @@ class FileChunks:
             try:
                 return _read_file(path, digest, start, stop)
             except Corrupt:
-                # A writer may have repaired the chunk since. With the lock held, none can.
+                # Check again under the lock, because a writer may have just repaired the chunk.
                 with self._directories.of(digest).lock:
                     return self._verify_or_set_aside(digest, path)[start:stop]
         except FileNotFoundError:
-            self.folders.check()  # A disk that is not mounted cannot tell what it has.
+            self.folders.check()  # An unmounted disk must not report its chunks as missing.
             raise MissingChunks((digest,)) from None
         except OSError as error:
             if error.errno in BAD_SECTOR:
@@ -409,17 +399,16 @@ class FileChunks:
             raise StorageFull
 
     def check(self, size: int = 1) -> None:
-        """Make missing folders again. Raise `StorageFault` if no chunk of this size could be stored
-        now."""
+        """Recreate missing directories. Raise `StorageFault` if `size` bytes cannot be written."""
         try:
             self.folders.restore()
             probe = os.path.join(self._temp, "probe")
             with open(probe, "wb", buffering=0) as file:
                 os.unlink(probe)
-                if file.write(bytes(size)) < size:  # A full disk cuts a write short.
+                if file.write(bytes(size)) < size:  # A short write means a full disk.
                     raise StorageFull
         except FileNotFoundError:
-            self.folders.restore()  # A clean-up job removes folders at this very moment.
+            self.folders.restore()  # A cleanup job is removing directories concurrently.
         except OSError as error:
             raise _write_fault(error) from error
 
@@ -433,10 +422,9 @@ def _noted(data: bytes, warm: WarmChunks, digest: bytes) -> bytes:
 
 
 def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None) -> bytes:
-    """Return verified bytes of a chunk's file. Raises `Corrupt` and `OSError`.
+    """Read and verify a chunk file. Raises `Corrupt` and `OSError`.
 
-    If its checksums are missing or wrong, it gets new ones. So the scrub gives them to the files of
-    earlier releases.
+    Missing or wrong block checksums are rewritten, which lets the scrub backfill older files.
     """
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -452,7 +440,7 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
 
 
 def _read_all(handle: int) -> bytes:
-    """Read a file in few calls, because each has to wait for Python's lock afterwards."""
+    """Read a whole file in few system calls, because each must reacquire the GIL."""
     size = os.fstat(handle).st_size
     stored = os.read(handle, size)
     while len(stored) < size and (more := os.read(handle, size - len(stored))):
@@ -475,7 +463,7 @@ def _write_fault(error: OSError) -> StorageFault:
 
 
 def _holds(path: str, digest: bytes, data: bytes) -> bool:
-    """Return True if the file stands for exactly these bytes. If not, it is written again."""
+    """Return True if the chunk file is readable and contains exactly `data`."""
     try:
         with open(path, "rb", buffering=0) as file:
             return chunk_files.content_of(digest, file.readall()) == data

@@ -1,7 +1,6 @@
-"""A node's disk: the ordered store, the chunks, and the threads that may block on them.
+"""A node's disk: the key-value engine, the chunk store and their I/O threads.
 
-`LocalDisk` is the disk of a real node. The simulator hands its nodes another implementation of
-`Disk`.
+Real nodes use `LocalDisk`; the simulator injects its own `Disk`.
 """
 
 from __future__ import annotations
@@ -32,21 +31,21 @@ from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Run, WorkerThreads
 
 PROBE_BYTES = 1024 * 1024
-"""The size of a chunk. A disk without room for one counts as full."""
+"""A disk counts as full if a chunk of this size does not fit."""
 
 RESERVE_BYTES = 64 * 1024 * 1024
-"""Free space that only deletes may use. Without it a full disk could not be cleaned up."""
+"""Free space reserved for deletes, so that a full disk can be cleaned up."""
 
 HELD_BYTES = 16 * 1024 * 1024
-"""Room that the store holds for the same purpose, in case another program takes the free space."""
+"""Space preallocated for deletes, in case another program fills the disk."""
 
 CHUNK_THREADS = 3
 READ_THREADS = 8
-"""Reads of the store that a slow disk gets at a time, so that it can order them."""
+"""Concurrent store reads on a slow disk, which lets its I/O scheduler reorder them."""
 
 
 class Disk(Protocol):
-    """An opened data directory that nobody else uses."""
+    """An exclusively opened data directory."""
 
     @property
     def engine(self) -> Engine: ...
@@ -56,27 +55,27 @@ class Disk(Protocol):
 
     @property
     def run(self) -> Run:
-        """Runs blocking calls on the engine, strictly one after another."""
+        """The single-threaded executor for blocking engine calls."""
 
     @property
     def preloader(self) -> Preloader:
-        """Reads from the engine in other threads while the disk is slow."""
+        """Moves engine reads to worker threads while the disk is slow."""
 
     @property
     def health(self) -> DiskHealth:
-        """The recent faults of the disk, and its free space."""
+        """Recent disk errors and free space."""
 
     def check(self) -> Deferred[None]:
-        """Check that the disk is there and can be written, and report the result to `health`.
+        """Check that the disk is mounted and writable, and update `health`.
 
-        The Deferred never fails. If the disk hangs, it does not fire.
+        The Deferred never fails, and does not fire while the disk hangs.
         """
 
     def stop_reading(self) -> Deferred[None]:
-        """End the threads of `preloader`. Wait for this before you close the engine."""
+        """Stop the reader threads. This must complete before the engine is closed."""
 
     def stop(self) -> Deferred[None]:
-        """End the threads after their last calls. Close the engine before you call this."""
+        """Drain and stop the I/O threads. The engine must be closed first."""
 
 
 OpenDisk = Callable[[], Disk]
@@ -85,15 +84,15 @@ OpenDisk = Callable[[], Disk]
 
 @frees_space
 def _probe(txn: Transaction) -> None:
-    """Make a commit write to the disk, and leave all rows as they are."""
+    """Force a commit to write to disk, without changing any row."""
     txn.put("meta", b"probe", b"")
     txn.delete("meta", b"probe")
 
 
 class LocalDisk:
-    """The data directory `where`, with LMDB in `store` and chunk files in `chunks`.
+    """The data directory `where`, with LMDB in `store/` and chunk files in `chunks/`.
 
-    `on_damage` is that of `LmdbEngine`.
+    `on_damage` is passed to `LmdbEngine`.
     """
 
     def __init__(
@@ -132,13 +131,13 @@ class LocalDisk:
             self.health.syncs[os.path.join(self._where, name)] = syncs
 
     def keep_label(self, present: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
-        """Write the label that `present` returns now, with each check, and at the stop."""
+        """Write the label from `present()` now, at each disk check, and at shutdown."""
         self._labeller = Labeller(Path(self._where), present)
         self._labeller.write()
 
     def check(self) -> Deferred[None]:
         since = self._seconds()
-        # The writer's thread looks after the store. The rest must not hold up commits.
+        # Only the store check runs on the commit thread, so the rest cannot delay commits.
         checked = self._writer.run(self._check_store)
         checked.addBoth(lambda fault: self._chunk_threads.run(partial(self._check, fault)))
         return checked.addCallbacks(self._checked, self._check_failed, (since,))
@@ -150,7 +149,7 @@ class LocalDisk:
             sole_outcome(self.engine.commit([_probe]))
 
     def _space(self) -> DiskSpace:
-        """Return the space of the fuller disk, if the store and the chunks have one each."""
+        """Return the disk usage. If store and chunks are on separate disks, use the fuller."""
         paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
         spaces = [disk_space(path) for path in paths if os.path.isdir(path)]
         spaces = spaces or [disk_space(self._where)]
@@ -170,10 +169,10 @@ class LocalDisk:
         self.health.set_aside = find_set_aside(self._where)
         if store_fault is not None:
             store_fault.raiseException()
-        # On a full disk the next check fails, and people want to see how full it is.
+        # Record the usage first, because the checks below raise on a full disk.
         self.health.space = space = self._space()
         self.chunks.maintain()
-        # With a quota, the free space of the disk does not tell if a chunk fits.
+        # Under a quota, only a trial write shows whether a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.full else 1)
         if space.free < RESERVE_BYTES + PROBE_BYTES:
             raise StorageFull

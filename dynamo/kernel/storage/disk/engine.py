@@ -1,10 +1,8 @@
-"""The interface of the ordered store, and the constants that its implementations share.
+"""The interface of the ordered key-value store.
 
-An engine has a few tables of byte keys in byte order. Reads are synchronous, see the last commit,
-and are allowed in the reactor's thread. All writes go through `Engine.commit`, which blocks until
-the batch is on disk. It therefore runs in a thread of its own
-(`dynamo.kernel.storage.disk.group_commit`). The caller must not start a commit before the last one
-has returned.
+Reads are synchronous, see the last commit, and may run on the reactor thread. All writes use
+`Engine.commit`, which blocks until they are durable and therefore runs on a dedicated thread
+(`dynamo.kernel.storage.disk.group_commit`). Commits must not overlap.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
 KEY_BYTES_MAX = 511
-"""The longest key that a table accepts. This is LMDB's default."""
+"""LMDB's default limit on key length."""
 
 TABLES = (
     "records",
@@ -31,44 +29,44 @@ TABLES = (
     "fragments",
     "trees",
 )
-"""All tables:
+"""The tables of a store:
 
-- `records`: the records of owned keys
-- `places`: the index of owned keys by position in the hash space
-- `changes`: keys whose entry in `places` is not written yet
+- `records`: records of the keys that this node owns
+- `places`: the key index, ordered by ring position
+- `changes`: pending updates to `places`
 - `trees`: the leaves of the Merkle trees over `places`
-- `graves`: the index of records that can be purged
-- `held`: records held as fallback for other nodes
-- `hints`: which nodes still need which records of this node
+- `graves`: the index of tombstones
+- `held`: records held as a fallback for other nodes
+- `hints`: which nodes still need which records
 - `buckets`: bucket states
-- `refs`: the number of references to each chunk
-- `meta`: single values about the node itself
-- `bodies`: bodies that are stored apart from their records
-- `proposals`: conditional writes that this node has accepted, until their decision arrives
-- `feeds`: which files have changed, in buckets that somebody listens to
-- `fragments`: the parts of coded files that this node keeps
+- `refs`: chunk reference counts
+- `meta`: node metadata
+- `bodies`: inline bodies stored separately from their records
+- `proposals`: accepted but undecided conditional writes
+- `feeds`: change feed logs
+- `fragments`: this node's fragments of erasure-coded files
 """
 
 
 class PageRun(NamedTuple):
-    """Some neighbouring pages of a table."""
+    """A run of consecutive leaf pages of a table."""
 
     stop: bytes
     """The first row key after these pages, or b"" at the end of the table."""
 
     fill: float
-    """The part of the pages that rows take, from 0 to 1."""
+    """The fill factor of the pages, from 0 to 1."""
 
 
 class TouchedPages(NamedTuple):
-    """Some pages of the index of a table that `Engine.touch_index` has touched."""
+    """The result of `Engine.touch_index`."""
 
     stop: bytes
     """The first row key after these pages, or b"" at the end of the table."""
 
     pages: int
     missing: int
-    """The number of pages that were not in memory."""
+    """The number of pages that were not in the page cache."""
 
 
 class View(Protocol):
@@ -90,7 +88,7 @@ class Transaction(View, Protocol):
     """A view that can also write, and that sees its own writes."""
 
     remembered: dict[str, Any]
-    """Values that jobs have computed from table `meta`. It is emptied whenever `meta` changes."""
+    """A cache of values derived from table `meta`, cleared whenever that table changes."""
 
     def put(self, table: str, key: bytes, value: bytes) -> None: ...
 
@@ -99,87 +97,67 @@ class Transaction(View, Protocol):
 
 
 Job = Callable[[Transaction], Any]
-"""A function that reads and writes through the transaction and returns a result.
-
-A job may raise any exception at any time. It becomes the outcome of this job alone, and the writes
-of the job are undone.
-"""
+"""A function that runs inside a commit. If it raises, only its own writes are rolled back, and the
+exception becomes its outcome."""
 
 
 class Engine(Protocol):
-    """An ordered store that can be read at any time and written in commits."""
+    """An ordered key-value store with snapshot reads and atomic commits."""
 
     def view(self) -> View:
         """Return a snapshot of the last commit, valid until control returns to the reactor."""
 
     def view_in_place(self) -> View:
-        """Return a `view` that does not copy long values, for a reader that needs little of them.
-
-        Such a value may be a `memoryview`, which must not outlive the view.
-        """
+        """Return a zero-copy `view`. Large values are memoryviews that must not outlive it."""
 
     def snapshot(self) -> View:
-        """Return a view that stays valid until it is dropped.
-
-        Room that is freed meanwhile cannot be used again before, so this is for rare tasks.
-        """
+        """Return a long-lived view. Use sparingly: it prevents the reuse of freed pages."""
 
     def load(self, table: str, key: bytes) -> None:
-        """Read a value, so that it is in memory afterwards. Any thread may call this."""
+        """Read a value into the page cache. Thread-safe."""
 
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
-        """Let up to `count` pages of the index stay in memory, from the row `start` on.
+        """Mark up to `count` leaf pages from row `start` as recently used.
 
-        Pages that are not in memory are read in the background. Only the reactor's thread may call
-        this.
+        Uncached pages are prefetched. Reactor thread only.
         """
 
     def begin_read(self, table: str, key: bytes) -> int:
-        """Let the system read a long value in the background.
+        """Prefetch a large value. Reactor thread only.
 
-        Return a number for `has_read`, or 0 if the value is in memory, as far as is known. Only the
-        reactor's thread may call this.
+        Return a token for `has_read`, or 0 if the value appears to be cached.
         """
 
     def has_read(self, number: int) -> bool:
-        """Return True if the value for which `begin_read` returned this number is in memory."""
+        """Return True if the prefetch with this `begin_read` token has completed."""
 
     def give_back(self, table: str, key: bytes) -> None:
-        """Let the system use the memory of a value's pages. The next read gets them from the disk.
-
-        Any thread may call this.
-        """
+        """Evict a value from the page cache. Thread-safe."""
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
-        """Return True if a value of `size` bytes was read by `load` and is still in memory.
-
-        Otherwise the reactor's thread may have to wait for the disk if it reads the value.
-        """
+        """Return True if a value that `load` has read is still in the page cache."""
 
     def pages(self, table: str) -> int:
-        """Return how many pages the rows of a table take, or 0 if the engine has no pages."""
+        """Return a table's number of leaf pages, or 0 if the engine has no pages."""
 
     def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
-        """Look at `count` pages, from the row `start` on. Any thread may call this."""
+        """Measure the fill factor of `count` pages from row `start`. Thread-safe."""
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
-        """Run the jobs in order in one transaction. Return when it is durable.
+        """Run the jobs in order in one transaction, and block until it is durable.
 
-        The result has, for each job, what it returned or the exception it raised. On a full disk
-        only jobs marked with `dynamo.kernel.storage.disk.transaction.frees_space` are committed.
-        All others have the outcome `StorageFull`.
+        Return each job's result or exception. On a full disk, only jobs marked with `frees_space`
+        are committed; the others get `StorageFull`.
         """
 
     def number(self) -> int:
-        """Return the number of the last commit that changed something. A view shows no later
-        commit.
+        """Return the sequence number of the last non-empty commit. No view is more recent.
 
-        The number is stored with the data and never decreases. If a data directory is restored from
-        a backup, it has the backup's number again.
+        The number is persistent, and only decreases if the data directory is rolled back.
         """
 
     def bytes_used(self) -> int:
-        """Return how many bytes of the disk the store takes."""
+        """Return the size of the store on disk."""
 
     def close(self) -> None: ...
 

@@ -1,7 +1,7 @@
-"""Durable writes, free space, and a lock on a directory.
+"""File system helpers: direct writes, free space and directory locks.
 
-A file has to be synced to make its bytes durable, and its directory to make its name durable.
-Neither implies the other (Pillai et al., "All file systems are not created equal", 2014).
+Syncing a file makes its data durable; syncing its directory makes its name durable. Neither implies
+the other (Pillai et al., "All file systems are not created equal", 2014).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ IN_PLACE = (EXT4, XFS, TMPFS)
 
 _BAD_SECTOR_NAMES = ("EIO", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN", "EINTEGRITY")
 BAD_SECTOR = tuple(getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name))
-"""The codes of file systems for bytes that they cannot read. No system has all of them."""
+"""The `errno` values that indicate unreadable media on this platform."""
 
 _KEEP_SIZE = 1
 _local = threading.local()
@@ -44,12 +44,12 @@ _system = ctypes.CDLL(None, use_errno=True)
 
 
 def is_full(code: int | None) -> bool:
-    """Return True if this `errno` says that the disk, a quota or the file is full."""
+    """Return True if an `errno` means a full disk, an exceeded quota or a file size limit."""
     return code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def remedy(code: int | None) -> str:
-    """Return what an operator can do if a file cannot be written. `code` is the `errno`."""
+    """Return advice for the operator about a write that failed with this `errno`."""
     if is_full(code):
         return "make room on its disk"
     if code == errno.EROFS:
@@ -75,10 +75,7 @@ def writes_in_place(path: str) -> bool:
 
 
 def allocate_behind(path: str, start: int, size: int) -> bool:
-    """Allocate room for a file on Linux, and leave its size as it is.
-
-    Return False if the file system cannot do that.
-    """
+    """Preallocate space without changing the file's size. Return False if unsupported."""
     allocate = getattr(_system, "fallocate64", None) or _system.fallocate
     handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
@@ -95,7 +92,7 @@ def bytes_free(path: str) -> int:
 
 
 def disk_space(path: str) -> DiskSpace:
-    """Return the size of this file system, and how much an unprivileged process can still use."""
+    """Return a file system's capacity, and the free space available to unprivileged users."""
     disk = os.statvfs(path)
     size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
     name = _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}"
@@ -104,32 +101,31 @@ def disk_space(path: str) -> DiskSpace:
 
 @cache
 def _boot_id() -> str:
-    """Return a text that all processes of this machine share, also in containers, or ""."""
+    """Return the kernel's boot id, which all containers on a machine share, or ""."""
     with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as file:
         return file.read(13).replace("-", "")
     return ""
 
 
 def make_private_folder(path: str) -> None:
-    """Make a folder that only its owner can enter. If it exists, take away the rights of strangers.
+    """Create a directory with mode 0700, or remove world permissions from an existing one.
 
-    The rights of its group stay, because an operator may have given them.
+    Group permissions are preserved, because an operator may have granted them.
     """
     os.makedirs(os.path.dirname(os.path.abspath(path)), exist_ok=True)
     with suppress(FileExistsError):
         os.mkdir(path, 0o700)
     mode = stat.S_IMODE(os.stat(path).st_mode)
     if mode & stat.S_IRWXO:
-        with suppress(PermissionError):  # Another user may own the folder.
+        with suppress(PermissionError):  # Another user may own the directory.
             os.chmod(path, mode & ~stat.S_IRWXO)
 
 
 def write_file(path: str, data: bytes, *, sync: bool) -> None:
     """Create or overwrite a file. With `sync`, its data is durable on return.
 
-    Large files bypass the page cache (O_DIRECT). Copying them there costs several times as much as
-    the write, and displaces files that are read. If the file system does not support this, the
-    cache is used.
+    Large files use O_DIRECT where supported: the copy into the page cache costs several times as
+    much CPU as the write, and evicts data that clients read.
     """
     if len(data) >= DIRECT_BYTES_MIN and O_DIRECT:
         try:
@@ -160,22 +156,21 @@ def _fill(handle: int, data: bytes) -> None:
 
 
 def _fill_direct(handle: int, data: bytes) -> None:
-    """Write whole blocks from aligned memory, then cut the file to its length."""
+    """Write whole blocks from an aligned buffer, then truncate the padding."""
     scratch = _scratch()
     for start in range(0, len(data), SCRATCH_BYTES):
         size = min(SCRATCH_BYTES, len(data) - start)
         scratch[:size] = data[start : start + size]
         done, end = 0, -(-size // BLOCK_BYTES) * BLOCK_BYTES
         while done < end:
-            # A disk that gets full cuts a write short at the end of a block. The next write then
-            # raises the error.
+            # A full disk causes a short write at a block boundary; the next write raises.
             done += os.write(handle, scratch[done:end])
     if len(data) % BLOCK_BYTES:
         os.ftruncate(handle, len(data))
 
 
 def _scratch() -> memoryview:
-    """Return this thread's buffer for direct writes, a memory map because that is aligned."""
+    """Return this thread's page-aligned buffer for direct writes."""
     scratch: memoryview | None = getattr(_local, "scratch", None)
     if scratch is None:
         scratch = _local.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
@@ -183,11 +178,10 @@ def _scratch() -> memoryview:
 
 
 class DirectoryLock:
-    """A lock that makes this process the only owner of a directory.
+    """An exclusive `flock` on a directory, released when the process exits.
 
-    The kernel releases it when the process ends. Both `owner.lock` and the directory itself are
-    locked. A clean-up job may remove the file, and a second process would then create and lock a
-    new one.
+    Both `owner.lock` and the directory are locked, because a cleanup job may delete the file, and a
+    second process could then lock a new one.
     """
 
     def __init__(self, path: str) -> None:
@@ -216,11 +210,11 @@ class DirectoryLock:
             handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             if is_full(error.errno) or error.errno == errno.EISDIR:
-                return  # The lock on the directory has to do.
+                return  # Rely on the directory lock alone.
             raise
         self._handles.append(handle)
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # The pid is only for the error message. A full disk must not stop a node's start.
+        # The pid only serves the error message, so a full disk must not prevent startup.
         with suppress(OSError):
             os.ftruncate(handle, 0)
             os.pwrite(handle, str(os.getpid()).encode(), 0)

@@ -1,15 +1,12 @@
-"""Group commit: many writers share the price of one sync.
+"""Group commit: jobs that arrive during a commit share the next one, and its sync.
 
-While one commit is on its way to the disk, new jobs gather for the next one.
+- Jobs are committed in submission order, and each caller gets its result once that is durable.
+- Beyond `queue_max` waiting jobs, new ones fail with `Overloaded`. While the disk hangs, they fail
+  with `StorageFault`.
+- Cancelling a Deferred does not cancel its job, which may be on disk already. The job's `settle`
+  callback still runs, so that in-memory state matches the disk.
 
-- Jobs are committed in the order in which they were submitted.
-- A submitter gets the result of its own job, after that is durable.
-- At most `queue_max` jobs wait. Further ones fail with `Overloaded`, and with `StorageFault` while
-  the disk hangs.
-- If a submitter cancels its Deferred, the job is committed all the same, because it may be on disk
-  already. Its `settle` function still runs, so that the node's memory agrees with its disk.
-
-After DeWitt et al., "Implementation techniques for main memory database systems" (1984), §5.2.
+See DeWitt et al., "Implementation techniques for main memory database systems" (1984), §5.2.
 """
 
 from __future__ import annotations
@@ -27,30 +24,25 @@ from dynamo.kernel.storage.disk.health import SILENT
 from dynamo.runtime.worker_threads import Run
 
 GATHER_EACH_S = 0.0002
-"""Seconds that the next commit waits for more jobs, for each write in the last commit. Waiting pays
-because a commit costs far more than a write in it. A single writer does not wait."""
+"""Commit delay per write in the previous commit, to build larger batches. A single writer is not
+delayed."""
 
 GATHER_MAX_S = 0.005
-"""The longest such wait, in seconds."""
 
 T = TypeVar("T")
 
 Settle = Callable[[Any], Any]
-"""Receives the result of a durable job, and returns what its submitter gets."""
+"""A callback that maps a committed job's result to the value that its caller receives."""
 
 Answer = tuple[Deferred[Any], Settle | None]
-"""The Deferred of a submitter, and its `settle` function."""
 
 
 class GroupCommitter:
-    """The only writer of an `Engine`.
+    """The single writer of an `Engine`.
 
-    `run` runs a blocking call in another thread, one at a time. One commit has at most `jobs_max`
-    jobs. `on_commit` is called with the number of jobs after each commit.
-
-    With `call_soon` an idle committer waits for the rest of the reactor's turn before it starts.
-    With `call_later` it waits a moment after a commit of several writes, because more are likely to
-    follow.
+    `run` is a single-threaded executor. `on_commit` receives the job count of each commit. With
+    `call_soon`, an idle committer first waits for the end of the reactor iteration. With
+    `call_later`, it pauses briefly after a commit of several writes, since more are likely.
     """
 
     def __init__(
@@ -74,9 +66,8 @@ class GroupCommitter:
         self._call_soon = call_soon
         self._call_later = call_later
         self.commits = 0
-        """The number of commits so far."""
         self.last_job: Job | None = None
-        """A job that is added at the end of each commit. Nobody gets its result."""
+        """A job appended to every commit. Its result is discarded."""
         self._gathering = False
         self._queue: deque[tuple[Job, Answer, int]] = deque()
         self._outcomes: deque[tuple[Answer, Any]] = deque()
@@ -94,12 +85,11 @@ class GroupCommitter:
 
     @property
     def is_closing(self) -> bool:
-        """True if no more jobs are accepted."""
         return self._closing
 
     @property
     def is_idle(self) -> bool:
-        """True if every job has ended."""
+        """True if no job is queued, running or awaiting delivery of its result."""
         return not (self._queue or self._committing or self._outcomes)
 
     @property
@@ -108,12 +98,10 @@ class GroupCommitter:
         return len(self._queue) > self._jobs_max
 
     def submit(self, job: Job, settle: Settle | None = None, writes: int = 1) -> Deferred[Any]:
-        """Commit a job. The Deferred fires with its result when that is durable, or fails with its
-        exception.
+        """Queue a job. The Deferred fires with its result or exception after the commit.
 
-        `settle` gets the result first, in the order of the jobs, even if the Deferred was
-        cancelled. It must not raise. `writes` is the number of client writes that the job stands
-        for.
+        `settle` receives the result first, in job order, even after cancellation, and must not
+        raise. `writes` is the number of client writes in the job.
         """
         if self._closing:
             return fail(NotReady("This node is stopping."))
@@ -131,11 +119,11 @@ class GroupCommitter:
         return answer
 
     def between_commits(self, call: Callable[[], T]) -> Deferred[T]:
-        """Run a blocking call in the thread of the commits, between two of them."""
+        """Run a blocking call on the commit thread, outside any transaction."""
         return self._run(call)
 
     def close(self) -> Deferred[None]:
-        """Accept no more jobs, commit those that wait, and close the engine."""
+        """Reject new jobs, commit the queued ones, and close the engine."""
         waiter: Deferred[None] = Deferred()
         self._close_waiters.append(waiter)
         if self._closed:
@@ -186,7 +174,7 @@ class GroupCommitter:
             self._gathering = True
             wait = min(GATHER_EACH_S * writes, GATHER_MAX_S)
             self._call_later(wait, self._gathered)
-        # Start the next commit before the answers go out, so that the disk is busy meanwhile.
+        # Start the next commit before delivering results, to keep the disk busy.
         self._pump()
         self._deliver()
         if self._on_commit is not None:
@@ -200,7 +188,7 @@ class GroupCommitter:
         self._committed([failure.value] * len(answers), answers, writes)
 
     def _deliver(self) -> None:
-        """Give the submitters their results. Jobs that they submit in reply share a commit."""
+        """Deliver job results. Jobs that the callbacks submit share the next commit."""
         if self._delivering:
             return
         self._delivering = True

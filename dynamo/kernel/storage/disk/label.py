@@ -1,11 +1,11 @@
-"""The label of a data directory: to which store its chunks belong, and to which state of it.
+"""The label that ties a chunk directory to one store and its commit number.
 
-`store` and `chunks` may lie on two disks, and be mounted, copied and restored one without the
-other. A store proves that a chunk is not needed only if it is the store that has last used the
-chunks. So each start writes a random text into both, and the label follows the store's commits.
+`store/` and `chunks/` can be mounted, copied and restored independently. A missing reference only
+proves a chunk unused if this store was the last to use the chunks. Each startup therefore writes a
+random id to both, and the label tracks the store's commits.
 
-The label is the name of an empty folder in `chunks/label`. So every file in `chunks` is a chunk,
-and the label can change on a full disk. If it gets lost, the next start is only more careful.
+The label is the name of an empty directory in `chunks/label`, so every regular file in `chunks/` is
+a chunk, and the label can change on a full disk. Losing it only triggers an audit.
 """
 
 from __future__ import annotations
@@ -22,31 +22,31 @@ from dynamo.runtime.atomic_file import replace_file, sync_directory
 LABEL = "chunks/label"
 
 MEMBERS = "members"
-"""The file with the members that the store remembers. With it, a node that has lost its store knows
-that it is not alone, and finds the others."""
+"""The file that lists the known members, so that a node that lost its store can find its
+cluster."""
 
 MEMBERS_BYTES_MAX = 4 << 20
 
 
 class ChunkLabel(NamedTuple):
-    """The parts of the label, which has commas between them."""
+    """The comma-separated fields of the label."""
 
     node: str
 
     store: str
-    """A random text that the store keeps for all its life. Its copies have it too."""
+    """The store's permanent random id, which copies of the store share."""
 
     run: str
-    """The random text of the last start. It is empty while the store may not know all chunks."""
+    """The random id of the last startup. Empty while the chunks need an audit."""
 
     commit: int
-    """A commit that the store has reached."""
+    """A lower bound on the store's commit number."""
 
 
 def read_label(where: Path) -> ChunkLabel | None:
     """Return the label of a data directory, or None if it is missing or damaged."""
     try:
-        # A copy over an older one leaves several. Nothing tells then which chunks are known.
+        # Restoring over an existing directory leaves several labels, which forces an audit.
         names = [map(unquote, name.split(",")) for name in os.listdir(where / LABEL)]
         labels = [ChunkLabel(node, store, run, int(commit)) for node, store, run, commit in names]
         latest = max(labels, key=lambda label: label.commit)
@@ -63,14 +63,14 @@ def read_members(where: Path) -> bytes:
 
 
 class Labeller:
-    """Keeps the label and the members of a data directory equal to what `present` returns."""
+    """Writes the label and the members file, with the values that `present` returns."""
 
     def __init__(self, where: Path, present: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
         self._where, self._present = where, present
         self._members = read_members(where)
 
     def write(self) -> None:
-        """Write what has changed. This blocks, and one thread at a time may call it."""
+        """Update whichever of the two has changed. Blocks, and is not thread-safe."""
         label, members = self._present()
         with suppress(OSError):
             self._rename(",".join(quote(str(part), safe="") for part in label))

@@ -1,24 +1,19 @@
-"""The ordered store on disk, with one LMDB database for each table.
+"""The LMDB implementation of `Engine`, with one named database per table.
 
-What the store guarantees:
+Guarantees:
 
-- When a commit returns, its data is on disk. LMDB syncs the data first, and then the page that
-  makes it current. So after a crash or a power cut the store shows the state before or after a
-  commit.
-- If the disk is full, a commit has the outcome `StorageFull` and changes nothing. Reads go on, and
-  writes work again when there is room.
-- If the disk fails in a commit, the next commit is tried as if nothing had happened.
-- Only one process at a time can open the directory.
+- Commits are atomic and durable: LMDB syncs the data pages, and then the meta page.
+- On a full disk, a commit fails with `StorageFull` and changes nothing. Reads continue.
+- An I/O error fails only the current commit.
+- Only one process can open the directory.
 
-What the caller has to do:
+The caller must:
 
-- Find out first if the file is damaged (`dynamo.kernel.storage.salvage.inspection`). LMDB trusts
-  it.
-- Open the store after the last fork of the process, because LMDB does not survive one.
-- Start a commit only when the last one has returned.
-- Drop a view before control returns to the reactor. LMDB cannot reuse freed pages while it is open.
+- Check the file first (`dynamo.kernel.storage.salvage.inspection`), because LMDB trusts it.
+- Open the store after the last fork, and never overlap commits.
+- Drop views before returning to the reactor, because they prevent the reuse of freed pages.
 
-LMDB's design is in Chu, "MDB: a memory-mapped database and backend for OpenLDAP" (2011).
+See Chu, "MDB: a memory-mapped database and backend for OpenLDAP" (2011).
 """
 
 from __future__ import annotations
@@ -58,29 +53,28 @@ from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
 from dynamo.runtime.atomic_file import sync_directory
 
 VIEW_COMMITS_MAX = 4096
-"""A view that is still open after so many commits was forgotten by its holder, and is closed."""
+"""A view that stays open for this many commits is considered leaked, and is closed."""
 
 AMPLE_BYTES = 1 << 30
-"""With so much free space, the free pages inside the file need not be counted before a commit."""
+"""Above this much free disk space, commits skip counting the file's free pages."""
 
 ROW_HEAD = 10
-"""Bytes that LMDB adds to each row."""
+"""LMDB's overhead per row, in bytes."""
 
 VIEWS_WATCHED_MAX = 1024
-"""The number of views after which forgotten ones are looked for."""
+"""The number of tracked views that triggers a search for leaked ones."""
 
 
 class AddressesUsedUp(StorageFull):
-    """A store that cannot grow, because the process cannot map more of it into memory."""
+    """The store cannot grow because the process has run out of virtual address space."""
 
 
 class LmdbEngine:
     """An `Engine` on LMDB.
 
-    The store can grow to `map_bytes`, which is address space and takes no room on the disk. The
-    default fits the machine. Commits that make the store grow leave `reserve_bytes` free, so that
-    deletes work on a full disk. The store holds `held_bytes` more, in case another program fills
-    the disk. `on_damage` is called in any thread, with the reason, if the file turns out damaged.
+    `map_bytes` is the map size, which is chosen automatically by default. Growing commits leave
+    `reserve_bytes` free for deletes, and `held_bytes` are preallocated in case another program
+    fills the disk. `on_damage(reason)` is called from any thread if the file is corrupt.
     """
 
     def __init__(
@@ -111,15 +105,15 @@ class LmdbEngine:
             self._lock.close()
             raise _open_fault(self._path, error) from error
         self._loaded = LoadedValues()
-        # A file from another kind of machine can have pages of another size.
+        # A file from another architecture may have a different page size.
         self._page_bytes: int = self._env.stat()["psize"]
         self._has_usual_pages = self._page_bytes == mmap.PAGESIZE
         self._commits = 0
         self._number: int = self._env.info()["last_txnid"]
         self.last_commit = self._number
-        """The number of the last commit that is certainly on the disk."""
+        """The number of the last commit that is known to be durable."""
         self._longest = 0
-        """The greatest size that the file was seen to have."""
+        """The largest file size observed, used to detect truncation."""
         self._views: list[weakref.ref[LmdbView]] = []
         self._closed = self._is_shut = False
         self._used = self._file_bytes()
@@ -180,7 +174,6 @@ class LmdbEngine:
         return self._loaded.has(key, size)
 
     def pages(self, table: str) -> int:
-        """Return how many pages the rows of a table take, without the pages of long values."""
         try:
             with self._env.begin() as txn:
                 leaves: int = txn.stat(self._dbs[table])["leaf_pages"]
@@ -216,14 +209,13 @@ class LmdbEngine:
         return commit_jobs(jobs, self._attempt)
 
     def number(self) -> int:
-        """Return LMDB's number of the last transaction that changed something."""
         return self._number
 
     def bytes_used(self) -> int:
         return self._used
 
     def check(self) -> None:
-        """Raise `StorageFault` if the next start would not find the store, or not all of it."""
+        """Raise `StorageFault` if the data file was moved, replaced or truncated."""
         longest = self._longest
         self._longest = size = self._file.check().st_size
         if size < longest:
@@ -231,9 +223,9 @@ class LmdbEngine:
             raise self._damage(f"it has shrunk from {longest} to {size} bytes")
 
     def maintain(self) -> None:
-        """Open the store again after a fault, and hold the reserve. Call this between commits.
+        """Reopen the store after an error, and replenish the reserve. Call between commits.
 
-        Raises `StorageFull` if the store has used up its addresses.
+        Raises `StorageFull` if the memory map is exhausted.
         """
         if self._closed:
             return
@@ -255,7 +247,7 @@ class LmdbEngine:
             self._lock.close()
 
     def _open(self) -> None:
-        """Open LMDB and its tables. To make a table takes room, which may come from the reserve."""
+        """Open LMDB and create missing tables, using the reserve if the disk is full."""
         while True:
             env = None
             try:
@@ -271,7 +263,7 @@ class LmdbEngine:
                     raise
 
     def _open_again(self) -> None:
-        """Open LMDB again if it has shut itself, as it does if it cannot write a commit's head."""
+        """Reopen LMDB after a fatal error, such as a failed meta page write."""
         if not self._is_shut:
             return
         self._env.close()
@@ -279,12 +271,12 @@ class LmdbEngine:
         self._open()
         if self._env.info()["last_txnid"] != self.last_commit:
             self._env.close()
-            # What the node has in memory is not what the store has.
+            # The node's in-memory state no longer matches the store.
             raise self._damage("a commit that has failed is in it all the same")
         self._is_shut = False
 
     def _cursor_at(self, table: str, key: bytes) -> Any:
-        """Return a cursor at the first row from `key` on, or None. It shows LMDB's own memory."""
+        """Return a zero-copy cursor at the first row from `key`, or None."""
         try:
             cursor = self._env.begin(buffers=True).cursor(self._dbs[table])
             return cursor if cursor.set_range(key) and self._has_usual_pages else None
@@ -292,9 +284,9 @@ class LmdbEngine:
             raise self._read_fault(error) from error
 
     def _tree(self, table: str) -> tuple[Any, bytes | None]:
-        """Return an open transaction, and what `LmdbPages` needs to know of a table.
+        """Return a read transaction and the table's B-tree header for `LmdbPages`.
 
-        The second part is None if the table is empty or the file has pages of an unusual size.
+        The header is None if the table is empty, or the page size is not the system's.
         """
         try:
             txn = self._env.begin()
@@ -331,7 +323,7 @@ class LmdbEngine:
                 # Set the number before a view can show the commit. If the commit fails, the number
                 # is too high, which does no harm.
                 self._number = txn.id()
-                ending, txn = txn, None  # A commit that fails has ended the transaction too.
+                ending, txn = txn, None  # A failed commit also ends the transaction.
                 self.syncs.measure(ending.commit)
                 self._commits += 1
                 self.last_commit, self._used = self._number, self._file_bytes()
@@ -345,7 +337,7 @@ class LmdbEngine:
         raise self._write_fault(failure) from failure
 
     def _recover(self) -> None:
-        """Make the store usable again after a failed commit, or leave that to the next one."""
+        """Try to reopen LMDB if a failed commit has left it unusable."""
         try:
             self._env.begin(write=True).abort()
         except lmdb.Error:
@@ -354,11 +346,10 @@ class LmdbEngine:
                 self._open_again()
 
     def _room(self, txn: Any) -> int:
-        """Return how many bytes may be added so that the reserve stays free for deletes.
+        """Return how many bytes a commit may add without using the reserve for deletes.
 
-        The reserve may be outside the store's file, or in free pages inside it. Deletes only make
-        room inside, because the file never shrinks. Counting free pages needs the statistics of
-        every table, so this is done only if the disk is nearly full.
+        Free pages inside the file also count as reserve, since the file never shrinks. Counting
+        them reads every table's statistics, so it only happens on a nearly full disk.
         """
         used = self._file_bytes()
         self._reserve.follow(used)
@@ -368,7 +359,7 @@ class LmdbEngine:
         return max(free, self._spare_bytes(txn) - self._reserve_bytes)
 
     def _is_map_full(self) -> bool:
-        """Return True if the addresses of the process limit the store, and the disk does not."""
+        """Return True if the map size, rather than the disk, limits the store."""
         left = self._map_bytes - self._longest
         return left < self._reserve_bytes + (8 << 20) and left < bytes_free(self._path)
 
@@ -387,15 +378,12 @@ class LmdbEngine:
         return self._file_bytes() - held * self._page_bytes
 
     def _file_bytes(self) -> int:
-        """Return how many bytes of the map the store has used so far."""
+        """Return the high-water mark of the memory map, in bytes."""
         reached: int = self._env.info()["last_pgno"] + 1
         return reached * self._page_bytes
 
     def _write_fault(self, error: Exception) -> StorageFault:
-        """Return the fault that describes a failed commit.
-
-        If a full disk cuts a write short, LMDB reports EIO. So this also looks at the free space.
-        """
+        """Translate a commit error. LMDB reports a short write on a full disk as EIO."""
         code = _code(error)
         if isinstance(error, DAMAGE):
             return self._damage(str(error))
@@ -409,18 +397,17 @@ class LmdbEngine:
         return StorageFault(f"The store cannot be written: {error}.")
 
     def _read_fault(self, error: lmdb.Error) -> StorageFault:
-        """Return the fault that describes a failed read."""
         if isinstance(error, DAMAGE):
             return self._damage(str(error))
         return StorageFault(f"The store cannot be read: {error}.")
 
     def _damage(self, why: str) -> Corrupt:
-        """Report that the file is damaged, and return the fault for the caller."""
+        """Notify `on_damage` of corruption, and return the exception to raise."""
         self._on_damage(why)
         return Corrupt(f"{self._file.path} is damaged: {why}")
 
     def _close_forgotten_views(self) -> None:
-        """Close old views that this thread opened, and forget dropped ones."""
+        """Close this thread's leaked views, and stop tracking garbage-collected ones."""
         kept = []
         for watched in self._views:
             view = watched()
@@ -437,7 +424,7 @@ class LmdbEngine:
 
 
 def _growth(transaction: LmdbTransaction, page_bytes: int) -> int:
-    """Return a high estimate of what a commit adds: the bytes put, and two pages for each put."""
+    """Return an upper estimate of a commit's growth: its bytes, plus two pages per put."""
     return transaction.put_bytes + 2 * page_bytes * (transaction.puts + 8)
 
 
@@ -457,5 +444,4 @@ def _open_fault(path: str, error: Exception) -> StorageFault:
 
 
 def _code(error: Exception) -> int | None:
-    """Return the `errno` of an exception of LMDB or the system."""
     return error.errno if isinstance(error, OSError) else getattr(error, "code", None)

@@ -1,10 +1,10 @@
-"""Reads LMDB's file without LMDB, and trusts none of its bytes.
+"""A defensive parser for LMDB data files that may be corrupt.
 
-LMDB maps its file into memory and follows the numbers that it finds there. If the file is too
-short, has garbage or lies on a bad sector, the system kills the process. `LmdbFile` reads each page
-with `pread` and checks it first. So it can tell if LMDB may open the file, and what is left of it.
+LMDB follows pointers in its memory map unchecked, so truncation, corruption or a bad sector kills
+the process. `LmdbFile` uses `pread` and validates every page, to decide whether LMDB can open the
+file and to salvage its rows.
 
-The layout is that of `MDB_meta`, `MDB_db`, `MDB_page` and `MDB_node` in LMDB 0.9 with 64 bits.
+The layout follows `MDB_meta`, `MDB_db`, `MDB_page` and `MDB_node` of 64-bit LMDB 0.9.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ MAGIC = 0xBEEFC0DE
 VERSION = 1
 PAGE_SIZES = (mmap.PAGESIZE, 4096, 8192, 16384, 32768)
 BRANCH, LEAF, OVERFLOW, HEAD = 1, 2, 4, 8
-"""The kinds of pages."""
+"""Page types. `HEAD` is a meta page."""
 
 IS_TABLE = 2
-"""The flag of a node whose value describes a table."""
+"""The node flag for a named database."""
 
 HAS_NUMBER_KEYS = 8
-"""The flag of the tree of unused pages."""
+"""The integer-key flag, which the free list has."""
 
 DEPTH_MAX = 32
 _AHEAD = 4 << 20
@@ -44,20 +44,20 @@ _NUMBER = struct.Struct("=Q")
 
 
 class Head(NamedTuple):
-    """A page that describes a commit. The file begins with two of them."""
+    """One of the two meta pages at the start of the file. Each describes a commit."""
 
     commit: int
     page_bytes: int
     pages: int
     catalog: bytes
-    """The tree that has a row for each table."""
+    """The B-tree header of the main database, which lists the tables."""
 
     free: bytes
-    """The tree that lists the unused pages."""
+    """The B-tree header of the free list."""
 
 
 class Gap(NamedTuple):
-    """The row keys from `start` up to `stop` of a table, which cannot be read. None is no end."""
+    """An unreadable key range [start, stop) of a table. A `stop` of None means unbounded."""
 
     start: bytes
     stop: bytes | None
@@ -77,19 +77,19 @@ class _Node(NamedTuple):
 
 
 class LmdbFile:
-    """The file `path`, which no process may be writing. Raises `OSError` if it cannot be opened."""
+    """A data file that no process is writing. Raises `OSError` if it cannot be opened."""
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         self.size = os.fstat(self._handle).st_size
         self.is_foreign = _NUMBER.size != struct.calcsize("P")
-        """True if another kind of LMDB has written the file, so that nothing can be checked."""
+        """True if an incompatible LMDB build wrote the file, so that it cannot be checked."""
         first = self._head(0, 0)
         sizes = (first.page_bytes,) if first else PAGE_SIZES
         second = next(filter(None, (self._head(1, size) for size in sizes)), None)
         self.heads = sorted(filter(None, (first, second)), reverse=True)
-        """The heads that can be read, the latest first."""
+        """The valid meta pages, newest first."""
         self.is_foreign = self.is_foreign and not self.heads
         self.page_bytes = self.heads[0].page_bytes if self.heads else self._guess_page_bytes()
         self._used = bytearray(self.size // self.page_bytes)
@@ -100,13 +100,13 @@ class LmdbFile:
         os.close(self._handle)
 
     def rows(self, tree: bytes, gaps: list[Gap]) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows of a tree that can be read, in order. Add the others to `gaps`.
+        """Yield a B-tree's readable rows in order, and append unreadable ranges to `gaps`.
 
-        Call this once for each tree, because a page that is found twice counts as damaged.
+        Call this once per tree: a page that is visited twice counts as corrupt.
         """
         pad, flags, depth, _, _, _, count, root = TREE.unpack(tree)
         known, found = len(gaps), 0
-        # The keys of the tree of unused pages are numbers in the machine's order.
+        # Free list keys are native integers, so they are not in byte order.
         is_sorted = not any(tree is head.free for head in self.heads)
         if (
             depth > DEPTH_MAX
@@ -122,7 +122,7 @@ class LmdbFile:
             gaps.append(Gap(b"", None, f"a table has {found} rows and should have {count}"))
 
     def check_free_pages(self, head: Head) -> None:
-        """Raise `Corrupt` if the list of unused pages is damaged. Read all other trees before."""
+        """Raise `Corrupt` if the free list is invalid. All other trees must be read first."""
         gaps: list[Gap] = []
         lists = [value for _, value in self.rows(head.free, gaps)]
         if gaps:
@@ -143,10 +143,7 @@ class LmdbFile:
             raise Corrupt("pages are missing at its end")
 
     def stray_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows in all pages that `rows` has not reached.
-
-        These are pages below a damaged one, and unused pages with earlier states of any table.
-        """
+        """Yield the rows of unreachable pages: below a corrupt branch, or freed and stale."""
         for number in range(2, len(self._used)):
             if self._used[number]:
                 continue
@@ -163,10 +160,10 @@ class LmdbFile:
     def _walk(
         self, number: int, depth: int, span: Gap, gaps: list[Gap], *, is_sorted: bool
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows below a page, whose keys have to lie in `span`."""
+        """Yield the rows of a subtree, whose keys must be within `span`."""
         try:
             nodes = self._nodes(number, BRANCH if depth > 1 else LEAF)
-            # The first key of a branch means nothing.
+            # LMDB ignores the first key of a branch page.
             keys = [node.key for node in nodes[depth > 1 :]]
             if is_sorted and not _is_in_order(keys, span):
                 raise Corrupt(f"page {number} has rows that belong elsewhere")
@@ -221,12 +218,12 @@ class LmdbFile:
                 raise garbage
             taken += end - at + (end - at) % 2
             nodes.append(_Node(page[at + NODE_HEAD : start], flags, size, page[start:end]))
-        if taken != len(page) - upper:  # LMDB leaves no room between nodes.
+        if taken != len(page) - upper:  # LMDB packs nodes without gaps.
             raise garbage
         return nodes
 
     def _value(self, node: _Node) -> tuple[bytes, int, int]:
-        """Return the value of a node, the first of its own pages, and their number."""
+        """Return a node's value, its first overflow page, and its number of overflow pages."""
         if node.flags != IS_LONG:
             return node.value, 0, 0
         (first,) = _NUMBER.unpack(node.value)
@@ -236,7 +233,7 @@ class LmdbFile:
         return self._read(first, PAGE_HEAD + node.size)[PAGE_HEAD:], first, count
 
     def _read(self, number: int, size: int) -> bytes:
-        """Return bytes from the start of a page on. Raises `Corrupt`."""
+        """Read `size` bytes from the start of a page. Raises `Corrupt`."""
         at = number * self.page_bytes
         if at + size > self.size:
             raise Corrupt(f"page {number} lies beyond the end of the file")
@@ -246,7 +243,7 @@ class LmdbFile:
         return data
 
     def _read_at(self, at: int, size: int) -> bytes:
-        """Return bytes of the file, or fewer if the disk cannot read them."""
+        """Read a byte range. The result is short if the range has a bad sector."""
         for _ in range(2):
             try:
                 return os.pread(self._handle, size, at)
@@ -254,7 +251,7 @@ class LmdbFile:
                 if error.errno not in BAD_SECTOR:
                     raise OSError(error.errno, error.strerror, self._path) from None
             if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
-                # The system reads many pages at once, and one bad sector may fail them all.
+                # Retry without readahead, with which a bad sector also fails its neighbors.
                 os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_RANDOM)
                 os.posix_fadvise(
                     self._handle, at // _AHEAD * _AHEAD, _AHEAD, os.POSIX_FADV_DONTNEED
@@ -266,7 +263,7 @@ class LmdbFile:
         if len(data) < PAGE_HEAD + _HEAD.size:
             return None
         magic, version, _, _, free, catalog, last, commit = _HEAD.unpack_from(data, PAGE_HEAD)
-        # A later LMDB has longer page heads, and one with 32 bits has shorter ones.
+        # Page headers are longer in newer LMDB versions, and shorter in 32-bit builds.
         if not number and MAGIC in struct.unpack_from("=12xI8xI", data):
             self.is_foreign = True
         size, flags, *_ = TREE.unpack(free)
@@ -278,7 +275,7 @@ class LmdbFile:
         return Head(commit, size, last + 1, catalog, free)
 
     def _guess_page_bytes(self) -> int:
-        """Return the size for which most of the first pages begin with their own number."""
+        """Infer the page size from the page numbers stored in the first page headers."""
 
         def fits(size: int) -> int:
             return sum(self._read_at(n * size, 8) == _NUMBER.pack(n) for n in range(2, 64))

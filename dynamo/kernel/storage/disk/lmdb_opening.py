@@ -1,9 +1,8 @@
-"""Opens LMDB in a way that suits the machine: the size of its map, and the place of its lock file.
+"""Opens an LMDB environment, choosing its map size and the location of its lock file.
 
-LMDB notes its readers in `lock.mdb`, which it writes as memory. On a disk that takes no writes,
-each read would then hang. On a full one, the system may kill the process. So the lock file lies in
-memory, if the system has a folder for that. Only this process needs it, because `DirectoryLock`
-keeps other nodes out.
+LMDB registers readers in the memory-mapped `lock.mdb`. On a frozen disk every read would hang, and
+on a full one the process could get SIGBUS, so the lock file goes to tmpfs if possible. No other
+process needs it, because `DirectoryLock` excludes them.
 """
 
 from __future__ import annotations
@@ -25,18 +24,18 @@ LOCK_BYTES = 8192
 MEMORY_FOLDER = "/dev/shm"
 
 MAP_BYTES = 1 << 40
-"""The size of the map on small disks. It leaves room for a disk that is enlarged."""
+"""The minimum map size, which allows a small disk to be enlarged."""
 
 MAP_SHARE = 4
-"""The map takes at most one of so many parts of the free addresses. `LmdbPages` maps the file a
-second time, and the process needs addresses for its own memory."""
+"""The map uses at most 1/MAP_SHARE of the free address space. `LmdbPages` maps the file again, and
+the heap needs space too."""
 
 GROWTH_BYTES = 128 << 20
-"""A store that has outgrown its share of addresses gets so many more, for deletes."""
+"""Minimum map size beyond the end of the file, so that deletes always work."""
 
 
 def fitting_map_bytes(folder: str) -> int:
-    """Return a size for the map: that of the whole disk, if this process has so many addresses."""
+    """Return a map size that covers the whole disk, if the address space allows it."""
     size = max(MAP_BYTES, disk_space(folder).size) * MAP_SHARE
     while size > mmap.PAGESIZE and not _can_map(size):
         size = size * 3 // 4
@@ -47,7 +46,7 @@ def fitting_map_bytes(folder: str) -> int:
 
 
 def open_environment(folder: str, map_bytes: int) -> Any:
-    """Open or make the store in a folder. Raises `lmdb.Error` or `OSError`."""
+    """Open or create the store in a directory. Raises `lmdb.Error` or `OSError`."""
     data = os.path.abspath(os.path.join(folder, DATA_FILE))
     os.close(os.open(data, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
     _make_lock_file(os.path.join(folder, LOCK_FILE))
@@ -55,7 +54,7 @@ def open_environment(folder: str, map_bytes: int) -> Any:
         in_memory = tempfile.TemporaryDirectory(prefix="dynamo-", dir=MEMORY_FOLDER)
     except OSError:
         return _open(folder, map_bytes)
-    # LMDB looks for both files in one folder. It keeps them open, so the folder can go at once.
+    # LMDB expects both files in one directory, which can be removed once they are open.
     with in_memory as stand_in:
         os.symlink(data, os.path.join(stand_in, DATA_FILE))
         is_usable = _make_lock_file(os.path.join(stand_in, LOCK_FILE))
@@ -68,9 +67,9 @@ def _open(folder: str, map_bytes: int) -> Any:
         map_size=map_bytes,
         max_dbs=len(TABLES),
         mode=0o600,
-        # The readers of dropped views are kept, so that new views can use them again.
+        # Cache read transactions for reuse.
         max_spare_txns=16,
-        # Reads are random, so reading ahead would load pages that nobody needs.
+        # Access is random, so readahead would waste I/O.
         readahead=False,
     )
 
@@ -84,10 +83,7 @@ def _can_map(size: int) -> bool:
 
 
 def _make_lock_file(path: str) -> bool:
-    """Make a lock file without holes, or keep the one that is there. Return True if it is usable.
-
-    Its content does not matter, because the first process that opens the store replaces it.
-    """
+    """Create and preallocate the lock file, which LMDB initializes. Return True if usable."""
     try:
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError:

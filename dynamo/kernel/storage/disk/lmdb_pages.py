@@ -1,16 +1,11 @@
-"""Reads and keeps single pages of LMDB's file, without waiting for the disk.
+"""Non-blocking prefetch and page cache retention for LMDB's data file.
 
-The store's file is mapped into memory. LMDB reads a page when it needs it, and the calling thread
-waits for the disk meanwhile. LMDB also asks the system not to read ahead, with `MADV_RANDOM`. Since
-version 6.3, Linux then takes all pages of the map for pages that are used only once. So it takes
-back pages of the index, which every read needs, as early as pages of bodies.
+A page fault in LMDB's map blocks the calling thread. LMDB also sets `MADV_RANDOM`, with which Linux
+6.3 and later ignore access recency, and evict hot index pages as early as cold bodies.
 
-`LmdbPages` does what LMDB cannot do: it finds out where a value lies without reading it, lets the
-system read a page in the background, and tells the system which pages are in use. Linux can do both
-in one call: a read with `RWF_NOWAIT` notes that a page was used, or begins to read it. On other
-systems the methods do nothing.
-
-The layout of the file is that of `MDB_page`, `MDB_node` and `MDB_db` in LMDB's `mdb.c`.
+`LmdbPages` parses the B-tree to locate pages without faulting them in. A read with `RWF_NOWAIT`
+then marks a cached page as used, or starts loading an uncached one. On other systems, the methods
+do nothing. The layout follows `MDB_page`, `MDB_node` and `MDB_db` in LMDB's `mdb.c`.
 """
 
 from __future__ import annotations
@@ -30,25 +25,22 @@ PAGE_BYTES = mmap.PAGESIZE
 """The size of the system's pages, which LMDB also uses for a new file."""
 
 PAGE_HEAD = 16
-"""Bytes at the start of each page. The offsets of its nodes follow, with 2 bytes each."""
+"""The size of a page header. It is followed by the 2-byte offsets of the page's nodes."""
 
 NODE_HEAD = 8
-"""Bytes of a node before its key."""
+"""The size of a node header, which precedes the key."""
 
 IS_LONG = 1
-"""The flag of a node whose value has pages of its own. The node has the number of the first."""
+"""The node flag for a value in overflow pages. The node stores the first page number."""
 
 TREE = struct.Struct("=IHHQQQQQ")
-"""LMDB's header of a table. The third number is the depth of its tree, and the last one is
-the number of the root's page."""
+"""A table's B-tree header (`MDB_db`). Field 3 is the depth, and the last is the root page."""
 
 _UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
-"""The errors for a damaged page, and for a lack of addresses. LMDB reads the row later, and reports
-the damage."""
+"""Errors from a corrupt page or a failed mmap. They are ignored: LMDB's own read reports them."""
 
 _RWF_NOWAIT = 8
-"""Python has `preadv2` only if it was built against a C library that has it. The Pythons of
-conda-forge and uv are built against an older one, so for them the call goes through ctypes."""
+"""Python builds from conda-forge and uv lack `preadv2`, so there it is called through ctypes."""
 
 
 class _Part(ctypes.Structure):
@@ -67,9 +59,9 @@ CAN_READ_AT_ONCE = sys.platform == "linux" and _preadv2 is not None
 
 
 def read_at_once(handle: int, room: bytearray, at: int) -> int:
-    """Fill `room` with the bytes of a file that are in memory, and return their number.
+    """Read from the page cache into a buffer without blocking, and return the byte count.
 
-    Raise `BlockingIOError` if the first one is not. The system then begins to read it.
+    Raises `BlockingIOError` if the first byte is not cached. The kernel then starts loading it.
     """
     if hasattr(os, "RWF_NOWAIT"):
         return os.preadv(handle, [room], at, _RWF_NOWAIT)
@@ -84,32 +76,30 @@ def read_at_once(handle: int, room: bytearray, at: int) -> int:
 
 
 class LmdbPages:
-    """The pages of LMDB's file `path`, which must have `PAGE_BYTES`.
+    """Page-level access to an LMDB file whose page size is `PAGE_BYTES`. Not thread-safe.
 
-    The methods with a `tree` get the value that LMDB stores for a table, and must be called while a
-    transaction is open that shows this value. Only one thread at a time may call them.
+    `tree` arguments are B-tree headers, and their read transaction must still be open.
     """
 
     def __init__(self, path: str) -> None:
-        # The file stays open, because the path may lead to another one later.
+        # Keep the file open, because the path may be replaced later.
         self._file = open(path, "rb")  # noqa: SIM115
         self._can_touch = CAN_READ_AT_ONCE and sys.byteorder == "little"
         self._byte = bytearray(1)
         self._map: mmap.mmap | None = None
         self._shorts = memoryview(b"").cast("H")
-        """The map as numbers of 2 bytes."""
+        """The memory map as 16-bit integers."""
         if sys.platform == "linux" and self._can_touch:
             os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
 
     def close(self) -> None:
-        """Close the file. The map lasts until nobody needs it."""
+        """Close the file. The memory map is released by garbage collection."""
         self._file.close()
 
     def touch(self, number: int, size: int = 1) -> bool:
-        """Note that `size` bytes from the start of a page on are in use.
+        """Mark `size` bytes from the start of a page as recently used.
 
-        Return True if they are in memory. Otherwise let the system read the first missing page,
-        without waiting.
+        Return True if they are cached. Otherwise prefetch the first missing page.
         """
         if self._can_touch:
             room = self._byte if size == 1 else bytearray(size)
@@ -124,7 +114,7 @@ class LmdbPages:
         return True
 
     def touch_leaves(self, tree: bytes, start: bytes, count: int) -> TouchedPages:
-        """Do the same for up to `count` leaves of a tree, from the row `start` on."""
+        """Call `touch` for up to `count` leaf pages, starting at row `start`."""
         if not self._can_touch:
             return TouchedPages(b"", 0, 0)
         _, _, depth, _, _, _, _, page = TREE.unpack(tree)
@@ -143,14 +133,11 @@ class LmdbPages:
             page, numbers = children[first], children[first:behind]
         there = [number for number in numbers if self.touch(number)]
         for number in there:
-            self.touch(number)  # Linux keeps a page for longer if it was used twice.
+            self.touch(number)  # A second access moves the page to Linux's active list.
         return TouchedPages(stop, len(numbers), len(numbers) - len(there))
 
     def begin_read(self, tree: bytes, key: bytes) -> int:
-        """Let the system read a long value, without waiting for it.
-
-        Return the number of its last page, or 0 if the value is in memory, short or missing.
-        """
+        """Prefetch a value's overflow pages. Return the last page number, or 0 if unneeded."""
         try:
             number, size = self._find_long(tree, key) if self._can_touch else (0, 0)
         except _UNUSABLE:
@@ -158,7 +145,7 @@ class LmdbPages:
         size += PAGE_HEAD
         if not number:
             return 0
-        if size <= PAGE_BYTES:  # This is the usual case, so it has to be quick.
+        if size <= PAGE_BYTES:  # Fast path for the common case.
             return 0 if self.touch(number) else number
         if self.touch(number, size):
             return 0
@@ -166,7 +153,7 @@ class LmdbPages:
         return number + (size - 1) // PAGE_BYTES
 
     def _read_behind(self, at: int, size: int) -> None:
-        """Let the system read this part of the file, without waiting for it."""
+        """Prefetch a byte range of the file."""
         with suppress(*_UNUSABLE):
             pages = self._mapped(at // PAGE_BYTES)
             pages.madvise(mmap.MADV_WILLNEED, at, min(size, len(pages) - at))
@@ -186,7 +173,7 @@ class LmdbPages:
         return _parse_branch(self._mapped(number)[start : start + PAGE_BYTES])
 
     def _find_long(self, tree: bytes, key: bytes) -> tuple[int, int]:
-        """Return the first page and the size of a value that has pages of its own, or (0, 0)."""
+        """Return the first overflow page and the size of a value, or (0, 0) if it has none."""
         _, _, depth, _, _, _, _, number = TREE.unpack(tree)
         node = end = 0
         while depth:
@@ -216,7 +203,7 @@ class LmdbPages:
 
 @lru_cache(maxsize=8)
 def _parse_branch(page: bytes) -> tuple[list[bytes], list[int]]:
-    """Return what `LmdbPages._branch` does. A walk through a tree passes the same pages often."""
+    """Return a branch page's keys and child pages. Cached, because scans revisit branches."""
     shorts = memoryview(page).cast("H")
     keys, children = [], []
     for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:

@@ -1,8 +1,7 @@
-"""Reads and writes inside one LMDB transaction: the `View` and `Transaction` of `LmdbEngine`.
+"""The `View` and `Transaction` implementations of `LmdbEngine`.
 
-Values are copied out of the memory map, so they stay valid after the transaction. Only
-`InPlaceView` leaves long ones there. LMDB's exceptions become a `StorageFault`. If LMDB refuses a
-write, the whole transaction counts as broken.
+Values are copied out of the memory map, except by `InPlaceView`. LMDB's exceptions become
+`StorageFault`, and a failed write invalidates the whole transaction.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ DAMAGE = (
 """The exceptions by which LMDB reports a corrupt file."""
 
 COPIED_BYTES_MAX = 72 * 1024
-"""Even an `InPlaceView` copies values up to this length, which all bodies have."""
+"""`InPlaceView` still copies values up to this size, which includes all inline bodies."""
 
 ReadFault = Callable[[lmdb.Error], StorageFault]
-"""Notes that a read has failed, and returns the fault that describes it."""
+"""Reports a read error, and translates it to a `StorageFault`."""
 
 
 class _LmdbReads:
-    """The read of one row, which views and transactions share."""
+    """Point lookups, shared by views and transactions."""
 
     _txn: Any
     _dbs: dict[str, Any]
@@ -51,7 +50,7 @@ class _LmdbReads:
 
 
 class LmdbView(_LmdbReads):
-    """A snapshot of the last commit. It is closed when its holder drops it."""
+    """A snapshot of the last commit, closed when its last reference is dropped."""
 
     def __init__(self, txn: Any, dbs: dict[str, Any], born: int, fault: ReadFault) -> None:
         self._txn = txn
@@ -76,10 +75,7 @@ class LmdbView(_LmdbReads):
             raise self._fault(error) from error
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
-        """Yield the keys from `start` on in byte order, without their values.
-
-        LMDB still looks at the first page of each long value.
-        """
+        """Yield the keys from `start`. LMDB still touches the first page of each large value."""
         try:
             cursor = self._txn.cursor(self._dbs[table])
             if cursor.set_range(start):
@@ -88,12 +84,11 @@ class LmdbView(_LmdbReads):
             raise self._fault(error) from error
 
     def close(self) -> None:
-        """Close the view, even if its holder still has it."""
         self._txn.abort()
 
 
 class InPlaceView(LmdbView):
-    """A view that leaves long values in the memory map. Its transaction returns buffers."""
+    """A view that returns large values as buffers into the memory map."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
         value = super().get(table, key)
@@ -128,7 +123,7 @@ class LmdbTransaction(_LmdbReads, JournaledTransaction):
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys like `View.scan`. Writes meanwhile do not disturb it."""
+        """Like `View.scan`, but safe against writes during the iteration."""
         try:
             cursor = self._txn.cursor(self._dbs[table])
             found = cursor.set_range(start)

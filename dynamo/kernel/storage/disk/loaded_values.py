@@ -1,10 +1,8 @@
-"""Finds out if a value of the store is in memory, without reading it.
+"""Checks whether a stored value is in the page cache, without faulting it in.
 
-The store's file is mapped into memory. If there is too little room, the system takes pages back.
-The system's call `mincore` knows which pages are there, but it needs an address. LMDB reads a value
-before it tells where the value lies. So `LoadedValues` remembers the address when a value is read.
-This is for values that have pages of their own, which never move. After such a value is deleted,
-the answer for its key is wrong, but nobody asks for it.
+`mincore` needs the value's address, which LMDB only reveals by reading the value. `LoadedValues`
+therefore caches the addresses of values in overflow pages, which never move. The entry of a deleted
+value is stale, but is never queried.
 """
 
 from __future__ import annotations
@@ -14,10 +12,10 @@ import mmap
 from array import array
 
 PAGES_MAX = 32
-"""A longer value is not remembered."""
+"""Values with more pages than this are not tracked."""
 
 SLOTS = 1 << 17
-"""The number of values that can be remembered, which takes 1 MiB."""
+"""The capacity of the address cache, which takes 1 MiB."""
 
 _IN_PAGE = mmap.PAGESIZE - 1
 
@@ -38,7 +36,7 @@ _release_buffer = ctypes.pythonapi.PyBuffer_Release
 _release_buffer.argtypes = (ctypes.POINTER(_Buffer),)
 _release_buffer.restype = None
 
-# `PyDLL` keeps Python's lock during the call. To give it away would take longer than the call.
+# `PyDLL` holds the GIL, because releasing it would cost more than these calls.
 _system = ctypes.PyDLL(None)
 _mincore = getattr(_system, "mincore", None)
 if _mincore is not None:
@@ -60,32 +58,26 @@ def page_of(data: memoryview) -> int:
 
 
 def give_back(value: memoryview) -> None:
-    """Let the system use the memory of the pages in which `value` lies.
-
-    The next read of the value gets them from the disk again. Older systems do not support this.
-    """
+    """Evict a value's pages from the page cache, if the kernel supports `MADV_PAGEOUT`."""
     if _madvise is not None:
         _madvise(page_of(value), -(-len(value) // mmap.PAGESIZE) * mmap.PAGESIZE, _MADV_PAGEOUT)
 
 
 class LoadedValues:
-    """The addresses of values that were read lately."""
+    """A direct-mapped cache of the addresses of recently read values."""
 
     def __init__(self) -> None:
         self._slots = array("Q", bytes(8 * SLOTS))
-        """In each slot the address of a page, and in its low bits a part of the key's hash."""
+        """Each slot holds a page address, with part of the key's hash in its low bits."""
         self._found = ctypes.create_string_buffer(PAGES_MAX)
 
     def add(self, key: bytes, value: memoryview) -> None:
-        """Remember where a value lies that was just read. Any thread may call this."""
+        """Cache the address of a value that was just read. Thread-safe."""
         mixed = hash(key)
         self._slots[mixed % SLOTS] = page_of(value) | (mixed // SLOTS & _IN_PAGE)
 
     def has(self, key: bytes, size: int) -> bool:
-        """Return True if the value of `key`, which has `size` bytes, is in memory.
-
-        Return False if that is not known. Only the reactor's thread may call this.
-        """
+        """Return True if the key's value is known to be resident. Reactor thread only."""
         mixed = hash(key)
         slot = self._slots[mixed % SLOTS]
         pages = -(-size // mmap.PAGESIZE)

@@ -1,8 +1,4 @@
-"""Checks that a node's files are still where its next start will look for them.
-
-Clean-up jobs remove empty folders, operators move directories, and disks are taken out while a node
-runs. A check at the start says nothing about the hours after it.
-"""
+"""Detects files and directories that are moved, deleted or unmounted while the node runs."""
 
 from __future__ import annotations
 
@@ -16,10 +12,9 @@ from dynamo.runtime.atomic_file import sync_directory
 
 
 class Landmark:
-    """A file or folder as it was when this object was made.
+    """Remembers the inode of a path, to detect its replacement.
 
-    A process can go on using an open file after it was moved or deleted. But the next start would
-    not find what was written there.
+    Writes to an open file succeed after it is moved or deleted, but are lost at the next startup.
     """
 
     def __init__(self, path: str) -> None:
@@ -27,8 +22,7 @@ class Landmark:
         self._identity = _identity(os.stat(path))
 
     def check(self) -> os.stat_result:
-        """Return the status of the file or folder. Raise `StorageFault` if the path no longer leads
-        to the same one."""
+        """Stat the path. Raises `StorageFault` if it is missing or has a different inode."""
         try:
             found = os.stat(self.path)
         except FileNotFoundError:
@@ -45,21 +39,20 @@ def _identity(found: os.stat_result) -> tuple[int, int]:
 
 
 class Folders:
-    """The folders `names` in `root`, which are made again if they disappear.
+    """The subdirectories `names` of `root`, recreated if they disappear. Thread-safe.
 
-    They are not made again if the folder above `root` was replaced since the start. Any thread may
-    call the methods.
+    Nothing is recreated if the parent of `root` was replaced since startup.
     """
 
     def __init__(self, root: str, names: tuple[str, ...]) -> None:
         self._root, self._names = root, names
         self._making = threading.Lock()
         self.restored = 0
-        """The number of times that folders were missing."""
+        """How often missing directories were recreated."""
         try:
             self._make()
         except OSError as error:
-            # On a full disk the node starts all the same. `restore` makes the others later.
+            # A full disk must not prevent startup. `restore` creates the rest later.
             if not (is_full(error.errno) and os.path.isdir(root)):
                 raise
         self._above = Landmark(os.path.dirname(root))
@@ -67,7 +60,7 @@ class Folders:
         self._mounted = self._disk != os.stat(os.path.dirname(root)).st_dev
 
     def check(self) -> None:
-        """Raise `StorageFault` if `root` would now be on another disk than at the start."""
+        """Raise `StorageFault` if `root` is no longer on the device it was on at startup."""
         self._above.check()
         try:
             same = os.stat(self._root).st_dev == self._disk
@@ -77,7 +70,7 @@ class Folders:
             raise StorageFault(f"The disk that was mounted at {self._root} is gone.")
 
     def restore(self) -> None:
-        """Make the missing folders again, durably."""
+        """Recreate and sync missing directories."""
         self.check()
         with self._making:
             if not self._are_all_there():
@@ -93,14 +86,14 @@ class Folders:
             operation()
 
     def wait_until_durable(self) -> None:
-        """Return when no other thread is about to sync a folder that it has just made."""
+        """Wait until directories that another thread is recreating have been synced."""
         if self._making.locked():
             with self._making:
                 pass
 
     def _are_all_there(self) -> bool:
         try:
-            with os.scandir(self._root) as entries:  # One call costs less than one for each name.
+            with os.scandir(self._root) as entries:  # Cheaper than a stat per name.
                 return {entry.name for entry in entries if entry.is_dir()}.issuperset(self._names)
         except OSError:
             return False

@@ -1,18 +1,12 @@
-"""Reads rows from a slow disk in other threads, before the reactor's thread needs them.
+"""Moves page faults off the reactor thread while the disk is slow.
 
-The store is a file that is mapped into memory. A row that is in memory is read within microseconds.
-For any other row, the calling thread waits for the disk. If that is the reactor's thread, the whole
-node waits. Only for long values can the node tell beforehand if they are in memory
-(`dynamo.kernel.storage.disk.loaded_values`).
+The store is memory-mapped, so reading an uncached row blocks the calling thread. An SSD takes 0.1
+ms, less than the 1 ms of CPU for a thread switch, so the reactor normally reads directly. A hard
+disk takes 5 to 100 ms. `Preloader` measures page fault latency, and while it is high, callers first
+`load` their rows in a worker thread.
 
-A fast disk answers in 0.1 ms. To change threads costs about 1 ms of processor time, so the
-reactor's thread reads by itself. A slow disk takes 5 ms, or 100 ms if other reads are waiting. So a
-`Preloader` measures how long reads wait for the disk. While it is slow, callers first let `load`
-read the same rows in another thread. Afterwards they are in memory.
-
-The measured time includes the wait for a free processor, and in other threads the wait for Python's
-lock, which can be longer than that for the disk. So `load` sometimes reads the same rows once more.
-The second read takes as long as the first without the disk.
+Measurements include waits for the CPU and the GIL. To subtract those, `load` occasionally repeats a
+read, which then hits the page cache.
 """
 
 from __future__ import annotations
@@ -28,51 +22,51 @@ from twisted.internet.defer import Deferred
 from dynamo.runtime.worker_threads import Run
 
 NOTED_S = 50e-6
-"""A shorter read has not waited for the disk."""
+"""Reads faster than this are assumed to have hit the page cache."""
 
 SLOW_S = 3e-3
-"""If a page takes longer than this on average, the disk is slow."""
+"""The mean page fault latency above which a disk counts as slow."""
 
 FAST_S = 1e-3
-"""If a page takes no longer than this on average, a slow disk is fast again."""
+"""The mean page fault latency below which a disk counts as fast again."""
 
 WEIGHT = 1 / 32
-"""The weight of the latest read in the average."""
+"""The weight of a new sample in the moving average of latency."""
 
 LONG_S = 20e-3
-"""After such a wait for a page, a slow disk stays slow for `QUIET_S`. Some disks serve many reads
-fast, and then let the next ones wait."""
+"""One page fault this long keeps a slow disk classified as slow for `QUIET_S`, because throttled
+disks alternate between bursts and stalls."""
 
 CHECK_EVERY = 4
-"""One of so many calls of `load` reads twice."""
+"""Every n-th `load` with a page fault repeats its read to measure the overhead."""
 
 COLD = 0.01
-"""If more than this part of the records has to come from the disk, the index is cold."""
+"""The cache miss rate of records above which the index counts as cold."""
 
 INDEX_WEIGHT = 1 / 32
-"""The weight of the latest record in that part."""
+"""The weight of a new sample in the moving average of the miss rate."""
 
 QUIET_S = 10.0
-"""Seconds without a slow read after which the reactor's thread reads by itself again."""
+"""Seconds without a slow read after which the reactor reads directly again."""
 
 LOOKS_EACH = 20
 LOOKS_MAX = 1000
-"""Reads that may look ahead in vain for each read that has waited for the disk, and in a row."""
+"""The budget for needless prefetches: credit per cache miss, and its upper limit."""
 
 T = TypeVar("T")
 
 
 def pages_read() -> int:
-    """Return for how many pages the calling thread has waited for the disk so far."""
-    # Where threads are not counted one by one, the process is.
+    """Return the number of major page faults of the calling thread."""
+    # Fall back to the process's count where there is none per thread.
     who = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
     return resource.getrusage(who).ru_majflt
 
 
 class Preloader:
-    """Measures one disk, and loads rows from it with `run`, which uses other threads.
+    """Measures a disk's read latency, and loads rows through the thread pool `run`.
 
-    `seconds` is a precise monotonic clock. `pages` is `pages_read`, except in tests.
+    `seconds` is a high-resolution monotonic clock, and `pages` counts major page faults.
     """
 
     def __init__(
@@ -82,54 +76,50 @@ class Preloader:
         pages: Callable[[], int] = pages_read,
     ) -> None:
         self.run = run
-        """Runs a blocking call in one of the other threads, without measuring the disk."""
+        """Runs a blocking call in a reader thread, without measuring it."""
 
         self.seconds = seconds
         self._pages = pages
         self._known = threading.local()
         self._new_pages()
         self._mean = 0.0
-        """The average wait for a page, in seconds."""
+        """The moving average of page fault latency, in seconds."""
         self._loads = 0
-        """The number of calls of `load` that have waited for the disk."""
+        """The number of `load` calls that had a page fault."""
         self._slow_until = 0.0
         self._long_until = 0.0
         self.reads_until = 0.0
-        """Time until which the disk counts as read. Later, everything that is used is in memory."""
+        """The time after which the working set counts as cached, unless another miss occurs."""
 
         self.looks_left = LOOKS_MAX
-        """Further reads that may ask in vain if their body is in memory. To ask takes time, so it
-        only pays while many bodies are not."""
+        """The remaining budget for needless prefetches. They only pay while misses are common."""
 
         self._cold = 1.0
-        """The part of the records that were not in memory, of those that were read lately."""
+        """The recent cache miss rate of record reads."""
 
     @property
     def is_needed(self) -> bool:
-        """True while the disk is so slow that the reactor's thread must not wait for it."""
+        """True while the disk is too slow for reads on the reactor thread."""
         return self._slow_until > 0 and self.seconds() < self._slow_until
 
     @property
     def is_disk_read(self) -> bool:
-        """True if something was not in memory lately."""
+        """True if a read has recently missed the page cache."""
         return self.seconds() < self.reads_until
 
     @property
     def is_index_cold(self) -> bool:
-        """True while records are often not in memory, as after a start.
-
-        Many records share a page, so the pages with records are soon in memory and stay there.
-        """
+        """True while record reads often miss the page cache, as they do after startup."""
         return self._cold > COLD
 
     def call(self, read: Callable[[], T]) -> Deferred[T]:
-        """Let another thread read some rows. The Deferred fires with the result of `read`."""
+        """Run `read` in a reader thread, and return its result."""
 
         def timed() -> T:
             began = self.seconds()
             result = read()
             took, pages = self._waited(began)
-            # A shorter time proves nothing, because it includes the wait for Python's lock.
+            # Shorter times are inconclusive, because they include waiting for the GIL.
             if took > SLOW_S * pages > 0:
                 self._note(took, pages)
             return result
@@ -137,10 +127,9 @@ class Preloader:
         return self.run(timed)
 
     def load(self, read: Callable[[], object]) -> Deferred[None]:
-        """Let another thread read some rows, so that they are in memory afterwards.
+        """Run `read` in a reader thread, possibly twice, to warm the page cache.
 
-        `read` is sometimes called twice. The Deferred never fails. If a row cannot be read, the
-        caller notices when it reads the row itself.
+        Errors are ignored, because the caller's own read will raise them.
         """
 
         def timed() -> None:
@@ -156,7 +145,7 @@ class Preloader:
         return self.run(timed).addErrback(lambda failure: None)
 
     def _waited(self, began: float) -> tuple[float, int]:
-        """Return the seconds since `began`, and for how many pages this thread has waited."""
+        """Return the seconds since `began`, and this thread's new page faults."""
         now = self.seconds()
         took = now - began
         pages = self._new_pages() if took > NOTED_S else 0
@@ -169,27 +158,23 @@ class Preloader:
         return took, pages
 
     def note_read(self, began: float, body_pages: int = 0) -> None:
-        """Take into account how long the reactor's thread took for a read that began at `began`.
+        """Record the latency of a read on the reactor thread. Optional below `NOTED_S`.
 
-        The body of the file has so many pages, 0 if it was not read. This need not be called if the
-        read took less than `NOTED_S`.
+        `body_pages` is the size of the body that was read, if any.
         """
         took = self.seconds() - began
         pages = self._new_pages() if took > NOTED_S else 0
-        if pages:  # Otherwise the thread has waited for the processor.
+        if pages:  # Otherwise the delay was CPU contention.
             self._note(took, pages)
             if pages > body_pages:
                 self._note_index(True)
 
     def note_background_read(self, began: float, has_ended: bool) -> None:
-        """Take into account a read that the system began at `began`, while the thread went on.
-
-        Call this when the thread has the data. It did not wait if the read `has_ended` by itself.
-        """
+        """Record the latency of a prefetch, or zero if it `has_ended` before it was needed."""
         self._note(0.0 if has_ended else self.seconds() - began, 1)
 
     def read_index(self, read: Callable[[], T]) -> T:
-        """Read a record, but no body, in the calling thread, and note if it was in memory."""
+        """Run a metadata read in the calling thread, and update the cache miss rate."""
         before = self._pages()
         result = read()
         self._note_index(self._pages() > before)
@@ -199,15 +184,15 @@ class Preloader:
         self._cold += INDEX_WEIGHT * (waited - self._cold)
 
     def _new_pages(self) -> int:
-        """Return for how many pages the calling thread has waited since it last called this."""
+        """Return the calling thread's major page faults since its previous call."""
         pages = self._pages()
-        # The first time, it is not known how many pages the thread has read before.
+        # A thread's first call only establishes the baseline.
         new = pages - getattr(self._known, "pages", pages)
         self._known.pages = pages
         return new
 
     def _note(self, waited: float, pages: int) -> None:
-        """Take into account that a thread has waited so many seconds for some pages."""
+        """Add a latency sample, and reclassify the disk as slow or fast."""
         now = self.seconds()
         self.reads_until = now + QUIET_S
         self.looks_left = min(self.looks_left + LOOKS_EACH, LOOKS_MAX)

@@ -1,4 +1,4 @@
-"""The places in a data directory where a node keeps what it neither uses nor dares to delete."""
+"""Locates quarantined data, which a node no longer uses but cannot safely delete."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pathlib import Path
 from dynamo.kernel.storage.disk.quarantined_data import DamagedStore, SetAside
 
 DAMAGED = "damaged-"
-"""The beginning of the folders in `store` that have a damaged store. A number follows."""
+"""The prefix of the numbered directories in `store/` that hold corrupt data files."""
 
 REPORT = "report.txt"
 LOST_FILES = "lost-files.txt"
-"""The file that lies beside the report if data may be lost for good."""
+"""The list of affected files, written next to the report if data may be permanently lost."""
 
 UNCLAIMED = "unclaimed"
-"""The folder in `chunks` for those that the store does not know, but another store may."""
+"""The directory in `chunks/` for unreferenced chunks that another store may still need."""
 
 REPORT_CHARS_MAX = 2000
 
@@ -33,7 +33,7 @@ def find_set_aside(where: str) -> SetAside:
 
 
 def has_entries(folder: str | os.PathLike[str]) -> bool:
-    """Return True if a folder exists and is not empty."""
+    """Return True if a directory exists and is not empty."""
     try:
         with os.scandir(folder) as entries:
             return next(entries, None) is not None

@@ -1,4 +1,4 @@
-"""The data that a node has set aside on its disk, for its operator to decide on."""
+"""Descriptions of quarantined data that awaits an operator's decision."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ class DamagedStore:
     report: str
 
     is_loss: bool
-    """True if data may be lost for good."""
+    """True if data may be permanently lost."""
 
 
 @attrs.frozen
 class SetAside:
-    """All that lies aside in one data directory."""
+    """All quarantined data in one data directory."""
 
     stores: tuple[DamagedStore, ...] = ()
 
     unclaimed: str = ""
-    """The folder with chunks that the store does not know, or "" if there are none."""
+    """The path of `chunks/unclaimed`, or "" if it is empty."""

@@ -1,8 +1,4 @@
-"""The time that a disk needs to make a write durable.
-
-It is measured in the thread that waits for the disk, around the one call that syncs. So a busy
-reactor and long queues do not count.
-"""
+"""Measures sync latency in the syncing thread, which excludes reactor and queueing delays."""
 
 from __future__ import annotations
 
@@ -11,25 +7,25 @@ from collections.abc import Callable
 import attrs
 
 SAMPLE_S = 2.0
-"""Seconds between two samples, so that a burst of writes cannot decide alone."""
+"""The minimum interval between samples, so that one burst of writes cannot dominate."""
 
 SAMPLES_MIN, SAMPLES_MAX = 5, 12
 KEPT_S = 60.0
 
 DOUBTFUL_S = 0.08
-"""A hard disk that works syncs in less time."""
+"""A healthy hard disk syncs faster than this."""
 
 
 @attrs.define(eq=False)
 class SyncTimes:
-    """The last syncs of one folder. `seconds` is a monotonic clock. Any thread may use it."""
+    """Recent sync latencies of one directory. `seconds` is a monotonic clock. Thread-safe."""
 
     seconds: Callable[[], float] = float
     _samples: tuple[tuple[float, float], ...] = ()
-    """The end and the length of each sync."""
+    """The completion time and duration of each sampled sync."""
 
     def measure(self, sync: Callable[[], object]) -> None:
-        """Make a call that syncs, and note its time."""
+        """Call `sync`, and sample its duration."""
         began = self.seconds()
         sync()
         now, samples = self.seconds(), self._samples
@@ -38,13 +34,13 @@ class SyncTimes:
 
     @property
     def usual_s(self) -> float | None:
-        """The time that three of four syncs have needed at least. None if there were too few."""
+        """The 25th percentile of recent sync latency, or None with too few samples."""
         times = sorted(self._recent())
         return times[len(times) // 4] if len(times) >= SAMPLES_MIN else None
 
     @property
     def is_doubtful(self) -> bool:
-        """True if the disk seems slow, so that more samples are wanted even if nobody writes."""
+        """True if the disk seems slow, and should be probed even while idle."""
         return max([*self._recent()[-1:], self.usual_s or 0.0]) >= DOUBTFUL_S
 
     def _recent(self) -> list[float]:

@@ -1,14 +1,8 @@
-"""Runs the jobs of one commit, in the same way for every engine.
+"""Engine-independent execution of the jobs in a commit.
 
-`JournaledTransaction` remembers what each write of the running job replaced. A job that fails is
-undone alone, inside the transaction, and the other jobs do not have to run again.
-
-- Any exception of a job becomes its outcome.
-- If the disk is full, the whole batch is undone. The jobs marked with `frees_space` are then run
-  again without the others, because deleting is the way to make room.
-- If the store itself fails, the whole commit fails, even if the job caught the exception.
-
-`dynamo.kernel.storage.disk.engine` describes the interface.
+- A job that raises is rolled back from an undo log, without affecting the other jobs.
+- If the disk is full, the batch is aborted, and only its `frees_space` jobs are retried.
+- An engine error fails the whole commit, even if the job caught the exception.
 """
 
 from __future__ import annotations
@@ -24,10 +18,9 @@ J = TypeVar("J", bound=Callable[..., Any])
 
 
 def frees_space(job: J) -> J:
-    """Mark a job that is tried even on a full disk.
+    """Mark a job as allowed on a full disk.
 
-    It leaves less data there than before, or only replaces small rows without which nobody could
-    make room, such as a vote on a new member.
+    It must free space, or only replace small rows needed to add capacity, such as a layout vote.
     """
     job.frees_space = True  # type: ignore[attr-defined]
     return job
@@ -39,17 +32,16 @@ def is_freeing(job: Job) -> bool:
 
 
 class JournaledTransaction(ABC):
-    """A transaction that can undo its last job. An engine adds how one key is read and replaced."""
+    """A transaction with an undo log for the current job. Engines implement the row access."""
 
     def __init__(self) -> None:
         self.changed = False
         self.puts = 0
-        """Writes of this commit, from which the engine estimates how much the store will grow."""
+        """The number of writes, from which the engine estimates the commit's growth."""
         self.put_bytes = 0
         self.broken: Exception | None = None
-        """A failure of the store itself, which ends the commit."""
+        """An engine error that aborts the commit."""
         self.remembered: dict[str, Any] = {}
-        """Values that hold until table `meta` changes (`Transaction.remembered`)."""
         self._replaced: list[tuple[str, bytes, bytes | None]] = []
 
     @abstractmethod

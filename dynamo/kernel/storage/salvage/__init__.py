@@ -1,1 +1,1 @@
-"""Finds out at a start if the store is damaged, and rebuilds it from what can be read."""
+"""Detects a corrupt store at startup, and rebuilds it from its readable rows."""

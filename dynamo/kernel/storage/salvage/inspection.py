@@ -1,7 +1,7 @@
-"""Looks at the store's file before LMDB opens it, and changes nothing.
+"""A read-only check of the data file before LMDB opens it.
 
-Each start reads the heads of the file, the small tables, and the beginning of the others. It reads
-every page if the file is small or too short, or if the last process has met damage.
+Every startup reads the meta pages, the small tables and the first rows of the others. All pages are
+read if the file is small or truncated, or if the previous process detected corruption.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ SMALL_TABLES = ("meta", "buckets", CHANGES)
 """The tables that a node reads completely when it starts."""
 
 SAMPLE_ROWS = 16
-"""The number of references to chunks that are read. Of other tables it is the first row."""
+"""The number of chunk references to sample. Of other large tables, only one row is read."""
 
 VITAL = (
     node_state.ACTOR,
@@ -45,30 +45,29 @@ VITAL = (
     layout_store.PROMISE_ROW,
     layout_store.FORGOT_ROW,
 )
-"""The rows of `meta` that a node cannot do without, and that nothing else repairs."""
+"""The rows of `meta` that are essential, and that only a rebuild can repair."""
 
 
 @attrs.define
 class Inspection:
-    """The state of a store's file."""
+    """The result of checking a data file."""
 
     damage: str = ""
-    """The first damage that was found, as a clause. Empty if there is none."""
+    """A description of the first corruption found, or ""."""
 
     meta: dict[bytes, bytes] = attrs.field(factory=dict)
     """The rows of `meta` that can be read."""
 
     chunks: list[bytes] = attrs.field(factory=list)
-    """Some of the chunks that records name."""
+    """A sample of referenced chunk digests."""
 
     commit: int = 0
 
     missing_bytes: int = 0
-    """By how much the file is shorter than its last commit says. LMDB itself may leave out unused
-    pages at the end."""
+    """Bytes missing at the end of the file. This is harmless if they are all free pages."""
 
     is_foreign: bool = False
-    """True if another kind of LMDB has written the file, so that nothing is known."""
+    """True if an incompatible LMDB build wrote the file, so that it was not checked."""
 
     def fact(self, row: bytes) -> bytes:
         """Return a value of `meta`, or b"" if it is missing or corrupt."""
@@ -79,7 +78,7 @@ class Inspection:
 
 
 def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
-    """Return the state of the file `path`. Raises `OSError` if it cannot be opened."""
+    """Check the data file at `path`. Raises `OSError` if it cannot be opened."""
     if not os.path.lexists(path):
         return Inspection("it is missing")
     with closing(LmdbFile(path)) as file:
@@ -109,7 +108,7 @@ def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
 
 
 def read_catalog(file: LmdbFile, head: Head, gaps: list[Gap]) -> dict[str, bytes]:
-    """Return the tree of each table by its name. Add to `gaps` if they cannot be read."""
+    """Return each table's B-tree header by name. Unreadable ranges are appended to `gaps`."""
     trees = {name.decode(errors="replace"): tree for name, tree in file.rows(head.catalog, gaps)}
     if all(name.isidentifier() and len(tree) == TREE.size for name, tree in trees.items()):
         return trees
@@ -120,7 +119,7 @@ def read_catalog(file: LmdbFile, head: Head, gaps: list[Gap]) -> dict[str, bytes
 def sound_rows(
     file: LmdbFile, table: str, tree: bytes, gaps: list[Gap]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the rows of a table. Those that are corrupt and would stop a start count as gaps."""
+    """Yield a table's rows. Corrupt rows that would prevent startup go to `gaps` instead."""
     for row, data in file.rows(tree, gaps):
         try:
             if table == CHANGES:

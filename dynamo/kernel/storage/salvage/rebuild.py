@@ -1,18 +1,18 @@
-"""Builds a new store from what can be read of a damaged one.
+"""Builds a new store from the readable parts of a corrupt one.
 
-The result is like a disk that was put back to an earlier state, which a node knows how to treat. It
-starts a new actor epoch, counts its votes as forgotten, and copies from the other owners what it
-lacks. If it has lost its own identity, it joins like a node with an empty disk.
+The node treats the result like a rolled-back disk: it starts a new actor epoch, considers its votes
+forgotten, and recovers missing data from other owners. If its identity is lost, it joins as an
+empty node.
 
-1. The rows that the trees of the file still lead to are copied.
-2. The other pages are searched for rows that are missing. A row's checksum tells its table. These
-   *strays* may be out of date. So a stray record counts only if the key index confirms it. If the
-   index is lost too, it counts only where no other node has a copy.
-3. Indexes, references and sizes are derived from the records again.
-4. A copy for other nodes whose hints are lost gets a new one. A hint without a record is deleted.
+1. Copy all rows that are reachable from the B-tree roots.
+2. Search the other pages for orphaned rows (*strays*), whose checksums identify their tables. They
+   may be stale, so a record is only kept if the key index confirms it, or if the index is lost and
+   there is no other replica.
+3. Recompute indexes, reference counts and sizes.
+4. Recreate the lost hints of held records, and delete hints without a record.
 
-If the only copy of a record is lost and the index has its name, a corrupt row takes its place. So a
-read of the file fails, and does not claim that there is no such file.
+If a record's only replica is lost but its key is known, a `CorruptedRow` replaces it, so that reads
+fail instead of reporting that the file does not exist.
 """
 
 from __future__ import annotations
@@ -60,16 +60,15 @@ from dynamo.kernel.storage.row_codec import (
 from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
 
 DERIVED = ("refs", tombstone_index.GRAVES, "feeds", "trees")
-"""The tables that are not copied. The readers of feeds look at all files of a new log."""
+"""Tables that are not copied. Change feed readers rescan their bucket when the log is new."""
 
 BATCH_ROWS = 4000
-"""Rows in one commit."""
 
 BODY_ROWS = 500
-"""Rows in one commit if they may be bodies, which have up to 64 KiB."""
+"""Rows per commit for tables with values of up to 64 KiB."""
 
 NAMES_MAX = 100_000
-"""The number of files that are named as lost, and as uncertain."""
+"""The limit on each list of lost and uncertain file names."""
 
 EVERYTHING = Gap(b"", None, "")
 
@@ -82,16 +81,16 @@ class RebuildOutcome:
     """The number of records in the new store."""
 
     lost: int = 0
-    """The number of records that are known to be missing, and that had no other copy."""
+    """The number of records known to be lost that had no other replica."""
 
     uncertain: int = 0
-    """The number of records that come from strays that nothing confirms."""
+    """The number of records recovered from orphaned pages, which may be stale."""
 
     lost_names: list[str] = attrs.field(factory=list)
     uncertain_names: list[str] = attrs.field(factory=list)
 
     has_unknown: bool = False
-    """True if more records may be missing, whose names are lost too."""
+    """True if further records may be lost whose keys are unknown."""
 
     has_lost_buckets: bool = False
     """True if states of buckets and access keys may be missing or out of date."""
@@ -99,7 +98,7 @@ class RebuildOutcome:
 
 @attrs.define
 class Rebuild:
-    """The copy of the damaged `file`, which is None if there is none, into the empty `engine`."""
+    """Salvages the corrupt `file` (None if it is missing) into the empty `engine`."""
 
     file: LmdbFile | None
     engine: Engine
@@ -108,11 +107,11 @@ class Rebuild:
     """True if the cluster has no other member."""
 
     copies: int
-    """The number of copies in buckets that ask for none."""
+    """The default replication factor."""
 
     losses: RebuildOutcome = attrs.field(factory=RebuildOutcome)
     meta: dict[bytes, bytes] = attrs.field(factory=dict)
-    """The rows of `meta` that can be read. The caller decides which of them the new store gets."""
+    """The readable rows of `meta`. The caller decides which ones to copy."""
 
     stray_meta: list[tuple[bytes, bytes]] = attrs.field(factory=list)
     gaps: dict[str, list[Gap]] = attrs.field(factory=lambda: defaultdict(list))
@@ -122,16 +121,16 @@ class Rebuild:
     _buckets: dict[bytes, Bucket] = attrs.field(factory=dict)
     _ranges: row_keys.Ranges = attrs.field(factory=row_keys.Ranges)
     _unconfirmed: set[bytes] = attrs.field(factory=set)
-    """The row keys of the records that come from strays which the index does not confirm."""
+    """The keys of orphaned records that the key index does not confirm."""
 
     _targets: list[bytes] = attrs.field(factory=list)
-    """The ids of the targets of hints whose names are still known."""
+    """The ids of hint targets whose names survived."""
 
     _is_behind: bool = False
     """True if the file may have had a later commit than the one that is copied."""
 
     def complete(self) -> None:
-        """Do steps 2 to 4 with the copied rows. Raises `StorageFault`."""
+        """After `copy_tables`, recover orphaned rows and derived data. Raises `StorageFault`."""
         self._in_batches(list(self._rows(CHANGES)), _apply_changes)
         if self.file is not None and any(self.gaps.values()):
             self._in_batches(self.file.stray_rows(), self._take_stray, BODY_ROWS)
@@ -158,7 +157,7 @@ class Rebuild:
         self.losses.has_lost_buckets = bool(self.gaps["buckets"])
 
     def copy_tables(self) -> None:
-        """Copy the rows that the trees lead to, and note the gaps. Raises `StorageFault`."""
+        """Copy all reachable rows, and record the unreadable ranges. Raises `StorageFault`."""
         file, trees = self.file, {}
         for head in file.heads if file else ():
             assert file is not None
@@ -184,7 +183,7 @@ class Rebuild:
         if self.gaps["meta"] and _may_be_fact(row, data):
             self.stray_meta.append((row, data))
         if self.gaps[PLACES] == [EVERYTHING] and not (self.is_alone or self.copies == 1):
-            return  # Nothing could confirm a record.
+            return  # Without the key index, no record can be confirmed.
         for table, take in (
             ("records", self._take_record),
             (bodies.BODIES, _take_body),
@@ -197,7 +196,7 @@ class Rebuild:
 
     def _take_record(self, txn: Transaction, row: bytes, data: bytes) -> None:
         if not data and len(row) == row_keys.BASE_BYTES + row_keys.SEGMENT + 1:
-            txn.put("records", row, data)  # A marker.
+            txn.put("records", row, data)  # The marker row of a long key's prefix.
             return
         record = RECORD_ROWS["records"].decode(row, data)
         there = txn.get("records", row)
@@ -227,7 +226,7 @@ class Rebuild:
             txn.put("buckets", row, STATE.encode(row, merged))
 
     def _check_entry(self, txn: Transaction, where: bytes, data: bytes) -> None:
-        """Deal with an entry of the key index if its record is missing."""
+        """Reconcile a key index entry with its record, which may be missing."""
         entry = _entry(txn, where)
         if entry is not None and key_index.index_row(entry.bucket_id, entry.key) == where:
             row = row_keys.row(entry.bucket_id, entry.key)
@@ -240,7 +239,7 @@ class Rebuild:
         txn.delete(PLACES, where)
 
     def _check_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
-        """Learn the name of a missing record from its body, unless that is a stray."""
+        """Identify a lost record from the key of its body row, unless that row is orphaned."""
         table, row = bodies.record_of(body_row)
         bucket_id, key = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
         is_named = table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
@@ -252,7 +251,7 @@ class Rebuild:
             self._lose(txn, bucket_id, key)
 
     def _lose(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
-        """Leave a record to the other owners. If there are none, put a corrupt row in its place."""
+        """Drop a lost record for recovery from peers, or mark it corrupt if it has no replica."""
         if self._is_only_copy(bucket_id):
             row = row_keys.mark(txn, "records", bucket_id, key)
             txn.put("records", row, CORRUPTED_ROWS["records"].encode(row, CorruptedRow(EMPTY, b"")))
@@ -260,7 +259,7 @@ class Rebuild:
         _forget(txn, bucket_id, key)
 
     def _check_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
-        """Delete a hint if the name of its target is lost, or its record."""
+        """Delete a hint whose record or target name is lost."""
         record_id = hints.record_id_of(row, data)
         is_needed = record_id is None  # The scrub finds the key of a corrupt hint.
         for table in RECORD_ROWS:
@@ -271,14 +270,14 @@ class Rebuild:
             txn.delete(hints.HINTS, row)
 
     def _accept_held(self, txn: Transaction, bucket_id: bytes, key: bytes) -> bool:
-        """Return True if a copy for other nodes stays. It has a hint then.
+        """Decide whether to keep a record held for other nodes, and ensure that it has a hint.
 
-        It may be the only copy of an acknowledged write. Without a hint, nobody would get it.
+        It may be the only copy of an acknowledged write, and is never delivered without a hint.
         """
         if hints.has_hint_for(txn, self._targets, bucket_id, key):
             return True
         if self.gaps[HELD] and bucket_id not in self._buckets and not self.gaps["buckets"]:
-            # It is the rest of a long key whose beginning is lost, or its bucket is gone.
+            # The row is the suffix of a long key whose prefix is lost, or its bucket is deleted.
             txn.delete(HELD, row_keys.row(bucket_id, key))
             return False
         hints.put_hint(txn, CommitEffects(), hints.UNKNOWN_TARGET, bucket_id, key)
@@ -291,7 +290,7 @@ class Rebuild:
         self._in_batches(self._rows(table), partial(self._derive, table))
 
     def _derive(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
-        """Check a record, and add it to all that is derived from records."""
+        """Validate a record, and add it to the indexes, reference counts and sizes."""
         if not data:
             return
         bucket_id, head = self._ranges.origin(row[: row_keys.BASE_BYTES])
@@ -317,11 +316,11 @@ class Rebuild:
     def _accept(
         self, txn: Transaction, bucket_id: bytes, key: bytes, kept: record_rows.StoredRecord
     ) -> bool:
-        """Return True if an owned record stays in the new store. Count it if it is not sound."""
+        """Decide whether to keep an owned record, and report it if it is lost or uncertain."""
         losses, is_only = self.losses, self._is_only_copy(bucket_id)
         is_lost = kept.is_corrupt
         if self.gaps["records"] and bucket_id not in self._buckets and not is_only:
-            # It may be the rest of a long key whose beginning is lost.
+            # The row may be the suffix of a long key whose prefix is lost.
             _forget(txn, bucket_id, key)
             return False
         if row_keys.row(bucket_id, key) in self._unconfirmed:
@@ -362,7 +361,7 @@ class Rebuild:
         return at > 0 and gaps[at - 1].has(row)
 
     def _rows(self, table: str, size: int = BATCH_ROWS) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows of a table of the new store. Commits may change it meanwhile."""
+        """Iterate over a table of the new store, allowing commits during the iteration."""
         start = b""
         while rows := list(islice(self.engine.view().scan(table, start), size)):
             yield from rows
@@ -398,7 +397,7 @@ def _apply_changes(txn: Transaction, number: bytes, data: bytes) -> None:
 
 
 def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
-    """Count the chunks of a fragment. One that is corrupt goes, and is rebuilt from the others."""
+    """Count a fragment's chunk references. A corrupt fragment is deleted, and rebuilt later."""
     fragment = fragment_rows.read_sound_row(txn, row)
     if fragment is None:
         txn.delete(fragment_rows.FRAGMENTS, row)
@@ -408,13 +407,13 @@ def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
 
 
 def _take_body(txn: Transaction, row: bytes, data: bytes) -> None:
-    """Keep a stray body. It never changes, and the scrub deletes it if no record names it."""
+    """Keep an orphaned body. Bodies are immutable, and the scrub deletes unreferenced ones."""
     BODY.unseal(row, data)
     txn.put(bodies.BODIES, row, data)
 
 
 def _may_be_fact(row: bytes, data: bytes) -> bool:
-    """Return True for rows of `meta` with a plain name. The caller verifies them."""
+    """Return True if an orphaned row looks like one of `meta`. The caller verifies it."""
     return len(row) < 32 and row.replace(b" ", b"").isalnum() and data[:1] == ROW_FORMAT
 
 

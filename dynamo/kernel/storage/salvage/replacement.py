@@ -1,7 +1,7 @@
-"""Puts a rebuilt store in the place of a damaged one, and keeps the damaged file with a report.
+"""Replaces a corrupt store with a rebuilt one, and keeps the old file with a report.
 
-The new store is made in a folder of its own, and takes the place of the old one in one step. So a
-process that ends meanwhile leaves the damaged store, and the next start begins again.
+The new store is built in a separate directory and renamed into place, so an interrupted rebuild
+starts over at the next startup.
 """
 
 from __future__ import annotations
@@ -53,37 +53,37 @@ DERIVED = (
     node_state.FILE,
     node_state.STORE_EPOCH,
 )
-"""The beginnings of the rows of `meta` that describe the old store, and are not copied."""
+"""Key prefixes in `meta` that describe the old store, and are not copied."""
 
 HARMLESS = (node_state.CLUSTER, node_state.REMEMBERED_KEY, layout_store.OUT_ROW)
-"""The rows of `meta` that are of use without the others, even if they are out of date."""
+"""Rows of `meta` that are safe to keep even if they are stale or the others are lost."""
 
 
 @attrs.frozen(kw_only=True)
 class Circumstances:
-    """The things that a rebuild cannot learn from the damaged file."""
+    """Inputs to a rebuild that cannot be read from the corrupt file."""
 
     damage: str
-    """The damage, as a clause."""
+    """A description of the corruption."""
 
     is_alone: bool
     """True if the cluster has no other member."""
 
     copies: int
-    """The number of copies in buckets that ask for none."""
+    """The default replication factor."""
 
     actor_epoch: int
-    """A number of an actor epoch that was never used."""
+    """An unused actor epoch."""
 
     facts: dict[bytes, bytes]
-    """Values for `meta` that are known from elsewhere, in case the file has lost them."""
+    """Fallback values for rows of `meta` that may be lost."""
 
 
 def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
     """Rebuild the store in `folder`, which the caller has locked.
 
-    Return what people have to be told, and True if data may be lost for good. Raises `StorageFault`
-    or `OSError`, and has changed nothing then.
+    Return the report for the operator, and whether data may be permanently lost. After a
+    `StorageFault` or `OSError`, the store is unchanged.
     """
     data, work = folder / DATA_FILE, folder / WORK_FOLDER
     aside = next(path for n in count(1) if not (path := folder / f"{DAMAGED}{n}").exists())
@@ -122,17 +122,17 @@ def _rebuild(data: Path, work: Path, given: Circumstances) -> RebuildOutcome:
 
 
 def finish_store(rebuild: Rebuild, given: Circumstances) -> None:
-    """Make a store that a node can start on of the rows that a rebuild has copied."""
+    """Complete a rebuild whose tables are copied, so that a node can start from the result."""
     rebuild.complete()
     sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, given))]))
 
 
 def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> None:
-    """Store what the node knows of itself. If a part of that is lost, the node joins anew."""
+    """Write the node's metadata. If any of it is lost, the node rejoins with a new identity."""
     found = dict([*rebuild.stray_meta, *rebuild.meta.items()])
     number = store_format.format_in(found)
     store_format.check_format(number, [])
-    # If the format is lost, the rows may be of any that this release knows.
+    # If the format number is lost, assume the newest format of this release.
     store_format.raise_format(txn, max(number or max(store_format.FORMATS), store_format.USUAL))
     for name in rebuild.retaining:
         store_format.mark_retaining(txn, name, True)
@@ -159,7 +159,7 @@ def _swap(data: Path, new: Path, kept: Path) -> None:
         try:
             os.link(data, kept)
         except OSError:
-            data.rename(kept)  # Some file systems have no links.
+            data.rename(kept)  # Some file systems lack hard links.
     sync_directory(str(kept.parent))
     sync_directory(str(data.parent))
     new.replace(data)
@@ -169,7 +169,7 @@ def _swap(data: Path, new: Path, kept: Path) -> None:
 def _summary(
     losses: RebuildOutcome, given: Circumstances, aside: Path, is_kept: bool
 ) -> tuple[str, bool]:
-    """Return the report on a rebuild, and True if data may be lost for good."""
+    """Return the report on a rebuild, and whether data may be permanently lost."""
     told = [
         f"{aside.parent / DATA_FILE} was damaged: {given.damage}.",
         f"The node has built a new store, with {spoken_count(losses.records, 'record')} of files.",
