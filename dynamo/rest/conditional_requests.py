@@ -183,7 +183,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
     return admit_condition(request, bucket, key, given[0], given[1])
 
 
-def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: frozenset[bytes]) -> None:
+def reject_unsupported_conditions(fields: Mapping[bytes, bytes], heeded: frozenset[bytes]) -> None:
     """Reject partial writes and preconditions not in `heeded`. Ignoring them could lose data."""
     if not heeded.issuperset(fields.keys() & _ALL):
         raise NotOffered(

@@ -33,7 +33,7 @@ from dynamo.text.quantities import DAY_S
 
 UNTYPED = "application/octet-stream"
 
-LOOKS_MAX = 3
+READ_ATTEMPTS_MAX = 3
 """Maximum read attempts for a file that is being overwritten concurrently."""
 
 _META_PREFIX = b"X-Dynamo-Meta-"
@@ -101,7 +101,7 @@ async def serve_despite_replacement(
     answer: Callable[[], Awaitable[Answer | None]],
 ) -> Answer | None:
     """Call `answer` to look up and send a file, retrying if it is overwritten in between."""
-    for _ in range(LOOKS_MAX - 1):
+    for _ in range(READ_ATTEMPTS_MAX - 1):
         try:
             return await answer()
         except ObjectReplaced:

@@ -26,7 +26,7 @@ REPLICAS_MAX = 1024
 TIMEOUT_SECONDS_MAX = 3600.0
 PARAMETERS_MAX = 32
 CONTENT_TYPE_CHARS_MAX = 255
-RETRY_KEY_CHARS_MAX = 255
+IDEMPOTENCY_KEY_CHARS_MAX = 255
 
 BucketName = Annotated[
     str,
@@ -80,7 +80,7 @@ RETRY: Named = {
         str,
         "A unique string, reused for each retry of a request, so that it takes effect only once.",
         min_length=1,
-        max_length=RETRY_KEY_CHARS_MAX,
+        max_length=IDEMPOTENCY_KEY_CHARS_MAX,
     )
 }
 UNLESS_KNOWN: Named = {"If-None-Match": about(str, "Return 304 if the ETag is one of these.")}
@@ -167,9 +167,10 @@ def read_attempt(request: Request) -> Attempt | None:
         is_retry = not first and b"attempt=" in told
     if key is None:
         return None
-    if not 0 < len(key) <= RETRY_KEY_CHARS_MAX:
+    if not 0 < len(key) <= IDEMPOTENCY_KEY_CHARS_MAX:
         raise BadRequest(
-            "bad_header", f"An Idempotency-Key must have 1 to {RETRY_KEY_CHARS_MAX} characters."
+            "bad_header",
+            f"An Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters.",
         )
     asked = b"%b %b" % (request.head.method, key)
     return Attempt(hashlib.blake2b(asked, digest_size=RETRY_KEY_BYTES).digest(), first, is_retry)

@@ -20,7 +20,7 @@ from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.record import Version
 
 
-class ClientRights(Identity):
+class ClientPermissions(Identity):
     """Permission checks that allow everything.
 
     Access control sets `request.access` to a subclass whose `require…` methods raise `AccessDenied`
@@ -34,13 +34,13 @@ class ClientRights(Identity):
     def require(self, action: str, bucket: str, key: str = "") -> None:
         """Require permission for `action` on a bucket, or on the file `key`."""
 
-    async def look_and_require(self, action: str, bucket: str, key: str = "") -> None:
+    async def load_and_require(self, action: str, bucket: str, key: str = "") -> None:
         """Like `require`, but first fetch the bucket and the file's owner if needed.
 
         Use this for names in the body, which the authorization hook has not seen.
         """
 
-    def require_making(self, bucket: str) -> None:
+    def require_create_bucket(self, bucket: str) -> None:
         """Require permission to create this bucket, or to configure it if it exists."""
 
     def owner_of_new_bucket(self) -> str:
@@ -67,8 +67,8 @@ class ClientRights(Identity):
         return True
 
 
-_EVERYTHING = ClientRights()
+_EVERYTHING = ClientPermissions()
 
 
-def rights_of(request: Request) -> ClientRights:
-    return _EVERYTHING if request.access is EVERYBODY else cast("ClientRights", request.access)
+def rights_of(request: Request) -> ClientPermissions:
+    return _EVERYTHING if request.access is EVERYBODY else cast("ClientPermissions", request.access)

@@ -23,7 +23,7 @@ from dynamo.http.request_body import read_all
 from dynamo.http.route_description import Named, about
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import HTTP_MARK
-from dynamo.rest.conditional_requests import refuse_conditional_write
+from dynamo.rest.conditional_requests import reject_unsupported_conditions
 from dynamo.rest.digests import check_digests, check_signed, title_of
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.runtime.worker_threads import Run
@@ -119,7 +119,7 @@ def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
     An ignored precondition could lose data, and an ignored Content-Encoding makes a file
     unreadable.
     """
-    refuse_conditional_write(fields, heeded)
+    reject_unsupported_conditions(fields, heeded)
     for name in _demands(tuple(fields)):
         if name not in heeded:
             _refuse(name, fields[name], heeded)
@@ -188,7 +188,7 @@ async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
     return await read_all(check_signed(request.body, request.head.fields), limit, what)
 
 
-async def refuse_body(request: Request) -> None:
+async def reject_body(request: Request) -> None:
     """Reject a body, and headers that would be ignored, in a request about a whole bucket.
 
     A client that sends `{"prefix": …}` or `{"id": …}` means to delete less than the route does.

@@ -258,7 +258,7 @@ def test_a_file_that_the_client_already_has_is_not_sent_again(
     assert failure(response) == (412, "precondition_failed")
 
 
-def test_a_range_beyond_the_end_is_refused(client: Client, cluster: RestCluster) -> None:
+def test_a_range_beyond_the_end_is_rejected(client: Client, cluster: RestCluster) -> None:
     cluster.file("f", b"0123456789")
     response = client.ask("GET", "/file/b/f", None, {"Range": "bytes=10-"})
     assert failure(response) == (416, "unsatisfiable_range")
@@ -301,7 +301,7 @@ def test_other_methods_are_refused(client: Client, path: str, method: str) -> No
     [("GET", "/"), ("GET", "/file"), ("GET", "/file/"), ("GET", "/file/b"), ("POST", "/create"),
      ("POST", "/create//bucket/"), ("GET", "/%73tatus")],
 )  # fmt: skip
-def test_unknown_paths_are_refused(client: Client, method: str, path: str) -> None:
+def test_unknown_paths_are_rejected(client: Client, method: str, path: str) -> None:
     assert failure(client.ask(method, path)) == (404, "no_such_route")
 
 
@@ -414,7 +414,7 @@ def test_an_invalid_file_upload_gets_the_right_error(
     assert cluster.content("there") == [b"old"]
 
 
-def test_the_context_of_another_file_is_refused(client: Client, cluster: RestCluster) -> None:
+def test_the_context_of_another_file_is_rejected(client: Client, cluster: RestCluster) -> None:
     cluster.file("f", b"x")
     cluster.file("g", b"x")
     context = post(client, "/read/file/", name="g", bucket="b").json()["context"]
@@ -490,7 +490,7 @@ WHOLE, KIND = multipart(("name", b"f", None), ("bucket", b"b", None), ("file", b
     ],
 )
 @pytest.mark.parametrize("path", ["/create/file/", "/read/file/"])
-def test_a_malformed_form_is_refused(
+def test_a_malformed_form_is_rejected(
     client: Client, cluster: RestCluster, path: str, body: bytes, kind: str
 ) -> None:
     response = client.ask("POST", path, body, {"Content-Type": kind})
@@ -498,7 +498,7 @@ def test_a_malformed_form_is_refused(
     assert cluster.content("f") == []
 
 
-def test_a_field_above_its_size_limit_is_refused(client: Client) -> None:
+def test_a_field_above_its_size_limit_is_rejected(client: Client) -> None:
     response = post(client, "/create/bucket/", name="x" * 30_000)
     assert failure(response) == (413, "too_large")
     body, kind = multipart(("name", b"x" * 30_000, None))
@@ -539,7 +539,7 @@ def test_a_form_that_is_cut_off_after_the_file_stores_nothing(
 
 
 @pytest.mark.parametrize("data", [b"x", LARGE], ids=len)
-def test_a_second_file_is_refused(client: Client, cluster: RestCluster, data: bytes) -> None:
+def test_a_second_file_is_rejected(client: Client, cluster: RestCluster, data: bytes) -> None:
     body, kind = multipart(
         ("name", b"f", None), ("bucket", b"b", None), ("file", data, "x"), ("file", b"", "y")
     )

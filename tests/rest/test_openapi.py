@@ -104,7 +104,7 @@ def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
 
 
 @pytest.mark.long
-def test_schemathesis_finds_no_answer_that_contradicts_the_document(document: Any) -> None:
+def test_schemathesis_finds_no_response_that_contradicts_the_document(document: Any) -> None:
     command = [sys.executable, "-m", "tests.support.conformance", "--examples=100"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -46,6 +46,6 @@ def test_a_refusal_names_the_cause(body: bytes, why: str) -> None:
     assert why in ask(S3Cluster(1), "PUT", "buckets/b", body)["detail"]
 
 
-def test_a_quantity_with_two_meanings_is_refused_with_both() -> None:
+def test_a_quantity_with_two_meanings_is_rejected_with_both() -> None:
     told = ask(S3Cluster(1), "PUT", "buckets/b", b'{"max_bytes": "1,500 GB"}')
     assert told["detail"] == 'max_bytes: "1,500 GB" is ambiguous; write 1500 or 1.5.'

@@ -97,19 +97,19 @@ def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:
         b"[" * 3000,
     ],
 )
-def test_bad_bucket_properties_are_refused(client: Client, calls: Calls, body: bytes) -> None:
+def test_bad_bucket_properties_are_rejected(client: Client, calls: Calls, body: bytes) -> None:
     assert problem(client.ask("PUT", "/v1/buckets/c", body)) == (400, "bad_properties")
     assert "put_bucket" not in calls.names
 
 
-def test_bucket_properties_that_are_too_long_are_refused(client: Client) -> None:
+def test_bucket_properties_that_are_too_long_are_rejected(client: Client) -> None:
     assert problem(client.ask("PUT", "/v1/buckets/c", b" " * 5000)) == (413, "too_large")
 
 
 @pytest.mark.parametrize("name", ["a%2Fb", "a%00", "%0A", "%ff", "%", "x" * 256])
 @pytest.mark.parametrize("method", ["PUT", "GET", "DELETE"])
 @pytest.mark.parametrize("rest", ["", "/objects/k"])
-def test_a_bad_bucket_name_is_refused(client: Client, method: str, name: str, rest: str) -> None:
+def test_a_bad_bucket_name_is_rejected(client: Client, method: str, name: str, rest: str) -> None:
     assert problem(client.ask(method, f"/v1/buckets/{name}{rest}", b"")) == (400, "bad_name")
 
 
@@ -177,7 +177,7 @@ def test_a_listing_can_use_a_prefix_a_delimiter_and_pages(
      "prefix=a&prefix=b", "prefix=%ff", "prefix=a%00", "r=0",
      "&".join(f"a{n}=1" for n in range(40))],
 )  # fmt: skip
-def test_bad_listing_parameters_are_refused(client: Client, query: str) -> None:
+def test_bad_listing_parameters_are_rejected(client: Client, query: str) -> None:
     assert problem(client.ask("GET", f"{B}/objects?{query}")) == (400, "bad_parameter")
 
 
@@ -262,7 +262,7 @@ def test_special_characters_of_a_path_belong_to_the_key(
 
 @pytest.mark.parametrize("key", ["%ff", "%", "%zz", "%00", "x" * 1025, "%C0%AF", b"\xff"])
 @pytest.mark.parametrize("method", ["PUT", "GET", "HEAD", "DELETE"])
-def test_a_bad_key_is_refused(client: Client, method: str, key: str | bytes) -> None:
+def test_a_bad_key_is_rejected(client: Client, method: str, key: str | bytes) -> None:
     raw = key if isinstance(key, bytes) else key.encode()
     response = client.ask(method, f"{B}/objects/".encode() + raw, b"")
     assert response.status == 400
@@ -271,7 +271,7 @@ def test_a_bad_key_is_refused(client: Client, method: str, key: str | bytes) -> 
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-def test_an_empty_key_is_refused(client: Client, method: str) -> None:
+def test_an_empty_key_is_rejected(client: Client, method: str) -> None:
     assert problem(client.ask(method, B + "/objects/", b"")) == (400, "missing_field")
 
 
@@ -323,12 +323,12 @@ def test_digests_and_headers_of_a_body_are_checked(
         assert cluster.content("k") == []
 
 
-def test_metadata_that_is_too_long_is_refused(client: Client) -> None:
+def test_metadata_that_is_too_long_is_rejected(client: Client) -> None:
     response = client.ask("PUT", K, b"x", {"X-Dynamo-Meta-A": "x" * 8192})
     assert problem(response) == (413, "too_large")
 
 
-def test_a_body_that_is_too_large_is_refused(cluster: RestCluster) -> None:
+def test_a_body_that_is_too_large_is_rejected(cluster: RestCluster) -> None:
     cluster.start("n1", limits={"max_object_bytes": 100})
     client = cluster.connect()
     assert problem(client.ask("PUT", K, b"x" * 101)) == (413, "too_large")
@@ -373,7 +373,7 @@ BAD_OPTIONS = [
 
 
 @pytest.mark.parametrize("query", BAD_OPTIONS)
-def test_bad_options_are_refused(client: Client, calls: Calls, query: str) -> None:
+def test_bad_options_are_rejected(client: Client, calls: Calls, query: str) -> None:
     for method in ("PUT", "GET", "DELETE"):
         response = client.ask(method, f"{K}?{query}", b"")
         assert problem(response) == (400, "bad_parameter")
@@ -388,7 +388,7 @@ def test_seconds_may_be_written_as_programs_print_them(
     assert calls[-1][1].timeout == seconds
 
 
-def test_an_option_that_does_not_fit_the_method_is_refused(client: Client) -> None:
+def test_an_option_that_does_not_fit_the_method_is_rejected(client: Client) -> None:
     assert problem(client.ask("GET", K + "?w=1")) == (400, "bad_parameter")
     assert problem(client.ask("PUT", K + "?version=n1.1", b"")) == (400, "bad_parameter")
     assert problem(client.ask("GET", "/v1/buckets?x=1")) == (400, "bad_parameter")
@@ -399,7 +399,7 @@ def test_an_option_that_does_not_fit_the_method_is_refused(client: Client) -> No
 
 
 @pytest.mark.parametrize("header", ["Idempotency-Key", "amz-sdk-invocation-id"])
-def test_a_retried_request_gets_the_first_answer(client: Client, header: str) -> None:
+def test_a_retried_request_gets_the_first_response(client: Client, header: str) -> None:
     first = client.ask("PUT", K, b"1", {header: "one"})
     again = client.ask("PUT", K, b"1", {header: "one"})
     assert (again.status, again.body) == (200, first.body)
@@ -411,7 +411,7 @@ def test_a_retried_request_gets_the_first_answer(client: Client, header: str) ->
 
 
 @pytest.mark.parametrize("key", ["", "x" * 256])
-def test_an_idempotency_key_that_is_empty_or_too_long_is_refused(client: Client, key: str) -> None:
+def test_an_idempotency_key_that_is_empty_or_too_long_is_rejected(client: Client, key: str) -> None:
     response = client.ask("PUT", K, b"1", {"Idempotency-Key": key})
     assert problem(response) == (400, "bad_header")
 

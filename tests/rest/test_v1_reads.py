@@ -103,7 +103,7 @@ def test_a_write_with_the_context_of_a_missing_object_replaces_nothing(
 
 
 @pytest.mark.parametrize("token", ["", "x", "!!", "é", "A" * 20_000])
-def test_a_malformed_context_is_refused(client: Client, cluster: RestCluster, token: str) -> None:
+def test_a_malformed_context_is_rejected(client: Client, cluster: RestCluster, token: str) -> None:
     cluster.file("k", b"x")
     for method in ("PUT", "DELETE"):
         response = client.ask(method, K, b"", {"X-Dynamo-Context": token})
@@ -111,7 +111,7 @@ def test_a_malformed_context_is_refused(client: Client, cluster: RestCluster, to
     assert cluster.content("k") == [b"x"]
 
 
-def test_a_context_of_another_object_is_refused(client: Client, cluster: RestCluster) -> None:
+def test_a_context_of_another_object_is_rejected(client: Client, cluster: RestCluster) -> None:
     cluster.file("k", b"x")
     cluster.file("other", b"x")
     context = client.ask("GET", B + "/objects/other").headers["x-dynamo-context"]
@@ -127,7 +127,7 @@ def test_a_context_of_another_object_is_refused(client: Client, cluster: RestClu
 )
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("path", [K, B])
-def test_a_condition_that_the_bucket_cannot_heed_is_refused(
+def test_a_condition_that_the_bucket_cannot_heed_is_rejected(
     client: Client, cluster: RestCluster, path: str, method: str, header: str
 ) -> None:
     """If it were ignored, the client would lose data that it meant to keep."""

@@ -103,7 +103,7 @@ def test_the_headers_of_a_file_in_a_form_are_returned(client: Client, data: byte
         ({"Cache-Control": "x" * 9000}, 413),
     ],
 )
-def test_headers_that_are_not_supported_are_refused(
+def test_headers_that_are_not_supported_are_rejected(
     client: Client, cluster: RestCluster, headers: dict[str, str], expected: int
 ) -> None:
     """If they were ignored, the object would not be what the client meant to store."""
@@ -172,7 +172,7 @@ def test_digests_must_not_contradict_each_other(client: Client) -> None:
         ("POST", "/delete/bucket/", {"If-Unmodified-Since": "x"}, 501),
     ],
 )
-def test_other_requests_with_unsupported_headers_are_refused_too(
+def test_other_requests_with_unsupported_headers_are_rejected_too(
     client: Client,
     cluster: RestCluster,
     method: str,
@@ -191,7 +191,7 @@ def test_other_requests_with_unsupported_headers_are_refused_too(
 
 
 @pytest.mark.parametrize("field", ["w", "quorum", "version"])
-def test_a_form_field_that_is_an_option_of_the_other_api_is_refused(
+def test_a_form_field_that_is_an_option_of_the_other_api_is_rejected(
     client: Client, field: str
 ) -> None:
     body = urlencode({"name": "k", "bucket": "b", field: "3"}).encode()
@@ -200,7 +200,7 @@ def test_a_form_field_that_is_an_option_of_the_other_api_is_refused(
     assert client.ask("GET", f"/file/b/k?{field}=3").json()["error"] == "bad_form"
 
 
-def test_a_file_with_another_transfer_encoding_is_refused_in_a_form(client: Client) -> None:
+def test_a_file_with_another_transfer_encoding_is_rejected_in_a_form(client: Client) -> None:
     body, kind = _form({"Content-Transfer-Encoding": "base64"})
     assert client.ask("POST", "/create/file/", body, {"Content-Type": kind}).status == 501
 

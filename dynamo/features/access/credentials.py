@@ -21,8 +21,8 @@ import attrs
 import msgspec
 
 from dynamo.errors import AccessDenied, BadRequest
-from dynamo.features.access.keys import ID_MARK, AccessKeys
-from dynamo.features.access.rules.signature_v2 import OldSignature, read_old_signature
+from dynamo.features.access.keys import KEY_ID_PREFIX, AccessKeys
+from dynamo.features.access.rules.signature_v2 import SignatureV2, read_signature_v2
 from dynamo.features.access.rules.signature_v4 import (
     ClientSignature,
     FrameSigner,
@@ -44,7 +44,7 @@ class Principal(msgspec.Struct, frozen=True):
     kind: Literal["nobody", "key", "admin", "metrics"]
     key_id: str | None = None
 
-    signature: ClientSignature | OldSignature | None = None
+    signature: ClientSignature | SignatureV2 | None = None
     """The verified signature, if the request was signed."""
 
     secret: str = ""
@@ -57,7 +57,7 @@ class Principal(msgspec.Struct, frozen=True):
 class WrongSignature(AccessDenied):
     """The signature does not match the request as received."""
 
-    def __init__(self, signature: ClientSignature | OldSignature, line: RequestLine) -> None:
+    def __init__(self, signature: ClientSignature | SignatureV2, line: RequestLine) -> None:
         changed = "the path or a header"
         if isinstance(signature, ClientSignature):
             host = line.fields.get(b"host", b"").decode("latin-1")
@@ -115,9 +115,9 @@ class Credentials:
         place = b"/" + host_bucket.encode() if host_bucket else b""
         line = RequestLine(head.method, head.path, head.query, head.fields, place)
         now = self.wall_clock()
-        signature: ClientSignature | OldSignature | None = read_signature(line, now)
+        signature: ClientSignature | SignatureV2 | None = read_signature(line, now)
         if signature is None and host_bucket is not None:
-            signature = read_old_signature(line, now)
+            signature = read_signature_v2(line, now)
         if signature is not None:
             for secret in self.keys.secrets_of(signature.key_id, now):
                 if signature.is_made_with(secret, line):
@@ -172,11 +172,11 @@ class Credentials:
 
     def _by_token(self, token: str) -> Principal:
         first, dot, secret = token.partition(".")
-        if dot and first.startswith(ID_MARK) and first in self.keys.table.keys:
+        if dot and first.startswith(KEY_ID_PREFIX) and first in self.keys.table.keys:
             return self._by_key(first, secret)
         if client := self._find_token(token) or self._find_key(token, "."):
             return client
-        if dot and (first.startswith(ID_MARK) or not self.keys.buckets.view.joined):
+        if dot and (first.startswith(KEY_ID_PREFIX) or not self.keys.buckets.view.joined):
             return self._by_key(first, secret)
         if mistake := find_mistake(token):
             raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")

@@ -14,7 +14,12 @@ from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.condition_values import ConditionValues
 from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Credentials, Principal
 from dynamo.features.access.key_limits import admit
-from dynamo.features.access.permissions import RequestAccess, StoredRights, access_of, stored_rights
+from dynamo.features.access.permissions import (
+    ObjectPermissions,
+    RequestAccess,
+    access_of,
+    object_permissions,
+)
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.decision import (
     Access,
@@ -44,7 +49,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 
 AN_ACCESS_KEY = "an access key"
 
-LOOK_AGAIN_S = 0.2
+OWNER_RECHECK_S = 0.2
 """Interval at which a slow upload rechecks whether another user now owns the target file."""
 
 _ASK_FOR_PASSWORD = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
@@ -172,7 +177,7 @@ class AccessGate:
             is_file = "key" in arguments and need != "list"
             key = decode_key(arguments["key"]) if is_file else _prefix(request)
             if need in ("write", "DeleteObject") and access.is_guest_writer(bucket, key):
-                return access.look_and_require(need, bucket, key)
+                return access.load_and_require(need, bucket, key)
             access.require(need, bucket, key)
         elif need == "own bucket":
             access.require("ManageGrants", decode_bucket(arguments["bucket"]))
@@ -180,7 +185,7 @@ class AccessGate:
             known = self.buckets.get(decode_bucket(arguments["bucket"]))
             _require(not known.is_there or access.sees(known), client, "see this bucket")
         elif need == "make bucket":
-            access.require_making(decode_bucket(arguments["bucket"]))
+            access.require_create_bucket(decode_bucket(arguments["bucket"]))
         elif need == "metrics":
             credential = "the admin token or the metrics token"
             _require(client in (ADMIN, METRICS), client, "read the metrics", credential)
@@ -199,7 +204,7 @@ class LimitedAccess(RequestAccess):
     is_limited = True
 
     _free_keys: frozenset[tuple[str, str]] = frozenset()
-    """(bucket, key) pairs that `look_at_file` found to be absent or owned by this client."""
+    """(bucket, key) pairs that `load_file_owner` found to be absent or owned by this client."""
 
     _guards: Mapping[tuple[str, str], Guard] = {}
     """Write preconditions by (bucket, key), which stop the client from replacing another user's
@@ -216,7 +221,7 @@ class LimitedAccess(RequestAccess):
         self.key_id = client.key_id or ""
         self._had_policy = self.has_policy
         self.is_provisional = request.body.is_arriving
-        self._granted: list[tuple[str, str, str, StoredRights | None, float]] = []
+        self._granted: list[tuple[str, str, str, ObjectPermissions | None, float]] = []
         """Permissions already granted, with their times, for `confirm` to recheck."""
 
     @property
@@ -242,7 +247,7 @@ class LimitedAccess(RequestAccess):
         return encode_author(self.kind, self.key_id, "" if known is None else known.name)
 
     def require(
-        self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
+        self, action: str, bucket: str, key: str = "", stored: ObjectPermissions | None = None
     ) -> None:
         now = self._gate.credentials.wall_clock()
         self._require(action, bucket, key, stored, now)
@@ -250,19 +255,19 @@ class LimitedAccess(RequestAccess):
             self.is_provisional = True
             self._granted.append((action, bucket, key, stored, now))
 
-    async def look_and_require(self, action: str, bucket: str, key: str = "") -> None:
+    async def load_and_require(self, action: str, bucket: str, key: str = "") -> None:
         with suppress(NoSuchBucket):
             await self._gate.coordinator.find_bucket(bucket)
         if ACTIONS[self._name(action)].replaces:
-            await self.look_at_file(bucket, key)
+            await self.load_file_owner(bucket, key)
         self.require(action, bucket, key)
 
     def require_stored(self, bucket: str, key: str, version: Version) -> None:
         if version.notes:
-            self.require("GetObject", bucket, key, stored_rights(version))
+            self.require("GetObject", bucket, key, object_permissions(version))
 
     def require_old(self, bucket: str, key: str, version: Version | None) -> None:
-        stored = None if version is None else stored_rights(version)
+        stored = None if version is None else object_permissions(version)
         self.require("GetObjectVersion", bucket, key, stored)
 
     def guard_of(self, bucket: str, key: str) -> Guard | None:
@@ -274,7 +279,7 @@ class LimitedAccess(RequestAccess):
             self._require(*granted)
 
     def _require(
-        self, action: str, bucket: str, key: str, stored: StoredRights | None, now: float
+        self, action: str, bucket: str, key: str, stored: ObjectPermissions | None, now: float
     ) -> None:
         asked = ACTIONS["PutBucketPolicy" if action == "ManageGrants" else self._name(action)]
         if asked.need == "configure" and self._client is ADMIN:
@@ -292,19 +297,19 @@ class LimitedAccess(RequestAccess):
         known = self._gate.buckets.get(bucket)
         return is_guest_writer(self._gate.table, known, self._client.key_id, key)
 
-    async def look_at_file(self, bucket: str, key: str) -> None:
+    async def load_file_owner(self, bucket: str, key: str) -> None:
         if not self.is_guest_writer(bucket, key):
             return
         clock, body = self._gate.credentials.wall_clock, self._request.body
-        due = clock() + LOOK_AGAIN_S
+        due = clock() + OWNER_RECHECK_S
 
-        async def look_again() -> None:
+        async def recheck_owner() -> None:
             if clock() >= due:
-                await self.look_at_file(bucket, key)
+                await self.load_file_owner(bucket, key)
                 self.confirm()
 
         if isinstance(body, StreamingBody):
-            body.after_wait = look_again
+            body.after_wait = recheck_owner
         versions = await self._gate.find_file(bucket, key)
         if all(_is_own(self._client.key_id, version) for version in versions):
             self._free_keys |= {(bucket, key)}
@@ -312,7 +317,7 @@ class LimitedAccess(RequestAccess):
             self._free_keys -= {(bucket, key)}
 
     def is_allowed(
-        self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
+        self, action: str, bucket: str, key: str = "", stored: ObjectPermissions | None = None
     ) -> bool:
         return self._is_allowed(action, bucket, key, stored, self._gate.credentials.wall_clock())
 
@@ -321,7 +326,7 @@ class LimitedAccess(RequestAccess):
         action: str,
         bucket: str,
         key: str,
-        stored: StoredRights | None,
+        stored: ObjectPermissions | None,
         now: float,
         is_key_free: bool = False,
     ) -> bool:
@@ -340,7 +345,7 @@ class LimitedAccess(RequestAccess):
         action: str,
         bucket: Bucket,
         key: str = "",
-        stored: StoredRights | None = None,
+        stored: ObjectPermissions | None = None,
         now: float | None = None,
     ) -> Access:
         """Build the input to `decide` for an action of this request."""
@@ -393,7 +398,7 @@ class LimitedAccess(RequestAccess):
             return self._s3_action
         return _S3_NAMES[action]
 
-    def require_making(self, bucket: str) -> None:
+    def require_create_bucket(self, bucket: str) -> None:
         if self._client is ADMIN:
             return
         known = self._gate.buckets.get(bucket)
@@ -431,7 +436,7 @@ class LimitedAccess(RequestAccess):
 
 
 def _is_own(key_id: str | None, version: Version) -> bool:
-    rights = stored_rights(version)
+    rights = object_permissions(version)
     acl = None if rights is None else rights.acl
     return acl is not None and acl.owner == key_id
 

@@ -48,7 +48,7 @@ from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, TWIN_TRIES
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
-ID_MARK = "DK"
+KEY_ID_PREFIX = "DK"
 ID_CHARS = 20
 """Number of random characters in a generated key ID."""
 CACHED_SECRETS_MAX = 10_000
@@ -199,7 +199,7 @@ class AccessKeys:
         self.buckets.require_version(TWIN_TRIES, f"{what} needs release 0.4")
 
     def _new_id(self) -> str:
-        return ID_MARK + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
+        return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
 
     def choose_secret(self, given: str | None) -> str:
         """Return the given secret if it is valid, or a random one for None."""

@@ -407,7 +407,7 @@ class KeysApi:
         url = (b"https://" if request.isSecure() else b"http://") + host + path
         if request.access.is_limited:
             if wanted.method == "PUT":
-                await access_of(request).look_at_file(bucket, key)
+                await access_of(request).load_file_owner(bucket, key)
             access_of(request).require("read" if wanted.method == "GET" else "write", bucket, key)
             key_id, now = request.access.key_id, self._wall_clock()
             if not key_id:

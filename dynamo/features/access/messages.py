@@ -1,4 +1,4 @@
-"""The message that gives members a new admin token (`dynamo.features.access.token_delivery`)."""
+"""Peer messages for delivering a new admin token (`dynamo.features.access.token_delivery`)."""
 
 from __future__ import annotations
 

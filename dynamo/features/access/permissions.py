@@ -15,11 +15,11 @@ from dynamo.features.tags.rules import tags_of
 from dynamo.http.request import EVERYBODY, Request
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.permissions import ClientRights
+from dynamo.rest.permissions import ClientPermissions
 
 
 @attrs.frozen
-class StoredRights:
+class ObjectPermissions:
     """The attributes of an object that affect authorization. No ACL means bucket owner only."""
 
     acl: Acl | None
@@ -29,15 +29,15 @@ class StoredRights:
     """True if the client is uploading the object and will own it."""
 
 
-def stored_rights(version: Version) -> StoredRights | None:
+def object_permissions(version: Version) -> ObjectPermissions | None:
     """Return a version's ACL and tags, or None if it has no mutable metadata."""
     if not version.notes:
         return None
     acl = text_of(version.notes, ACL)
-    return StoredRights(decode_acl(acl) if acl else None, tags_of(version))
+    return ObjectPermissions(decode_acl(acl) if acl else None, tags_of(version))
 
 
-class RequestAccess(ClientRights):
+class RequestAccess(ClientPermissions):
     """Permission checks that allow everything, for `access: open`.
 
     `dynamo.features.access.gate.LimitedAccess` overrides them to enforce permissions.
@@ -49,12 +49,12 @@ class RequestAccess(ClientRights):
         return ""
 
     def require(
-        self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
+        self, action: str, bucket: str, key: str = "", stored: ObjectPermissions | None = None
     ) -> None:
         """Raise `AccessDenied` unless `is_allowed`. An administrator may also change buckets."""
 
     def is_allowed(
-        self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
+        self, action: str, bucket: str, key: str = "", stored: ObjectPermissions | None = None
     ) -> bool:
         """Return whether the client may perform `action` on a bucket or on the file `key`.
 
@@ -67,7 +67,7 @@ class RequestAccess(ClientRights):
         """Return True if write permission depends on who owns the existing file."""
         return False
 
-    async def look_at_file(self, bucket: str, key: str) -> None:
+    async def load_file_owner(self, bucket: str, key: str) -> None:
         """Load a file's owner, if permission to replace or delete the file depends on it.
 
         Without this call, `require` assumes that another user owns the file.
@@ -125,4 +125,4 @@ def require_tag_access(
     if new_tags is not None:
         action = "PutObjectTagging"
         show_to_policy(request, {b"x-amz-tagging": new_tags.encode()})
-    access_of(request).require(action, bucket, key, stored_rights(version))
+    access_of(request).require(action, bucket, key, object_permissions(version))

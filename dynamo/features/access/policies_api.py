@@ -15,7 +15,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
 from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KEY_ID, read_end_ms
-from dynamo.features.access.permissions import StoredRights, stored_rights
+from dynamo.features.access.permissions import ObjectPermissions, object_permissions
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.decision import Access, Decision, decide, decide_listing
 from dynamo.features.access.rules.entries import KeyPolicy
@@ -194,12 +194,14 @@ class PoliciesApi:
         except AccessDenied as error:
             state = "has expired" if error.code == "key_expired" else "is disabled"
             return Decision(False, f"the state of the key, which {state}")
-        bucket, stored = Bucket(asked.bucket), list[StoredRights | None]()
+        bucket, stored = Bucket(asked.bucket), list[ObjectPermissions | None]()
         if action in ACTIONS:
             bucket = await self.gate.coordinator.find_bucket(asked.bucket)
             if ACTIONS[action].kind != "bucket":
                 with suppress(NoSuchFile):
-                    stored += map(stored_rights, await self.gate.find_file(bucket.name, asked.key))
+                    stored += map(
+                        object_permissions, await self.gate.find_file(bucket.name, asked.key)
+                    )
         given = {"s3:prefix": asked.key} if asked.key and action.startswith("ListBucket") else {}
         of_object = stored[0] if stored and ACTIONS[action].kind == "object" else None
         if of_object is not None:

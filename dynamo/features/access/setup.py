@@ -82,25 +82,25 @@ class AccessSetup:
     """The content of `secrets/admin` when this process last read or wrote it."""
 
     _joined_at: float | None = None
-    _looks: Repeater = attrs.field(init=False)
-    _file_looks: Repeater = attrs.field(init=False)
+    _poller: Repeater = attrs.field(init=False)
+    _token_poller: Repeater = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._token = self._seen_token = self.preparation.shared_admin_token
-        self._looks = Repeater(self.clock, self._look)
-        self._file_looks = Repeater(self.clock, self._look_at_file)
+        self._poller = Repeater(self.clock, self._poll)
+        self._token_poller = Repeater(self.clock, self._poll_token_file)
 
     def start(self) -> None:
         if self.asks_for_keys or self.preparation.config.cluster.secrets:
-            self._looks.wake(SOON_S)
+            self._poller.wake(SOON_S)
         if self.asks_for_keys and self.preparation.folder is not None:
-            self._file_looks.wake(FILE_S)
+            self._token_poller.wake(FILE_S)
 
     def stop(self) -> None:
-        self._looks.stop()
-        self._file_looks.stop()
+        self._poller.stop()
+        self._token_poller.stop()
 
-    async def _look(self) -> float:
+    async def _poll(self) -> float:
         try:
             return LATER_S if self.view.joined and await self._set_up() else SOON_S
         except DynamoError as error:
@@ -108,7 +108,7 @@ class AccessSetup:
             log.debug("Access keys are not set up yet: {why}", why=error)
             return SOON_S
 
-    async def _look_at_file(self) -> float:
+    async def _poll_token_file(self) -> float:
         """Poll `secrets/admin` for a token written by an operator."""
         assert self.preparation.folder is not None
         seen = self._seen_token
@@ -122,7 +122,7 @@ class AccessSetup:
         # If this process has written the file meanwhile, the token may be outdated.
         if isinstance(token, str) and token != seen and seen == self._seen_token:
             self._token = self._seen_token = token
-            self._looks.wake()
+            self._poller.wake()
         return FILE_S
 
     async def _use_own_token(self) -> None:
@@ -200,7 +200,7 @@ class AccessSetup:
         self._offers_token = False
         if self.keys.is_admin_token(token):
             self._gave_token = True
-            tell_admin_token(self.preparation, token)
+            log_admin_token(self.preparation, token)
         else:
             # The next start of this node would replace the cluster's token by this one.
             folder.delete("admin")
@@ -239,10 +239,10 @@ def tell_cluster(preparation: Preparation) -> None:
             commands=[command],
         )
     if preparation.shared_admin_token:
-        tell_admin_token(preparation, preparation.shared_admin_token)
+        log_admin_token(preparation, preparation.shared_admin_token)
 
 
-def tell_admin_token(preparation: Preparation, token: str) -> None:
+def log_admin_token(preparation: Preparation, token: str) -> None:
     """Log where the admin token is, with a command that uses it."""
     file = SecretFolder(preparation.config.node.data_dir).where / "admin"
     word = credential(token, None if is_private() else file)

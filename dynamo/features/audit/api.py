@@ -34,7 +34,7 @@ PAGE_MAX = 1000
 FOUND_MAX = 10_000
 """Maximum entries requested from all members together."""
 
-PATIENCE_S = 8.0
+REPLY_TIMEOUT_S = 8.0
 
 FILE_AND_KEY: Named = {
     "file": about(str, "Filter by file (`BUCKET/KEY`), bucket (`BUCKET/`) or `BUCKET/PREFIX/`."),
@@ -81,7 +81,7 @@ class AuditApi:
         """Search the audit logs of all nodes."""
         given, coordinator = read_query(request, _PARAMETERS), self.coordinator
         limit = min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
-        before = _read_place(given.get("start_after"))
+        before = _read_cursor(given.get("start_after"))
         query = _read_search(given, before[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.
         asked = max(min(limit, FOUND_MAX // count_members(coordinator.view)), 1) + 1
@@ -89,7 +89,7 @@ class AuditApi:
             coordinator.view,
             coordinator.clock,
             AuditSearch(query, asked),
-            PATIENCE_S,
+            REPLY_TIMEOUT_S,
         )
         silent = [each for each in silent if host_of(each.node) not in replies]
         found = {name: reply.entries for name, reply in replies.items()}
@@ -126,7 +126,7 @@ def _read_time(given: Mapping[str, str], name: str, now: float) -> tuple[int, in
         raise BadRequest("bad_parameter", f"{name} {error}.") from None
 
 
-def _read_place(text: str | None) -> Place:
+def _read_cursor(text: str | None) -> Place:
     if text is None:
         return NUMBER_MAX, ""
     number, _, name = text.partition("-")

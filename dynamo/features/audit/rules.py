@@ -95,7 +95,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
         is_end_of_bucket = entry.kind == "delete" and entry.file == self._bucket
         return is_within(entry.file, self.file) or is_end_of_bucket
 
-    def clues(self) -> list[list[bytes]]:
+    def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
         found = [[_quoted(self.key)]] if self.key else []
         if self.file:

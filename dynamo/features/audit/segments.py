@@ -66,7 +66,7 @@ class Segments:
                 fits = segment and segment.size + len(line) <= self._segment_bytes(entry.kind)
                 if segment is None or not fits or entry.number <= segment.last:
                     self._write(lines)
-                    self._make_room(entry.kind)
+                    self._evict_oldest(entry.kind)
                     segment = _OpenSegment(self._name(entry))
                     self._open[entry.kind] = segment
                 segment.size, segment.last = segment.size + len(line), entry.number
@@ -120,7 +120,7 @@ class Segments:
         room = int(self.limit * SHARES[kind])
         return min(SEGMENT_BYTES_MAX, room // (SEGMENTS_MIN * self.processes))
 
-    def _make_room(self, kind: Kind) -> None:
+    def _evict_oldest(self, kind: Kind) -> None:
         """Delete the oldest segments of a kind, so that one more fits for each process."""
         sizes, needed = self.folder.sizes(), self._segment_bytes(kind) * self.processes
         taken = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
@@ -161,11 +161,11 @@ def _series(
 
 def _matches(data: bytes, query: AuditQuery) -> Iterator[AuditEntry]:
     """Yield a segment's matching entries, newest first, skipping corrupt lines."""
-    clues = query.clues()
-    if not all(any(clue in data for clue in either) for either in clues):
+    prefilters = query.prefilters()
+    if not all(any(clue in data for clue in either) for either in prefilters):
         return
     for line in reversed(data.split(b"\n")):
-        if all(any(clue in line for clue in either) for either in clues):
+        if all(any(clue in line for clue in either) for either in prefilters):
             with suppress(msgspec.MsgspecError, UnicodeDecodeError):
                 if query.matches(entry := _decode(line)):
                     yield entry

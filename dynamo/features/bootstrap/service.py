@@ -26,7 +26,7 @@ from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 
-AGAIN_S = 0.1
+RETRY_S = 0.1
 """Retry interval."""
 
 log = make_logger()
@@ -43,37 +43,37 @@ class Bootstrap:
     _why: str = ""
     """The error from the last failed attempt."""
 
-    _tries: Repeater = attrs.field(init=False)
+    _retrier: Repeater = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._is_done = not (self.wanted.key_id or self.wanted.buckets)
-        self._tries = Repeater(self.clock, self._try)
+        self._retrier = Repeater(self.clock, self._attempt)
 
     def start(self) -> None:
         if not self._is_done:
-            self._tries.wake()
+            self._retrier.wake()
 
     def stop(self) -> None:
-        self._tries.stop()
+        self._retrier.stop()
 
-    async def _try(self) -> float | None:
+    async def _attempt(self) -> float | None:
         if not self.coordinator.view.joined:
-            return AGAIN_S
+            return RETRY_S
         try:
             if not self._is_done:
                 await self._make_all()
             if self.wanted.key_id:
-                await self._give_right(self.wanted.key_id)
+                await self._grant_ownership(self.wanted.key_id)
                 await self._record_key(self.wanted.key_id)
         except NotOffered:
             # Report ready, or a rolling upgrade would stall here. The key already owns its buckets.
             self._is_done = True
-            return 10 * AGAIN_S
+            return 10 * RETRY_S
         except DynamoError as error:
             if isinstance(error, BadRequest) and self._why != str(error):
                 log.warn("This node cannot become ready. {why}", why=str(error))
             self._why = str(error)
-            return 10 * AGAIN_S
+            return 10 * RETRY_S
         self._is_done = True
         for problem in self.problems():
             log.warn("{says} {means}", says=problem.says, means=problem.means)
@@ -92,7 +92,7 @@ class Bootstrap:
                     key_id, None, create_buckets=True, key_id=key_id, secret=self.wanted.key_secret
                 )
 
-    async def _give_right(self, key_id: str) -> None:
+    async def _grant_ownership(self, key_id: str) -> None:
         """Let the key own all buckets. Raise `NotOffered` while a member has an older release."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # A key with a different secret may belong to another user who chose the same ID.

@@ -51,9 +51,9 @@ class SealingKeys:
     """Wrapped keys by entry name."""
 
     def __attrs_post_init__(self) -> None:
-        self.buckets.table.watch_entries(self._note_entry)
+        self.buckets.table.watch_entries(self._on_entry)
 
-    def _note_entry(self, entry: Bucket) -> None:
+    def _on_entry(self, entry: Bucket) -> None:
         if entry.name.startswith(SEALING):
             self._stored[entry.name] = entry.properties.entry
 

@@ -176,7 +176,9 @@ class LockHeaders:
         is_asked = (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true"
         return {LOCK: encode_lock(None), VERSIONING: "Enabled"} if is_asked else {}
 
-    def notes_of_new_object(self, call: S3Call, properties: BucketProperties) -> dict[str, str]:
+    def attributes_of_new_object(
+        self, call: S3Call, properties: BucketProperties
+    ) -> dict[str, str]:
         mode, until, hold = call.header(_MODE), call.header(_UNTIL), call.header(_HOLD)
         if not can_lock(properties):
             if mode is None and until is None and hold is None:

@@ -71,7 +71,7 @@ async def check_content(coordinator: Coordinator, found: ReadResult, version: Ve
     return True
 
 
-def is_encrypted_anew(bucket: Bucket, version: Version) -> bool:
+def needs_encryption(bucket: Bucket, version: Version) -> bool:
     """Return True if a version is unencrypted but its bucket now encrypts by default."""
     return KEY_META not in version.meta and default_key(bucket) is not None
 
@@ -84,7 +84,7 @@ def upload_again(
     The stored bytes are reused, so SSE-C files need no key. They count only once towards the
     bucket's size (`dynamo.features.versioning.restored_bytes`).
     """
-    is_same = not is_encrypted_anew(found.bucket, version)
+    is_same = not needs_encryption(found.bucket, version)
 
     def is_kept(name: str, text: str) -> bool:
         if name.startswith(CHECKSUM_MARK):

@@ -7,7 +7,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.features.access.permissions import RequestAccess, StoredRights, stored_rights
+from dynamo.features.access.permissions import ObjectPermissions, RequestAccess, object_permissions
 from dynamo.features.access.rules.acl import decode_acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.object_lock.rules import default_retention, retention_of
@@ -37,7 +37,7 @@ class Remark(msgspec.Struct, frozen=True):
 
 
 @attrs.define(eq=False)
-class RestoredNotes:
+class RestoredMetadata:
     """Builds the mutable metadata for a restored copy of the version `old`.
 
     Copying an attribute requires the S3 permissions to read and to set it.
@@ -60,8 +60,8 @@ class RestoredNotes:
         """Copy the tags or fail, because a policy may rely on them to protect the file."""
         if tags := text_of(self.old.notes, TAGS):
             file = self.bucket.name, self.key
-            self.access.require("GetObjectTagging", *file, stored_rights(self.old))
-            self.access.require("PutObjectTagging", *file, self._new_rights())
+            self.access.require("GetObjectTagging", *file, object_permissions(self.old))
+            self.access.require("PutObjectTagging", *file, self._new_permissions())
             self.notes[TAGS] = tags
 
     def _keep_locks(self, now_ms: int) -> None:
@@ -95,7 +95,7 @@ class RestoredNotes:
         if decode_acl(text).is_public and rules.block.block_public_acls:
             why = "the bucket's public access block forbids public ACLs"
         elif self.access.is_allowed(
-            "PutObjectAcl", self.bucket.name, self.key, stored_rights(self.old)
+            "PutObjectAcl", self.bucket.name, self.key, object_permissions(self.old)
         ):
             self.notes[ACL] = text
             return
@@ -105,9 +105,9 @@ class RestoredNotes:
 
     def _can_copy(self, what: str) -> bool:
         is_allowed, file = self.access.is_allowed, (self.bucket.name, self.key)
-        can_read = is_allowed(f"GetObject{what}", *file, stored_rights(self.old))
-        return can_read and is_allowed(f"PutObject{what}", *file, self._new_rights())
+        can_read = is_allowed(f"GetObject{what}", *file, object_permissions(self.old))
+        return can_read and is_allowed(f"PutObject{what}", *file, self._new_permissions())
 
-    def _new_rights(self) -> StoredRights:
+    def _new_permissions(self) -> ObjectPermissions:
         is_own = self.access.owner_of_upload(self.bucket.name, self.key) is not None
-        return StoredRights(None, {}, is_own)
+        return ObjectPermissions(None, {}, is_own)

@@ -11,17 +11,17 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
-from dynamo.features.access.permissions import RequestAccess, access_of, stored_rights
+from dynamo.features.access.permissions import RequestAccess, access_of, object_permissions
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.encryption.service import key_kind, require_allowed
 from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.contents import (
     check_content,
-    is_encrypted_anew,
+    needs_encryption,
     read_histories,
     upload_again,
 )
-from dynamo.features.restore.metadata import Remark, RestoredNotes
+from dynamo.features.restore.metadata import Remark, RestoredMetadata
 from dynamo.features.restore.rules import FileHistory, Finding, VersionRetention
 from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
@@ -39,12 +39,12 @@ from dynamo.rest.parameters import Moment
 from dynamo.runtime.outcomes import all_results
 from dynamo.text.timestamps import timestamp
 
-LOOKED_MAX = 1000
+EXAMINED_MAX = 1000
 CHANGED_MAX = 200
 BYTES_MAX = 256 * 1024 * 1024
 """Per-request limits on files examined, files changed and bytes restored."""
 
-AT_ONCE = 8
+CONCURRENCY = 8
 
 Outcome = Literal["restored", "deleted", "unchanged", "newer", "failed"]
 
@@ -133,7 +133,7 @@ class Restorer:
                     told.outcome, told.code, told.detail = "failed", error.code, str(error)
                     told.source, told.remarks = UNSET, []
 
-        await all_results(work() for _ in range(AT_ONCE))
+        await all_results(work() for _ in range(CONCURRENCY))
         return [told for _, told in planned], following
 
     async def _plan_next(
@@ -143,7 +143,7 @@ class Restorer:
         every = read_histories(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
         async with aclosing(every):
             async for past in every:
-                if len(planned) >= LOOKED_MAX or changed >= CHANGED_MAX or size >= BYTES_MAX:
+                if len(planned) >= EXAMINED_MAX or changed >= CHANGED_MAX or size >= BYTES_MAX:
                     return planned, planned[-1][1].key
                 planned.append((past, told := self._plan(past)))
                 if not self.is_dry_run and told.outcome in ("restored", "deleted"):
@@ -205,7 +205,7 @@ class Restorer:
         await require_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
         if self.is_dry_run:
             if not is_delete and past.content is not None:
-                self._choose_notes(self.bucket, told, past.content.version)
+                self._choose_metadata(self.bucket, told, past.content.version)
             return
         now = await self.coordinator.get(name, key, options=STRICT)
         if now.version_id != past.newest.id:
@@ -234,7 +234,7 @@ class Restorer:
         if version is None:
             access.require("GetObjectVersion", name, key)
             raise NoSuchVersion(f"The file has no version {version_id!r}. It may have expired.")
-        notes = self._choose_notes(found.bucket, told, version)
+        notes = self._choose_metadata(found.bucket, told, version)
         require_versioning(found.bucket)
         if not self.is_dry_run:
             await self._check_content(told, found, version)
@@ -263,18 +263,18 @@ class Restorer:
                 "restored. `dynamo status` lists nodes that are down and corrupt files."
             ) from None
 
-    def _choose_notes(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
+    def _choose_metadata(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
         """Authorize a restore, add warnings, and return the new version's mutable metadata."""
         access, keeping = access_of(self.request), self.keeping
-        access.require("GetObjectVersion", bucket.name, told.key, stored_rights(old))
+        access.require("GetObjectVersion", bucket.name, told.key, object_permissions(old))
         if is_delete_marker(old):
             raise NoSuchVersion("This version is a delete marker. Choose another version.")
         if key_kind(old) == "customer":
             require_allowed(bucket, old.meta[KEY_META].encode())
-        chosen = RestoredNotes(access, bucket, told.key, old)
+        chosen = RestoredMetadata(access, bucket, told.key, old)
         chosen.choose(keeping.now_ms)
         told.remarks += chosen.remarks
-        if PARTS_META in old.meta and is_encrypted_anew(bucket, old):
+        if PARTS_META in old.meta and needs_encryption(bucket, old):
             why = "The bucket now encrypts files, so this multipart file is restored as one part."
             told.remarks.append(Remark("no_parts", why))
         new = msgspec.structs.replace(old, stamp=keeping.now_ms << LOGICAL_BITS)
@@ -294,7 +294,7 @@ def _is_done(past: FileHistory, now: ReadResult) -> bool:
 
 
 async def require_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:
-    await access.look_at_file(bucket, key)
+    await access.load_file_owner(bucket, key)
     access.require(action, bucket, key)
 
 

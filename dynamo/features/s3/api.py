@@ -29,7 +29,7 @@ from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.checksums import presigned_checksums
 from dynamo.features.s3.error_responses import answer_error
 from dynamo.features.s3.hooks import SiteHooks
-from dynamo.features.s3.keepalive_responses import answer_in_time
+from dynamo.features.s3.keepalive_responses import respond_with_keepalive
 from dynamo.features.s3.minio.routes import MINIO, MinioRoutes
 from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operation_names import OF_COPIES
@@ -92,7 +92,7 @@ class S3Api:
         )
 
         if unsupported_operations.is_for_s3_control(request.head):
-            return unsupported_operations.refuse_s3_control()
+            return unsupported_operations.reject_s3_control()
 
         def describe(error: Exception) -> Answer:
             if status_of(error) is None:
@@ -112,7 +112,7 @@ class S3Api:
             work = handler(self._store, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete:
-                return await answer_in_time(request, work, describe)
+                return await respond_with_keepalive(request, work, describe)
             return await work
         except Exception as error:
             # A handler is cancelled when its client disconnects.
@@ -128,7 +128,7 @@ class S3Api:
             request.operation = "Preflight"
             return cors.preflight
         if not FROM_PAGES.isdisjoint(call.fields):
-            await cors.admit_page(self._store, call, is_open=self._gate is None)
+            await cors.apply_cors(self._store, call, is_open=self._gate is None)
         chosen = self._operations.sub_resources_of(call) if call.query else []
         operation = self._operations.find(call, chosen)
         handler, action = operation.handler, operation.action
@@ -162,7 +162,7 @@ class S3Api:
             require_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             is_change = call.key and ACTIONS[action].replaces
             if is_change and call.access.is_guest_writer(call.bucket, call.key):
-                await call.access.look_at_file(call.bucket, call.key)
+                await call.access.load_file_owner(call.bucket, call.key)
         return handler
 
 

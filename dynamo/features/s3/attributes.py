@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 
-from dynamo.features.access.permissions import stored_rights
+from dynamo.features.access.permissions import object_permissions
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
-from dynamo.features.s3.encryption import check_customer_key, encryption_headers, refuse_on_reads
+from dynamo.features.s3.encryption import check_customer_key, encryption_headers, reject_sse_on_read
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.storage_classes import (
@@ -38,8 +38,8 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
     found, version = await find_allowed(store, call)
     # Checksums can reveal content, so read permission is also required, as on AWS.
     read = "GetObjectVersion" if call.version_id else "GetObject"
-    call.access.require(read, call.bucket, call.key, stored_rights(version))
-    refuse_on_reads(call)
+    call.access.require(read, call.bucket, call.key, object_permissions(version))
+    reject_sse_on_read(call)
     check_customer_key(store, call, version)
     elements = []
     if "ETag" in asked:

@@ -104,7 +104,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     documents |= store.locks.documents_of_new_bucket(call)
     properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner)
     try:
-        access.require_making(call.bucket)
+        access.require_create_bucket(call.bucket)
         if access.has_policy:
             for name in documents.keys() & _ACTIONS_OF_DOCUMENTS:
                 for action in _ACTIONS_OF_DOCUMENTS[name]:

@@ -7,7 +7,7 @@ from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from dynamo.errors import AccessDenied, NoSuchFile
-from dynamo.features.access.permissions import stored_rights
+from dynamo.features.access.permissions import object_permissions
 from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_allowed
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
@@ -88,7 +88,7 @@ def _source_of_tags(call: S3Call, found: ReadResult, version: Version) -> Versio
     if _is_replaced(call, "x-amz-tagging-directive"):
         return None
     if tags_of(version):
-        rights = stored_rights(version)
+        rights = object_permissions(version)
         call.access.require("GetObjectTagging", found.bucket.name, found.key, rights)
     return version
 

@@ -32,7 +32,7 @@ class Expected:
     """Modification time in whole seconds since the epoch, the resolution of HTTP dates."""
 
     @property
-    def tells_of_content(self) -> bool:
+    def reveals_content(self) -> bool:
         """True if the result reveals more about the object than its existence."""
         return has_tags(self.etags) or self.size is not None or self.modified_s is not None
 

@@ -81,7 +81,7 @@ class _Deletion:
 
     def run(self) -> Awaitable[Deleted]:
         """Run the delete. Preconditions that reveal content also require read permission."""
-        if self.expected is not None and self.expected.tells_of_content:
+        if self.expected is not None and self.expected.reveals_content:
             action = "GetObjectVersion" if self.version_id else "GetObject"
             self.call.access.require(action, self.call.bucket, self.key)
         return self._delete_version() if self.version_id else self._delete_object()
@@ -238,7 +238,7 @@ async def _delete_one(
     try:
         with call.request.deleting(call.bucket, key, version_id):
             action = "DeleteObjectVersion" if version_id else "DeleteObject"
-            await call.access.look_at_file(call.bucket, check_object_key(key))
+            await call.access.load_file_owner(call.bucket, check_object_key(key))
             etag = child_text(asked, "ETag")
             show_to_policy(call.request, {b"if-match": None if etag is None else etag.encode()})
             call.access.require(action, call.bucket, key)

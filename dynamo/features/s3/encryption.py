@@ -30,7 +30,7 @@ def read_key(call: S3Call) -> bytes | None:
     customer_key = read_customer_key(call)
     chosen = call.header(HEADER)
     if chosen is None:
-        _refuse_kms_settings(call)
+        _reject_kms_settings(call)
         return customer_key
     if customer_key is not None:
         raise invalid_argument("A customer key cannot be combined with another kind of encryption.")
@@ -38,7 +38,7 @@ def read_key(call: S3Call) -> bytes | None:
         raise not_implemented(f"Encryption by {chosen} (SSE-KMS) is not supported.")
     if chosen != _ALGORITHM:
         raise invalid_argument(f"{HEADER} must be {_ALGORITHM}.")
-    _refuse_kms_settings(call)
+    _reject_kms_settings(call)
     return CLUSTER_KEY
 
 
@@ -103,13 +103,13 @@ def encryption_headers(call: S3Call, version: Version) -> Headers:
     ]
 
 
-def refuse_on_reads(call: S3Call) -> None:
+def reject_sse_on_read(call: S3Call) -> None:
     """Reject `x-amz-server-side-encryption` on a read."""
     if _ANY in call.fields:
         raise invalid_argument(f"{HEADER} cannot be sent with this request.")
 
 
-def _refuse_kms_settings(call: S3Call) -> None:
+def _reject_kms_settings(call: S3Call) -> None:
     """Reject SSE-KMS options."""
     for name in ("aws-kms-key-id", "context"):
         if call.header(f"{HEADER}-{name}") is not None:

@@ -20,7 +20,9 @@ class LockHooks(Protocol):
     def documents_of_new_bucket(self, call: S3Call) -> dict[str, str]:
         """Return the object lock configuration requested by CreateBucket's headers."""
 
-    def notes_of_new_object(self, call: S3Call, properties: BucketProperties) -> dict[str, str]:
+    def attributes_of_new_object(
+        self, call: S3Call, properties: BucketProperties
+    ) -> dict[str, str]:
         """Authorize and return the retention and legal hold of a new object."""
 
     def headers_of(self, version: Version) -> Headers:

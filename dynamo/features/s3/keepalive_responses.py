@@ -17,12 +17,12 @@ from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.runtime.repeater import Repeater
 
-BEAT_S = 15.0
+KEEPALIVE_S = 15.0
 """Keepalive interval. It exceeds `request_timeout`, so that a missed quorum still returns 503.
 MinIO's Python client treats every 200 as success."""
 
 
-async def answer_in_time(
+async def respond_with_keepalive(
     request: Request,
     work: Awaitable[Answer | None],
     describe: Callable[[Exception], Answer],
@@ -33,9 +33,9 @@ async def answer_in_time(
     """
     if request.head.http10:
         return await work  # HTTP/1.0 has no chunked encoding.
-    beat = _Beat(request)
+    beat = _Keepalive(request)
     timer = Repeater(request.site.reactor, beat.send)
-    timer.wake(BEAT_S)
+    timer.wake(KEEPALIVE_S)
     try:
         answer = await work
     except Exception as error:
@@ -52,7 +52,7 @@ async def answer_in_time(
 
 
 @attrs.define(eq=False)
-class _Beat:
+class _Keepalive:
     """The keepalive state of one response."""
 
     request: Request
@@ -71,7 +71,7 @@ class _Beat:
             self.has_begun = True
         piece = b" " if self.has_declared else DECLARATION
         self.has_declared |= self.request.offer(_chunk(piece))
-        return BEAT_S
+        return KEEPALIVE_S
 
 
 def _chunk(data: bytes) -> bytes:

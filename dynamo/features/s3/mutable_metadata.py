@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dynamo.features.s3.access.acls import acl_note, require_on_upload
+from dynamo.features.s3.access.acls import acl_attribute, require_on_upload
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import tags_of_header
@@ -21,7 +21,9 @@ def read_notes(
 
     Tags are copied from `source` if it is given, and otherwise read from the request.
     """
-    notes = store.locks.notes_of_new_object(call, bucket.properties) | acl_note(store, call, bucket)
+    notes = store.locks.attributes_of_new_object(call, bucket.properties) | acl_attribute(
+        store, call, bucket
+    )
     if tags := tags_of_header(call) if source is None else text_of(source.notes, TAGS):
         require_on_upload(call, "PutObjectTagging")
         notes[TAGS] = tags

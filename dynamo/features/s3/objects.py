@@ -14,7 +14,7 @@ from dynamo.features.s3.encryption import (
     check_customer_key,
     encryption_headers,
     read_key,
-    refuse_on_reads,
+    reject_sse_on_read,
 )
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.mutable_metadata import read_notes
@@ -107,7 +107,7 @@ async def get(store: S3Store, call: S3Call) -> Answer | None:
 async def _serve(
     store: S3Store, call: S3Call, found: ReadResult, version: Version
 ) -> Answer | None:
-    refuse_on_reads(call)
+    reject_sse_on_read(call)
     customer_key, part = check_customer_key(store, call, version), None
     wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []

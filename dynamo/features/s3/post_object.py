@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.post_policy import FormPolicy, decode_policy
-from dynamo.features.access.rules.signature_v2 import sign_old
+from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.features.access.rules.signature_v4 import read_scope, sign, signing_key
 from dynamo.features.s3 import objects
 from dynamo.features.s3.call import S3Call, check_object_key
@@ -68,7 +68,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
     form = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
     check_headers(form, "PostObject")
     form.known_bucket = await store.coordinator.find_bucket(form.bucket)
-    await access_of(request).look_at_file(form.bucket, form.key)
+    await access_of(request).load_file_owner(form.bucket, form.key)
     return _answer(form, fields, await objects.put(store, form))
 
 
@@ -111,7 +111,7 @@ def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
     else:
         key_id, given = _field(fields, "awsaccesskeyid"), _field(fields, "signature").encode()
         call.request.access = call.access.signed_by(
-            key_id, lambda secret: sign_old(secret, data), given
+            key_id, lambda secret: sign_v2(secret, data), given
         )
     return decode_policy(text)
 

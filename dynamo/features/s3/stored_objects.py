@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchFile, Replaced
-from dynamo.features.access.permissions import stored_rights
+from dynamo.features.access.permissions import object_permissions
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
@@ -42,7 +42,7 @@ async def find_allowed(
             access.require(action, bucket, key)
         access.require("ListBucket", bucket, key)
         raise
-    access.require(action, bucket, key, stored_rights(version))
+    access.require(action, bucket, key, object_permissions(version))
     return found, version
 
 

@@ -41,7 +41,7 @@ def is_for_s3_control(head: RequestHead) -> bool:
     return b"x-amz-account-id" in head.fields and head.path.startswith(_S3_CONTROL)
 
 
-def refuse_s3_control() -> Answer:
+def reject_s3_control() -> Answer:
     """Reject an S3 Control request with the error that makes Terraform fall back to S3 tagging."""
     error = element(
         "Error",

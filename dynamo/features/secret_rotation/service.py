@@ -41,10 +41,10 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import spoken_names
 
-LOOK_S = 0.5
+POLL_S = 0.5
 """Polling interval during a rotation."""
 
-ASK_S = 3.0
+REPLY_TIMEOUT_S = 3.0
 """Timeout for a member's reply."""
 
 LINKED_MAX = 4
@@ -61,7 +61,7 @@ class SecretChanges:
         self.own, self._sealing = own, sealing
         self._buckets, self._view = kernel.coordinator.buckets, kernel.cluster.view
         self._clock = kernel.env.reactor
-        self._looks = Repeater(self._clock, self._look)
+        self._poller = Repeater(self._clock, self._poll)
         self._delivered = ""
         """The secret that this member last received from the leader, or generated as leader."""
 
@@ -73,10 +73,10 @@ class SecretChanges:
 
     def start(self) -> None:
         """Watch the bucket table for current and future rotations."""
-        self._buckets.table.watch_entries(self._note_entry)
+        self._buckets.table.watch_entries(self._on_entry)
 
     def stop(self) -> None:
-        self._looks.stop()
+        self._poller.stop()
 
     @property
     def latest(self) -> SecretChange | None:
@@ -142,7 +142,7 @@ class SecretChanges:
         """Query the secrets of all members not in `without`. None means no reply."""
         names, view = self._members(without), self._view
         asked = filter(view.is_healthy, names)
-        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), ASK_S)
+        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), REPLY_TIMEOUT_S)
         return {name: replies.get(name) for name in names}
 
     def _require_down(self, host: str) -> None:
@@ -198,11 +198,11 @@ class SecretChanges:
         except BucketExists:
             raise raced from None
 
-    def _note_entry(self, entry: Bucket) -> None:
+    def _on_entry(self, entry: Bucket) -> None:
         if entry.name == SECRET_CHANGE:
-            self._looks.wake()
+            self._poller.wake()
 
-    async def _look(self) -> float | None:
+    async def _poll(self) -> float | None:
         change = self.latest
         if change is None or self.own.obstacle:
             return None
@@ -210,17 +210,17 @@ class SecretChanges:
             self._follow(change)
         except DynamoError as error:
             self.own.fault = f"{str(error).removeprefix('configuration: ').rstrip('.')}."
-            return LOOK_S
+            return POLL_S
         self.own.fault = ""
         if change.step == DROP:
             return None
         with suppress(DynamoError):  # No quorum, or another leader won.
             await self._lead(change)
-        return LOOK_S
+        return POLL_S
 
     def _receive(self, delivery: SecretDelivery) -> SecretsReply:
         self._delivered = self._unseal(delivery.sealed)
-        self._looks.wake()
+        self._poller.wake()
         return self.own.describe()
 
     def _find_new(self, change: SecretChange) -> str:
@@ -263,7 +263,7 @@ class SecretChanges:
         """Send the new secret to these members. A leader that lacks it generates another one."""
         if new := self._find_new(change):
             delivery = SecretDelivery(await self._seal(new))
-            await ask_members(self._view, self._clock, members, delivery, ASK_S)
+            await ask_members(self._view, self._clock, members, delivery, REPLY_TIMEOUT_S)
         else:
             self._delivered = new_secret(self._sealing.random_bytes)
             await self._replace(change, replace(change, new=fingerprint(self._delivered)))

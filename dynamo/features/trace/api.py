@@ -23,7 +23,7 @@ REQUESTS_MAX = 3000
 """Maximum traces requested from all members together."""
 
 PAST_S = 600.0
-PATIENCE_S = 2.0
+REPLY_TIMEOUT_S = 2.0
 
 _PARAMETERS: Named = {
     **FILE_AND_KEY,
@@ -61,7 +61,9 @@ class TraceApi:
         wanted = TraceFilter(read_file(given), given.get("key", ""), _seconds(given, "slower", 0.0))
         limit = max(REQUESTS_MAX // count_members(view), 1)
         question = TraceRead(wanted, _seconds(given, "past", PAST_S), limit)
-        replies, silent = await ask_all_members(view, self.coordinator.clock, question, PATIENCE_S)
+        replies, silent = await ask_all_members(
+            view, self.coordinator.clock, question, REPLY_TIMEOUT_S
+        )
         found = [each for reply in replies.values() for each in reply.requests]
         found.sort(key=attrgetter("began", "node", "number"))
         return json_answer(_Trace(found, any(reply.is_cut for reply in replies.values()), silent))

@@ -22,7 +22,7 @@ OVERLAP_S = 3.0
 RUNNING_S = 1.0
 """A running request is printed after this duration, and again whenever its duration doubles."""
 
-PLACES_MAX = 4
+BREAKDOWN_MAX = 4
 
 Json = Mapping[str, Any]
 
@@ -93,7 +93,7 @@ class _Printer:
     def _line(self, request: Json) -> str:
         began = moment(request["began"], self.session.timing.wall(), with_seconds=True)
         status = {None: "runs", 0: "left"}.get(request["status"], request["status"])
-        spent = list(request["spent"].items())[:PLACES_MAX]
+        spent = list(request["spent"].items())[:BREAKDOWN_MAX]
         places = ", ".join(f"{place} {latency(seconds)}" for place, seconds in spent)
         if request["waits_for"] not in (None, "work"):
             places += f"; waits for {request['waits_for']}"

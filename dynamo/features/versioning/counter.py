@@ -42,8 +42,8 @@ class VersionCounter:
             return
         if version_id := version_id_of(key.decode()):
             file = version_counts.OwnedVersions(txn, bucket_id, name)
-            version_counts.note_change(txn, count, file, version_id, old, new)
-            restored_bytes.note_change(txn, file, version_id, old, new)
+            version_counts.update_counts(txn, count, file, version_id, old, new)
+            restored_bytes.update_counts(txn, file, version_id, old, new)
 
     def repeated_bytes(self, view: View) -> dict[bytes, int]:
         counted = version_counts.list_counted(view)
@@ -63,11 +63,11 @@ class VersionCounter:
             if self._rest < 0:
                 self._rest, self._waiting = REST_STEPS, self._find_uncounted()
             return bool(self._waiting)
-        bucket_id, is_anew = self._waiting.pop()
+        bucket_id, must_restart = self._waiting.pop()
 
         def advance(txn: Transaction, effects: CommitEffects) -> bool:
             count = version_counts.read_count(txn, bucket_id) or VersionCount()
-            count = VersionCount(count.hidden) if is_anew else count
+            count = VersionCount(count.hidden) if must_restart else count
             version_counts.advance(txn, bucket_id, count)
             return count.passed is not None
 

@@ -25,7 +25,7 @@ def repeated_bytes(view: View, bucket_id: bytes) -> int:
     return _read(view, _OF_BUCKET + bucket_id)[1]
 
 
-def note_change(
+def update_counts(
     txn: Transaction, file: OwnedVersions, version_id: str, old: Record, new: Record
 ) -> None:
     """Update the duplicate byte count after a version record was stored."""

@@ -74,7 +74,7 @@ def list_counted(view: View) -> list[bytes]:
     return [row.removeprefix(_ROW) for row, _ in view.scan("meta", _ROW, after_prefix(_ROW))]
 
 
-def note_change(
+def update_counts(
     txn: Transaction,
     count: VersionCount | None,
     file: OwnedVersions,

@@ -9,8 +9,8 @@ import attrs
 
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.permissions import stored_rights
-from dynamo.features.s3.access.cors import admit_page, preflight
+from dynamo.features.access.permissions import object_permissions
+from dynamo.features.s3.access.cors import apply_cors, preflight
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, code_of
@@ -82,7 +82,7 @@ class Sites:
             call = S3Call(request, bucket, key, {}, request.body, bucket)
             if call.method == "OPTIONS":
                 return await preflight(self.store, call)
-            await admit_page(self.store, call, is_open=self.gate is None)
+            await apply_cors(self.store, call, is_open=self.gate is None)
             return await serve_despite_replacement(partial(self._answer, call, site))
         except DynamoError as error:
             if request.startedWriting:
@@ -123,7 +123,7 @@ class Sites:
         except (NoSuchFile, S3Error, BadRequest):
             return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403
         try:
-            call.access.require("GetObject", call.bucket, key, stored_rights(version))
+            call.access.require("GetObject", call.bucket, key, object_permissions(version))
             check_customer_key(self.store, call, version)
         except (AccessDenied, S3Error):
             return 403

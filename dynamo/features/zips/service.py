@@ -12,7 +12,7 @@ from contextlib import aclosing
 from twisted.internet.task import deferLater
 
 from dynamo.errors import MissingChunks, NoSuchFile, QuorumNotMet
-from dynamo.features.access.permissions import access_of, stored_rights
+from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.zips.rules.paths import ZipPaths, safe_name
 from dynamo.features.zips.rules.records import ZipEntry, end_of_directory
@@ -22,14 +22,14 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.object_response import LOOKS_MAX
+from dynamo.rest.object_response import READ_ATTEMPTS_MAX
 from dynamo.runtime.outcomes import all_results
 
 NOTES = "NOTES.txt"
 """The archive entry that lists skipped and renamed files."""
 
 PAGE = 1000
-AT_ONCE = 16
+CONCURRENCY = 16
 """Concurrent record reads. Each record may hold a small file inline."""
 
 _BRIEF = RequestOptions(brief=True)
@@ -105,10 +105,10 @@ class Zipper:
             await self._add_files(keys)
 
     async def _add_files(self, keys: Sequence[str]) -> None:
-        for at in range(0, len(keys), AT_ONCE):
+        for at in range(0, len(keys), CONCURRENCY):
             # Local reads can complete synchronously, so yield to the reactor.
             await deferLater(self._coordinator.clock, 0)
-            for found in await all_results(map(self._read, keys[at : at + AT_ONCE])):
+            for found in await all_results(map(self._read, keys[at : at + CONCURRENCY])):
                 await self._add_file(found)
 
     async def _read(self, key: str) -> ReadResult:
@@ -117,7 +117,7 @@ class Zipper:
     async def _add_file(self, found: ReadResult) -> None:
         """Add a file to the archive, rereading it if it was overwritten since the lookup."""
         self.key, before = found.key, self._response.size
-        for _ in range(LOOKS_MAX - 1):
+        for _ in range(READ_ATTEMPTS_MAX - 1):
             try:
                 return await self._add_versions(found)
             except MissingChunks:
@@ -134,7 +134,9 @@ class Zipper:
         if not versions:
             await self._note(f"Left out, because it does not exist any more: {name!r}")
         for version in versions:
-            if not self._access.is_allowed("GetObject", self._bucket, key, stored_rights(version)):
+            if not self._access.is_allowed(
+                "GetObject", self._bucket, key, object_permissions(version)
+            ):
                 await self._note(f"Left out, because you may not read it: {name!r}")
             elif key_kind(version) == "customer":
                 await self._note(f"Left out, because it needs a customer key (SSE-C): {name!r}")

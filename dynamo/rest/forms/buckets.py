@@ -41,7 +41,7 @@ class BucketForms:
         """Create a bucket."""
         name = bucket_in(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
-        rights_of(request).require_making(name)
+        rights_of(request).require_create_bucket(name)
         properties = BucketProperties(owner=rights_of(request).owner_of_new_bucket())
         node, _ = await self.coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), client_left=request.has_client_left
@@ -61,7 +61,7 @@ class BucketForms:
         """Delete a bucket with all its files."""
         name = bucket_in(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
-        await rights_of(request).look_and_require("DeleteBucket", name)
+        await rights_of(request).load_and_require("DeleteBucket", name)
         node, _ = await self.coordinator.delete_bucket(
             name, attempt=read_attempt(request), client_left=request.has_client_left
         )

@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.rest.contexts import partial_context_token
-from dynamo.rest.forms.fields import refuse_query
+from dynamo.rest.forms.fields import reject_v1_query
 from dynamo.rest.object_response import (
     FOUND,
     READ_ERRORS,
@@ -73,7 +73,7 @@ class FileDownload:
         """Download a file. With siblings, return the newest; its context excludes the others."""
         name = decode_bucket(bucket)
         path = decode_key(key)
-        refuse_query(request)
+        reject_v1_query(request)
         request.foreground = True
         return await serve_despite_replacement(lambda: self._serve(request, name, path))
 

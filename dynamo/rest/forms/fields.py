@@ -12,7 +12,7 @@ from dynamo.http.errors import JSON, Answer
 from dynamo.http.query import parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
-from dynamo.rest.forms.multipart import read_fields, refuse_options
+from dynamo.rest.forms.multipart import read_fields, reject_v1_options
 from dynamo.rest.write_headers import refuse_unheeded
 
 Fields = Mapping[str, bytes]
@@ -36,14 +36,14 @@ def either_form(fields: type) -> dict[str, type]:
 async def read_form(request: Request) -> dict[str, bytes]:
     """Read a form that needs no file, and return its fields."""
     refuse_unheeded(request.head.fields)
-    refuse_query(request)
+    reject_v1_query(request)
     return await read_fields(request)
 
 
-def refuse_query(request: Request) -> None:
+def reject_v1_query(request: Request) -> None:
     """Reject query parameters that only `/v1` supports."""
     if request.head.query:
-        refuse_options(name.decode("latin-1") for name, _ in parse_query(request.head.query))
+        reject_v1_options(name.decode("latin-1") for name, _ in parse_query(request.head.query))
 
 
 def bucket_and_key(fields: Fields) -> tuple[str, str]:

@@ -131,7 +131,7 @@ class FileForms:
         fields = await read_form(request)
         bucket, key = bucket_and_key(fields)
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
-        await rights_of(request).look_and_require("DeleteObject", bucket, key)
+        await rights_of(request).load_and_require("DeleteObject", bucket, key)
         request.foreground = True
         context = await self._context(fields, bucket, key)
         with request.deleting(bucket, key):
@@ -160,7 +160,7 @@ class FileForms:
         """Get the context, the vector clocks and the URL of a file, and list its siblings."""
         bucket, key = bucket_and_key(await read_form(request))
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
-        await rights_of(request).look_and_require("read", bucket, key)
+        await rights_of(request).load_and_require("read", bucket, key)
         request.foreground = True
         found = await self.coordinator.get(bucket, key, options=_OPTIONS)
         live = found.record.siblings()
@@ -184,7 +184,7 @@ class FileForms:
             fields, upload = await read_upload_form(request, needed, self.coordinator, scope)
             bucket, key = bucket_and_key(fields)
             request.audit_note = AuditNote(target=f"{bucket}/{key}")
-            await rights_of(request).look_and_require("write", bucket, key)
+            await rights_of(request).load_and_require("write", bucket, key)
             written = await self.coordinator.put(
                 bucket,
                 key,

@@ -203,13 +203,13 @@ async def read_fields(request: Request) -> dict[str, bytes]:
 
 def add_field(fields: dict[str, bytes], name: str, value: bytes) -> None:
     """Add a form field, rejecting duplicates and `/v1` parameters."""
-    refuse_options((name,))
+    reject_v1_options((name,))
     if name in fields:
         raise BadRequest("bad_form", f"The form has the field {name!r} twice.")
     fields[name] = value
 
 
-def refuse_options(names: Iterable[str]) -> None:
+def reject_v1_options(names: Iterable[str]) -> None:
     """Reject `/v1` parameters such as `w`, so that no client relies on an ignored quorum.
 
     Other unknown names, such as a submit button's, are harmless.

@@ -17,7 +17,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.rest.digests import check_digests
-from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, refuse_query
+from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, reject_v1_query
 from dynamo.rest.forms.multipart import (
     Form,
     FormPart,
@@ -40,7 +40,7 @@ async def read_upload_form(
     `needed` are the fields that change the write. A staged file is kept until the end of `scope`.
     """
     refuse_unheeded(request.head.fields, FORM)
-    refuse_query(request)
+    reject_v1_query(request)
     boundary = multipart_boundary(request)
     if boundary is None:
         bucket_and_key(await read_fields(request))
@@ -75,7 +75,7 @@ async def read_upload_form(
 async def _require_sender(request: Request, fields: Fields) -> None:
     """Authorize staging a file, so that unauthorized uploads cannot fill the disk."""
     if "name" in fields and "bucket" in fields:
-        await rights_of(request).look_and_require("write", *bucket_and_key(fields))
+        await rights_of(request).load_and_require("write", *bucket_and_key(fields))
     elif not rights_of(request).can_store():
         raise AccessDenied(
             "no_credentials" if request.access.kind == "nobody" else "access_denied",

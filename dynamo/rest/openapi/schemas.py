@@ -120,15 +120,15 @@ def _fields_of(cls: type) -> tuple[types.Field, ...]:
     return info.fields
 
 
-def _text_in_place_of(kind: types.Type) -> dict[str, str] | None:
+def _string_schema(kind: types.Type) -> dict[str, str] | None:
     """Return the schema of the string form that `read_json` accepts for a type, if any."""
     match kind:
         case types.Metadata(extra={"unit": _}):
             return _AS_TEXT["unit"]
         case types.Metadata(inner):
-            return _text_in_place_of(inner)
+            return _string_schema(inner)
         case types.UnionType(choices):
-            return next(filter(None, map(_text_in_place_of, choices)), None)
+            return next(filter(None, map(_string_schema, choices)), None)
         case types.IntType() | types.FloatType():
             return _AS_TEXT["number"]
     return _AS_TEXT["boolean"] if isinstance(kind, types.BoolType) else None
@@ -136,7 +136,7 @@ def _text_in_place_of(kind: types.Type) -> dict[str, str] | None:
 
 def _allow_text(field: Schema, kind: types.Type) -> None:
     """Extend a numeric or boolean field's schema to accept strings."""
-    if (text := _text_in_place_of(kind)) is None:
+    if (text := _string_schema(kind)) is None:
         return
     if "anyOf" not in field:
         own = [name for name in field if name not in ("description", "default")]

@@ -24,7 +24,7 @@ from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import COORDINATOR, Headers, header_value
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
 from dynamo.rest.permissions import rights_of
-from dynamo.rest.write_headers import refuse_body
+from dynamo.rest.write_headers import reject_body
 from dynamo.text.timestamps import timestamp
 from dynamo.text.values import SIZE
 
@@ -148,7 +148,7 @@ class BucketsApi:
 
         def has_left() -> bool:
             # Another client may have created the bucket since the first check.
-            rights_of(request).require_making(name)
+            rights_of(request).require_create_bucket(name)
             return request.has_client_left()
 
         node, made, new = await self.coordinator.put_bucket(
@@ -185,7 +185,7 @@ class BucketsApi:
         purge = read_query(request, _PURGE).get("purge", "false")
         if purge not in ("true", "false"):
             raise BadRequest("bad_parameter", "purge must be true or false.")
-        await refuse_body(request)
+        await reject_body(request)
         node, _ = await self.coordinator.delete_bucket(
             name,
             purge=purge == "true",

@@ -350,7 +350,7 @@ def node() -> Node:
 
 
 @pytest.mark.parametrize("row", sorted(ROWS))
-def test_a_route_serves_only_clients_with_the_right(node: Node, row: str) -> None:
+def test_a_route_serves_only_clients_with_the_grant(node: Node, row: str) -> None:
     method, _, route = row.partition(" ")
     path = route.replace("<bucket>", "b").replace("<rest:key>", "k").replace("<rest:file>", "f")
     path = path.replace("<task>", "scrub").replace("<key_id>", "DK1")
@@ -373,7 +373,7 @@ def test_a_public_bucket_can_be_read_by_anybody() -> None:
         assert node.ask("revoked", "GET", "/v1/buckets/b/objects/k") == 403
 
 
-def test_a_right_for_a_prefix_covers_only_files_that_begin_so() -> None:
+def test_a_grant_for_a_prefix_covers_only_files_that_begin_so() -> None:
     node = Node()
     key = node.run(node.keys.make("album", None, create_buckets=False))
     node.held["album"] = key
@@ -441,7 +441,7 @@ def test_a_request_has_at_most_64_parameters() -> None:
         assert node.ask("nobody", "GET", path) == status
 
 
-def test_a_bucket_made_again_gives_no_old_rights() -> None:
+def test_a_bucket_made_again_gives_no_old_permissions() -> None:
     node = Node()
     node.run(node.buckets.delete("b"))
     node.run(node.buckets.make("b", BucketProperties(), change=False))
@@ -458,7 +458,7 @@ def test_a_bucket_that_this_node_has_missed_gives_nothing_away() -> None:
     assert node.ask("other", "GET", "/v1/buckets/nowhere/objects/k") == 200, "the handler says 404"
 
 
-def test_a_node_that_was_away_uses_no_rights_in_an_older_bucket() -> None:
+def test_a_node_that_was_down_uses_no_permissions_in_an_older_bucket() -> None:
     """It may hear of the buckets only when a handler asks for one."""
     node = Node()
     node.gate.view = Returning()  # type: ignore[assignment]
@@ -471,7 +471,7 @@ def test_a_node_that_was_away_uses_no_rights_in_an_older_bucket() -> None:
     assert node.ask("other", "GET", "/v1/buckets/else/objects/k") == 200
 
 
-def test_only_existing_keys_get_rights() -> None:
+def test_only_existing_keys_get_permissions() -> None:
     node = Node()
     with pytest.raises(NoSuchKey):
         node.allow(node.held["revoked"], "read")
@@ -479,7 +479,7 @@ def test_only_existing_keys_get_rights() -> None:
         node.keys.secret_of(node.held["revoked"].id, 0.0)
 
 
-def test_a_secret_is_refused_if_others_could_have_read_it() -> None:
+def test_a_secret_is_rejected_if_others_could_have_read_it() -> None:
     """A signature is accepted from everywhere, because it does not contain the secret."""
     node = Node("192.0.2.7")
     assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403

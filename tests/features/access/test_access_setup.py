@@ -95,7 +95,7 @@ def hearing_lines(about: str) -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("is_named", [False, True])
-def test_the_first_key_is_shown_though_the_first_try_to_make_it_failed(is_named: bool) -> None:
+def test_the_first_key_is_shown_though_the_first_attempt_to_make_it_failed(is_named: bool) -> None:
     """The link broke when both nodes knew the key, or when one knew that it is the first."""
     cluster = GossipCluster(serves=True)
     with hearing_lines("This is the first access key") as lines:

@@ -126,7 +126,7 @@ def test_the_opposite_elements_leave_things_out() -> None:
         ({"Condition": []}, "Condition"),
     ],
 )
-def test_what_is_not_understood_is_refused(change: dict[str, Any], why: str) -> None:
+def test_what_is_not_understood_is_rejected(change: dict[str, Any], why: str) -> None:
     with pytest.raises(PolicyError, match=re.escape(why)):
         parse_policy(policy(statement(**change)), "album")
 
@@ -135,7 +135,7 @@ def test_what_is_not_understood_is_refused(change: dict[str, Any], why: str) -> 
     "text",
     ["", "[]", "{}", '{"Statement": []}', '{"Statement": [1]}', "[" * 100_000, '{"Version": "1"}'],
 )
-def test_documents_that_are_no_policies_are_refused(text: str) -> None:
+def test_documents_that_are_no_policies_are_rejected(text: str) -> None:
     with pytest.raises(PolicyError):
         parse_policy(text, "album")
 
@@ -146,7 +146,7 @@ def test_the_longest_policy_can_have_two_wildcards_in_each_resource() -> None:
     assert ask(text, resource="album/699x/y") == "allow"
 
 
-def test_an_element_that_is_there_twice_is_refused() -> None:
+def test_an_element_that_is_there_twice_is_rejected() -> None:
     text = policy(statement()).replace('"Effect"', '"Effect": "Deny", "Effect"')
     with pytest.raises(PolicyError, match="twice"):
         parse_policy(text, "album")

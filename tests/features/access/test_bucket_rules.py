@@ -69,7 +69,7 @@ def allowed(
 ALL = {OWNER, READER, WRITER, OTHER, None}
 
 
-def test_without_documents_rights_decide() -> None:
+def test_without_documents_permissions_decide() -> None:
     assert allowed(bucket(), "GetObject") == {OWNER, READER}
     assert allowed(bucket(), "PutObject") == {OWNER, WRITER}
     assert allowed(bucket(), "PutBucketPolicy") == {OWNER}
@@ -78,7 +78,7 @@ def test_without_documents_rights_decide() -> None:
 
 
 @pytest.mark.parametrize("action", sorted(ACTIONS))
-def test_a_bucket_gives_strangers_nothing(action: str) -> None:
+def test_a_bucket_gives_anonymous_clients_nothing(action: str) -> None:
     assert not {OTHER, None} & allowed(bucket(), action)
     assert OWNER in allowed(bucket(), action)
 

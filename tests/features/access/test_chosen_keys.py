@@ -63,7 +63,7 @@ def test_each_id_that_minio_takes_works_in_each_kind_of_credential(
     [{"id": each} for each in ("", "ab", "a,b", " abc", "a\nb", "AllUsers", "x" * 256)]
     + [{"secret": each} for each in ("", "short", "two\nlines here")],
 )
-def test_an_id_or_a_secret_that_cannot_work_is_refused(store: Store, wanted: Any) -> None:
+def test_an_id_or_a_secret_that_cannot_work_is_rejected(store: Store, wanted: Any) -> None:
     assert store.api("POST", "/v1/keys", wanted)[1]["code"] == "bad_parameter"
 
 
@@ -80,7 +80,7 @@ def test_of_two_nodes_that_make_one_id_at_once_only_one_succeeds(store: Store) -
     assert store.api("POST", "/v1/keys", {"id": "twice", "secret": made.secret})[0] == 201
 
 
-def test_a_right_in_all_buckets_covers_later_ones_and_ends_with_its_key(store: Store) -> None:
+def test_a_grant_in_all_buckets_covers_later_ones_and_ends_with_its_key(store: Store) -> None:
     key = "all", SECRET
     store.make_key("", id="all", secret=SECRET)
     store.api("PUT", "/v1/keys/all/rights", {"right": "write", "prefix": "in/"})

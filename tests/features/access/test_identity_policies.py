@@ -19,7 +19,7 @@ import dynamo.features
 from dynamo.features.access.rules.bucket_policy import PolicyQuestion
 from dynamo.features.access.rules.entries import KeyPolicy, StoredKey, decode_key, encode_key
 from dynamo.features.access.rules.identity_policy import evaluate
-from dynamo.features.access.rules.signature_v2 import sign_old
+from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.features.s3.operations import Operations, S3Operation
 from dynamo.features.webhooks.s3_operations import Notifications
 from tests.features.access.policies import allow, deny, document
@@ -86,7 +86,7 @@ def form(**fields: str) -> bytes:
 def signed_form(key_id: str, key: str) -> bytes:
     terms = {"expiration": "2999-01-01T00:00:00Z", "conditions": [{"bucket": "box"}, {"key": key}]}
     text = base64.b64encode(json.dumps(terms).encode())
-    signature = sign_old(SECRET, text).decode()
+    signature = sign_v2(SECRET, text).decode()
     return form(key=key, AWSAccessKeyId=key_id, policy=text.decode(), signature=signature, file="x")
 
 
@@ -165,7 +165,7 @@ BODIES = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("condition", [{}, FROM_HERE], ids=["at the gate", "by each route"])
-def test_a_key_that_is_denied_everything_is_refused_by_every_route(
+def test_a_key_that_is_denied_everything_is_rejected_by_every_route(
     store: Store, condition: Any
 ) -> None:
     """The key owns the bucket, which is also public and has a policy that allows everything."""

@@ -46,7 +46,7 @@ def test_a_form_that_fits_its_policy_passes() -> None:
         ([*CONDITIONS, TYPE, ["eq", "key", "2027/a"]], "failed"),
     ],
 )
-def test_a_form_that_breaks_its_policy_is_refused(conditions: list[Any], why: str) -> None:
+def test_a_form_that_breaks_its_policy_is_rejected(conditions: list[Any], why: str) -> None:
     with pytest.raises(AccessDenied, match=why):
         check(conditions)
 
@@ -93,7 +93,7 @@ def test_the_narrowest_range_of_sizes_counts() -> None:
         {"expiration": "2027-01-01T00:00:00Z", "conditions": CONDITIONS, "more": 1},
     ],
 )
-def test_malformed_policies_are_refused(document: Any) -> None:
+def test_malformed_policies_are_rejected(document: Any) -> None:
     with pytest.raises(BadFormPolicy):
         decode_policy(encoded(document))
     with pytest.raises(BadFormPolicy):

@@ -8,7 +8,7 @@ from email.utils import parsedate_to_datetime
 import pytest
 
 from dynamo.errors import AccessDenied
-from dynamo.features.access.rules.signature_v2 import read_old_signature, require_covered
+from dynamo.features.access.rules.signature_v2 import read_signature_v2, require_covered
 from dynamo.features.access.rules.signature_v4 import RequestLine
 
 SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
@@ -29,7 +29,7 @@ def line(
 
 
 def is_valid(request: RequestLine, now: float = NOW, secret: str = SECRET) -> bool:
-    signature = read_old_signature(request, now)
+    signature = read_signature_v2(request, now)
     assert signature is not None
     return signature.is_made_with(secret, request)
 
@@ -74,7 +74,7 @@ def test_the_examples_of_the_documentation_are_valid(request_line: RequestLine) 
     assert not is_valid(request_line, now, "another secret")
 
 
-def test_the_link_of_the_documentation_is_valid_until_it_ends() -> None:
+def test_the_presigned_url_of_the_documentation_is_valid_until_it_ends() -> None:
     request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, {}, b"/johnsmith")
     assert is_valid(request, 1175139620)
     with pytest.raises(AccessDenied, match="has expired"):
@@ -82,7 +82,7 @@ def test_the_link_of_the_documentation_is_valid_until_it_ends() -> None:
     assert is_valid(request, 1175139620 - 365 * 86400), "only version 4 has a limit of 7 days"
 
 
-def test_a_client_cannot_add_headers_to_a_link() -> None:
+def test_a_client_cannot_add_headers_to_a_presigned_url() -> None:
     fields = {b"x-amz-acl": b"public-read"}
     request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, fields, b"/johnsmith")
     assert not is_valid(request, 1175139620)
@@ -105,13 +105,13 @@ def test_refused_signatures_say_why(fields: dict[str, bytes], code: str) -> None
 
 
 @pytest.mark.parametrize("more", [b"&acl", b"&%61cl", b"&%61cl=", b"&version%49d=1"])
-def test_a_link_is_for_one_operation_only(more: bytes) -> None:
+def test_a_presigned_url_is_for_one_operation_only(more: bytes) -> None:
     """A parameter chooses the operation, also if its name is escaped."""
     request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK + more, {}, b"/johnsmith")
     assert not is_valid(request, 1175139620)
 
 
-def test_a_link_must_not_choose_an_operation_that_the_signature_does_not_cover() -> None:
+def test_a_presigned_url_must_not_choose_an_operation_that_the_signature_does_not_cover() -> None:
     with pytest.raises(AccessDenied, match=r"\?retention needs signature version 4"):
         require_covered(LINK + b"&%72etention", ["retention", "versionId"])
     require_covered(LINK + b"&acl", ["acl"])

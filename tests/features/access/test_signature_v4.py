@@ -74,7 +74,7 @@ def test_the_examples_of_the_documentation_are_valid(line: RequestLine) -> None:
     assert not is_valid(RequestLine(b"PUT", line.path, line.query, line.fields))
 
 
-def test_the_link_of_the_documentation_is_valid_for_a_day() -> None:
+def test_the_presigned_url_of_the_documentation_is_valid_for_a_day() -> None:
     query = (
         b"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential="
         + SCOPE.replace(b"/", b"%2F")
@@ -88,7 +88,7 @@ def test_the_link_of_the_documentation_is_valid_for_a_day() -> None:
 
 
 @given(key=st.text(min_size=1).map(lambda t: t.encode()), seconds=st.integers(1, 604800))
-def test_a_link_is_good_for_its_own_file_only(key: bytes, seconds: int) -> None:
+def test_a_presigned_url_is_good_for_its_own_file_only(key: bytes, seconds: int) -> None:
     path = b"/b/" + b"".join(b"%%%02X" % byte for byte in key)
     link = make_link(b"GET", path, b"n1:80", "DK1", SECRET, NOW, seconds)
     assert is_valid(RequestLine(b"GET", path, link, {b"host": b"n1:80"}))
@@ -97,7 +97,7 @@ def test_a_link_is_good_for_its_own_file_only(key: bytes, seconds: int) -> None:
     assert not is_valid(RequestLine(b"PUT", path, link, {b"host": b"n1:80"}))
 
 
-def test_a_plus_in_a_link_is_a_space_as_for_the_handlers() -> None:
+def test_a_plus_in_a_presigned_url_is_a_space_as_for_the_handlers() -> None:
     """Otherwise a link for one name could be changed into one for another."""
     host = {b"host": b"n1:80"}
     link = make_link(b"GET", b"/b", b"n1:80", "DK1", SECRET, NOW, 60, [(b"prefix", b"a+b")])

@@ -142,7 +142,7 @@ def test_changes_are_recorded_and_refusals_up_to_a_limit() -> None:
     ]
 
 
-def test_strangers_cannot_fill_the_room_of_deletes_and_changes(store: Audited) -> None:
+def test_anonymous_clients_cannot_fill_the_space_of_deletes_and_changes(store: Audited) -> None:
     client, links = store.connect(), [store.cluster.link("n1", each) for each in ("n2", "n3")]
     for link in links:
         link.hang = True
@@ -158,7 +158,7 @@ def test_strangers_cannot_fill_the_room_of_deletes_and_changes(store: Audited) -
     ]
 
 
-def test_the_answer_names_the_nodes_whose_entries_are_missing() -> None:
+def test_the_response_names_the_nodes_whose_entries_are_missing() -> None:
     store = Audited()
     store.cluster.link("n1", "n2").hang = True
     assert [each["node"] for each in store.search()["silent"]] == ["n2"]
@@ -194,7 +194,7 @@ def test_a_log_that_fails_stops_no_delete_and_is_a_problem(monkeypatch: pytest.M
 @pytest.mark.parametrize(
     "query", ["since=soon", "until=12:00", "start_after=1", "only=x", "limit=0"]
 )
-def test_a_wrong_parameter_is_refused(store: Audited, query: str) -> None:
+def test_a_wrong_parameter_is_rejected(store: Audited, query: str) -> None:
     assert store.ask("GET", f"/v1/audit?{query}", headers=AS_ADMIN, port=API_PORT).status == 400
 
 

@@ -59,7 +59,7 @@ def test_a_file_is_found_by_its_name_its_folders_and_the_end_of_its_bucket() -> 
     assert numbers(log, file="b/") == [6, 5, 3, 2, 1]
 
 
-def test_the_log_keeps_to_its_room_and_a_flood_pushes_out_only_its_own_kind() -> None:
+def test_the_log_keeps_to_its_space_and_a_flood_pushes_out_only_its_own_kind() -> None:
     folder = MemoryFolder()
     log = Segments(folder, LIMIT)
     log.append([entry(1)])
@@ -70,7 +70,7 @@ def test_the_log_keeps_to_its_room_and_a_flood_pushes_out_only_its_own_kind() ->
     assert numbers(log, kinds=("delete",)) == list(range(5999, log.beginnings()["delete"] - 1, -1))
 
 
-def test_the_first_process_finds_the_entries_of_all_and_they_share_the_room() -> None:
+def test_the_first_process_finds_the_entries_of_all_and_they_share_the_space() -> None:
     folder = MemoryFolder()
     first, second = (Segments(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
     first.append([entry(1), entry(2)])

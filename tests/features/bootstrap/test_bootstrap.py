@@ -99,7 +99,7 @@ def test_a_former_bootstrap_key_is_reported_until_it_is_rotated() -> None:
     assert codes(cluster, "n1") == []
 
 
-def test_a_name_with_a_policy_is_refused_unless_the_bucket_exists() -> None:
+def test_a_name_with_a_policy_is_rejected_unless_the_bucket_exists() -> None:
     cluster, name = GossipCluster(serves=True), "photos:public"
     node = cluster.start("n1", "n1", bootstrap={"buckets": [name]})
     cluster.until(lambda: name in str(node.self_check.why_not_ready()), "it is refused")
@@ -140,7 +140,7 @@ def test_the_secret_may_be_in_a_file(tmp_path: Path) -> None:
         ({"BUCKETS": "photos/2027"}, "without slashes"),
     ],
 )
-def test_a_section_that_cannot_work_is_refused(tmp_path: Path, given: Any, says: str) -> None:
+def test_a_section_that_cannot_work_is_rejected(tmp_path: Path, given: Any, says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         configure(tmp_path, **given)
 

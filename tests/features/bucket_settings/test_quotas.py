@@ -11,7 +11,7 @@ from dynamo.kernel.model.formats.versions import VERSIONING
 from tests.support.cluster import Body, TestCluster
 
 
-def test_a_full_bucket_refuses_files_until_there_is_room_again() -> None:
+def test_a_full_bucket_rejects_files_until_there_is_space_again() -> None:
     cluster = TestCluster(3)
     limited = BucketProperties(max_bytes=100)
     cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", limited))
@@ -27,7 +27,7 @@ def test_a_full_bucket_refuses_files_until_there_is_room_again() -> None:
     cluster.put("n3", "c", bytes(60))
 
 
-def test_a_file_makes_room_for_its_successor_unless_its_versions_are_kept() -> None:
+def test_a_file_makes_space_for_its_successor_unless_its_versions_are_kept() -> None:
     cluster = TestCluster(3, max_bytes=100, conflicts="latest")
     cluster.put("n1", "k", bytes(90))
     cluster.pass_time(FRESH_S)

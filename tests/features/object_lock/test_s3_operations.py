@@ -50,7 +50,7 @@ def test_a_lock_keeps_versions_from_being_deleted(store: Store) -> None:
     assert store.ask("DELETE", f"{bucket}/k").status == 204
 
 
-def test_of_allowing_locks_and_suspending_versioning_at_once_one_is_refused(store: Store) -> None:
+def test_of_allowing_locks_and_suspending_versioning_at_once_one_is_rejected(store: Store) -> None:
     bucket = store.bucket()
     suspended = store.s3.begin_sending(request_of("PUT", f"{bucket}?versioning", SUSPENDED))
     allowed = store.ask("PUT", f"{bucket}?object-lock", lock_of("<Days>1</Days>"), at="n2")

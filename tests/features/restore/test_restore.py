@@ -201,7 +201,7 @@ def test_a_restored_file_gets_the_lock_that_the_bucket_gives_new_files():
     assert box.refusal("PUT", "/settings", {"versioning": "paused"}) == (400, "bad_settings")
 
 
-def test_a_restore_needs_the_rights_to_read_and_to_write_and_settings_need_an_owner():
+def test_a_restore_needs_the_permissions_to_read_and_to_write_and_settings_need_an_owner():
     box, keys = Box(**WITH_KEYS), {}
     for name, rights in {
         "all": [("read", None), ("write", None)],

@@ -16,7 +16,7 @@ from twisted.internet.protocol import ClientFactory
 from twisted.internet.testing import AccumulatingProtocol
 
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.rules.signature_v2 import sign_old
+from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.http.request import Request
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.http import multipart
@@ -241,7 +241,7 @@ def test_a_bucket_can_be_opened_to_single_users(users: Users) -> None:
         ({}, b"<AccessControlPolicy/>", (400, "MalformedACLError")),
     ],
 )
-def test_faulty_acls_are_refused(
+def test_faulty_acls_are_rejected(
     users: Users, headers: dict[str, str], body: bytes, error: tuple[int, str]
 ) -> None:
     bucket = users.make_bucket()
@@ -359,7 +359,7 @@ def test_a_key_that_may_only_write_cannot_publish(users: Users) -> None:
     assert users.ask("alt", "PUT", f"{bucket}/k", b"1", public).error == (403, "AccessDenied")
 
 
-def test_a_key_with_a_right_for_a_prefix_finds_its_unfinished_uploads(users: Users) -> None:
+def test_a_key_with_a_grant_for_a_prefix_finds_its_unfinished_uploads(users: Users) -> None:
     bucket = users.make_bucket()
     right = f"/v1/buckets{bucket}/keys/{users.keys['alt']['id']}"
     given = b'{"right": "write", "prefix": "alt/"}'
@@ -458,7 +458,7 @@ def test_conditions_about_clients(users: Users, key: str, value: str, readers: s
     assert users.can("GET", f"{bucket}/a") == readers
 
 
-def test_a_policy_that_is_not_understood_is_refused(users: Users) -> None:
+def test_a_policy_that_is_not_understood_is_rejected(users: Users) -> None:
     bucket = users.make_bucket()
     each = {"Effect": "Allow", "Action": "s3:*", "Resource": f"arn:aws:s3:::{bucket[1:]}"}
     for document in (
@@ -470,13 +470,13 @@ def test_a_policy_that_is_not_understood_is_refused(users: Users) -> None:
         assert answer.error == (400, "MalformedPolicy")
 
 
-def test_a_refusal_can_name_what_no_answer_can_contain(users: Users) -> None:
+def test_a_refusal_can_name_what_no_response_can_contain(users: Users) -> None:
     policy = rb'{"\ud800": "half of a character"}'
     answer = users.ask("main", "PUT", f"{users.make_bucket()}?policy", policy)
     assert (answer.error, (answer.text("Message") or "")[-2:]) == ((400, "MalformedPolicy"), "?.")
 
 
-def test_a_public_access_block_refuses_to_open_the_bucket(users: Users) -> None:
+def test_a_public_access_block_rejects_to_open_the_bucket(users: Users) -> None:
     bucket = users.make_bucket()
     assert users.ask("main", "GET", f"{bucket}?publicAccessBlock").status == 404
     options = "".join(f"<{name}>true</{name}>" for name in ("BlockPublicAcls", "BlockPublicPolicy"))
@@ -646,7 +646,7 @@ def test_a_form_honours_a_digest_and_a_condition_in_its_fields(users: Users) -> 
         assert users.ask("main", "POST", bucket, body, {"Content-Type": kind}).error == error
 
 
-def test_a_form_chooses_its_answer(users: Users) -> None:
+def test_a_form_chooses_its_response(users: Users) -> None:
     bucket = users.make_bucket(x_amz_acl="public-read-write")
     form = FormOf(users, bucket)
     form.fields.clear()
@@ -660,11 +660,11 @@ def test_a_form_chooses_its_answer(users: Users) -> None:
     )
 
 
-def test_an_old_link_cannot_be_turned_into_one_for_another_operation(users: Users) -> None:
+def test_an_old_presigned_url_cannot_be_turned_into_one_for_another_operation(users: Users) -> None:
     """boto3 makes such links. Their signature covers only some parameters."""
     bucket, key = users.make_bucket(), users.keys["main"]
     ends = int(users.s3.cluster.wall() + 60)
-    signature = sign_old(key["secret"], f"PUT\n\n\n{ends}\n{bucket}/k".encode())
+    signature = sign_v2(key["secret"], f"PUT\n\n\n{ends}\n{bucket}/k".encode())
     query = {"AWSAccessKeyId": key["id"], "Expires": ends, "Signature": signature}
     link = f"{bucket}/k?{urlencode(query)}"
     assert users.ask("", "PUT", link, b"x").status == 200
@@ -680,6 +680,6 @@ def test_an_old_signature_counts_only_on_the_s3_port(users: Users) -> None:
     assert users.ask("main", "PUT", f"{bucket}/k", b"1").status == 200
     ends = int(users.s3.cluster.wall() + 60)
     for path, port, status in ((f"{bucket}/k", S3_PORT, 200), (f"/file{bucket}/k", API_PORT, 401)):
-        signature = sign_old(key["secret"], f"GET\n\n\n{ends}\n{path}".encode())
+        signature = sign_v2(key["secret"], f"GET\n\n\n{ends}\n{path}".encode())
         query = {"AWSAccessKeyId": key["id"], "Expires": ends, "Signature": signature}
         assert users.ask("", "GET", f"{path}?{urlencode(query)}", port=port).status == status

@@ -168,7 +168,7 @@ def test_a_client_that_waits_for_events_gets_no_listing(node: Node) -> None:
         ("/k?retention", "Retention", "<EventHold>ON</EventHold>"),
     ],
 )
-def test_protection_that_is_not_known_is_refused(
+def test_protection_that_is_not_known_is_rejected(
     node: Node, path: str, root: str, content: str
 ) -> None:
     bucket = node.make(headers=LOCKED)

@@ -93,7 +93,7 @@ def test_of_many_clients_that_create_a_file_one_wins(s3, bucket):
     assert s3.get("race", bucket).body == b"%d" % statuses.index(200)
 
 
-def test_a_repeated_request_gets_the_answer_of_its_first_try(s3, bucket):
+def test_a_repeated_request_gets_the_response_of_its_first_attempt(s3, bucket):
     path, won = f"/{bucket}/again", {**ABSENT, "amz-sdk-invocation-id": "won"}
     lost = {**ABSENT, "amz-sdk-invocation-id": "lost"}
     first = s3.ask("PUT", path, b"a", won)
@@ -107,7 +107,7 @@ def test_a_repeated_request_gets_the_answer_of_its_first_try(s3, bucket):
     assert s3.get("again", bucket).status == 404
 
 
-def test_a_retry_gets_no_412_if_its_first_try_may_be_forgotten(s3, bucket, monkeypatch):
+def test_a_retry_gets_no_412_if_its_first_attempt_may_be_forgotten(s3, bucket, monkeypatch):
     for module in (record, writer):
         monkeypatch.setattr(module, "REPLACED_IF_DECIDED_MAX", 32)
     path, mine = f"/{bucket}/busy", {**ABSENT, "amz-sdk-invocation-id": "mine"}

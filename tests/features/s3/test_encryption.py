@@ -94,7 +94,7 @@ def test_malformed_demands_for_encryption_store_nothing(
     assert s3.get("malformed").status == 404
 
 
-def test_a_customer_key_is_refused_where_others_could_read_it() -> None:
+def test_a_customer_key_is_rejected_where_others_could_read_it() -> None:
     remote = S3Cluster(2, client_ip="10.1.0.1")
     remote.make_bucket()
     answer = remote.ask("PUT", f"/{BUCKET}/k", SMALL, MINE)
@@ -211,7 +211,7 @@ def test_a_bucket_can_block_customer_keys(s3: S3Cluster) -> None:
     assert s3.ask("PUT", "/blocks?encryption", rule.format("AES256").encode()).status == 400
 
 
-def test_files_with_a_customer_key_are_refused_by_other_apis(s3: S3Cluster) -> None:
+def test_files_with_a_customer_key_are_rejected_by_other_apis(s3: S3Cluster) -> None:
     for key, body in (("small", SMALL), ("large", LARGE)):
         assert s3.ask("PUT", f"/{BUCKET}/{key}", body, MINE).status == 200
         answer = s3.ask("GET", V1 + key, port=API_PORT)

@@ -156,7 +156,7 @@ def test_owners_are_shown_on_demand(s3: S3Cluster) -> None:
 
 
 @pytest.mark.parametrize("token", ["!", "AAAA%FF", "w7w"])
-def test_a_false_token_is_refused(s3: S3Cluster, token: str) -> None:
+def test_a_false_token_is_rejected(s3: S3Cluster, token: str) -> None:
     answer = s3.ask("GET", f"{BOX}?list-type=2&continuation-token={token}")
     assert answer.error == (400, "InvalidArgument")
 

@@ -210,7 +210,7 @@ def test_reads_and_copies_obey_their_conditions(
     assert copied.status == (412 if status == 304 else status)
 
 
-def test_headers_of_the_answer_can_be_chosen(s3: S3Cluster) -> None:
+def test_headers_of_the_response_can_be_chosen(s3: S3Cluster) -> None:
     s3.put("chosen", BODY, Cache_Control="kept", Content_Encoding="gzip")
     asked = {
         "cache-control": "no-cache",
@@ -277,7 +277,7 @@ def test_a_copy_can_get_another_checksum(s3: S3Cluster) -> None:
         (f"{BUCKET}/copy", {"x_amz_metadata_directive": "MOVE"}, (400, "InvalidArgument")),
     ],
 )
-def test_an_impossible_copy_is_refused(
+def test_an_impossible_copy_is_rejected(
     s3: S3Cluster, source: str, headers: dict[str, str], error: tuple[int, str]
 ) -> None:
     s3.put("copy", BODY)
@@ -329,7 +329,7 @@ def test_attributes_of_an_object_in_parts_come_in_pages(s3: S3Cluster) -> None:
         ("absent", "ETag", (404, "NoSuchKey")),
     ],
 )
-def test_a_wrong_question_about_attributes_is_refused(
+def test_a_wrong_question_about_attributes_is_rejected(
     s3: S3Cluster, key: str, wanted: str | None, error: tuple[int, str]
 ) -> None:
     s3.put("plain", BODY)
@@ -381,7 +381,7 @@ def test_many_objects_are_deleted_at_once(s3: S3Cluster) -> None:
     ],
     ids=["nothing", "no XML", "no key", "other XML", "too many", "digest"],
 )
-def test_a_wrong_bulk_delete_is_refused(
+def test_a_wrong_bulk_delete_is_rejected(
     s3: S3Cluster, body: str, headers: dict[str, str], error: str
 ) -> None:
     assert delete_many(s3, body, **headers).error == (400, error)
@@ -438,7 +438,7 @@ def test_a_bucket_can_have_any_name_that_aws_allows(s3: S3Cluster, name: str) ->
         "%C3%A4%C3%B6",
     ],
 )
-def test_other_names_for_buckets_are_refused(s3: S3Cluster, name: str) -> None:
+def test_other_names_for_buckets_are_rejected(s3: S3Cluster, name: str) -> None:
     assert s3.ask("PUT", f"/{name}").error == (400, "InvalidBucketName")
     assert s3.ask("GET", f"/{name}").error == (404, "NoSuchBucket")
 

@@ -136,7 +136,7 @@ def test_a_refusal_comes_instead_of_the_invitation_to_send_the_body() -> None:
             assert client.responses()[0].status == 200
 
 
-def test_a_length_that_no_body_has_is_refused(s3: S3Cluster) -> None:
+def test_a_length_that_no_body_has_is_rejected(s3: S3Cluster) -> None:
     for length in ("9" * 5000, "-1"):
         headers = {"Content-Encoding": "aws-chunked", "x-amz-decoded-content-length": length}
         answer = s3.ask("PUT", f"/{BUCKET}/endless", b"", headers)
@@ -346,7 +346,7 @@ def test_a_bulk_delete_that_may_work_later_is_tried_again(
     ],
     ids=str,
 )
-def test_what_is_not_supported_is_refused_and_changes_nothing(
+def test_what_is_not_supported_is_rejected_and_changes_nothing(
     s3: S3Cluster, method: str, query: str, headers: dict[str, str]
 ) -> None:
     s3.put("kept", OLD)
@@ -430,7 +430,7 @@ def test_errors_are_xml(s3: S3Cluster) -> None:
         ("lines=0-1", 200, b"01234"),
     ],
 )
-def test_a_range_returns_its_bytes_or_is_refused(
+def test_a_range_returns_its_bytes_or_is_rejected(
     s3: S3Cluster, asked: str, status: int, body: bytes | None
 ) -> None:
     s3.put("range", b"01234")
@@ -487,14 +487,14 @@ def test_the_path_is_signed_as_it_was_sent(signed: Signed, key: str) -> None:
     assert signed.ask("GET", path).body == key.encode()
 
 
-def test_links_work_however_their_query_is_encoded(signed: Signed) -> None:
+def test_presigned_urls_work_however_their_query_is_encoded(signed: Signed) -> None:
     assert signed.ask("PUT", f"/{BUCKET}/link", b"linked").status == 200
     link = signed.link("GET", f"/{BUCKET}/link")
     for sent in (link, link.replace("%2F", "/")):
         assert signed.send("GET", sent, b"", {}).body == b"linked"
 
 
-def test_only_signed_requests_choose_headers_of_the_answer(signed: Signed) -> None:
+def test_only_signed_requests_choose_headers_of_the_response(signed: Signed) -> None:
     assert signed.ask("PUT", f"/{BUCKET}/shown", b"<p>").status == 200
     path = f"/{BUCKET}/shown?response-content-type=text%2Fhtml"
     assert signed.ask("GET", path).headers["content-type"] == "text/html"
@@ -553,7 +553,7 @@ def test_a_body_must_be_the_one_that_was_signed(signed: Signed) -> None:
     assert answer.error == (400, "XAmzContentSHA256Mismatch")
 
 
-def test_a_checksum_in_a_link_is_not_compared_with_the_body(signed: Signed) -> None:
+def test_a_checksum_in_a_presigned_url_is_not_compared_with_the_body(signed: Signed) -> None:
     """Some clients sign the checksum of an empty body into each link for an upload."""
     path = f"/{BUCKET}/uploaded"
     link = signed.link("PUT", path, x_amz_checksum_crc32="AAAAAA==", x_id="PutObject")

@@ -78,7 +78,7 @@ def test_objects_and_versions_can_be_deleted_if_all_disks_are_full() -> None:
         assert s3.ask("GET", path, at="n2").status == 404
 
 
-def test_deleting_many_objects_fails_if_no_disk_has_room_for_the_markers() -> None:
+def test_deleting_many_objects_fails_if_no_disk_has_space_for_the_markers() -> None:
     """Many clients do not look for errors in an answer with status 200."""
     s3 = S3Cluster(3)
     s3.make_bucket("box")
@@ -91,7 +91,7 @@ def test_deleting_many_objects_fails_if_no_disk_has_room_for_the_markers() -> No
     assert s3.ask("POST", "/box?delete", body, digest).error == (507, "SlowDown")
 
 
-def test_a_wrong_version_is_refused(store: Store) -> None:
+def test_a_wrong_version_is_rejected(store: Store) -> None:
     path = f"{store.bucket()}/k"
     store.put(path)
     for version_id, error in (

@@ -10,7 +10,7 @@ from dynamo.features.s3.xml import parse
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-be"])
-def test_entities_are_refused_in_every_encoding(encoding: str) -> None:
+def test_entities_are_rejected_in_every_encoding(encoding: str) -> None:
     """A few of them could expand to any size."""
     text = (
         '<?xml version="1.0" encoding="%s"?><!DOCTYPE a [<!ENTITY a "aaa">]><Tagging>&a;</Tagging>'
@@ -20,7 +20,7 @@ def test_entities_are_refused_in_every_encoding(encoding: str) -> None:
 
 
 @pytest.mark.parametrize("content", [b"<a/>" * 60_000, b"<a " + b"a='' " * 60_000 + b"/>"])
-def test_a_body_with_too_many_elements_is_refused(content: bytes) -> None:
+def test_a_body_with_too_many_elements_is_rejected(content: bytes) -> None:
     with pytest.raises(S3Error, match="too many elements"):
         parse(b"<Tagging>%b</Tagging>" % content, "Tagging")
 

@@ -204,7 +204,7 @@ def test_a_secret_that_a_node_had_before_its_exclusion_is_replaced(
     cluster.put("k", "1", at="n2", context=context)
 
 
-def test_exclusion_is_refused_while_a_recipient_runs_an_older_release(
+def test_exclusion_is_rejected_while_a_recipient_runs_an_older_release(
     cluster: Rotating, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.kill("n3")

@@ -33,6 +33,6 @@ def test_stored_tags_are_read_back_in_order(tags: dict[str, str]) -> None:
         [(str(i), "") for i in range(11)],
     ],
 )
-def test_bad_tags_are_refused(tags: list[tuple[str, str]]) -> None:
+def test_bad_tags_are_rejected(tags: list[tuple[str, str]]) -> None:
     with pytest.raises(InvalidTags):
         encode_tags(tags)

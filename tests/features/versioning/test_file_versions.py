@@ -141,7 +141,9 @@ def test_a_repeated_write_makes_one_version(late: bool) -> None:
     assert bucket.content("k") == b"other"
 
 
-def test_a_quick_first_try_whose_client_has_gone_is_compared_with_the_retry(monkeypatch) -> None:
+def test_a_quick_first_attempt_whose_client_has_gone_is_compared_with_the_retry(
+    monkeypatch,
+) -> None:
     bucket, arrived = VersionedBucket(), Deferred()
     cluster, write = bucket.cluster, WriteCoordinator.write
 
@@ -181,7 +183,7 @@ def test_a_repeated_write_does_not_bring_back_a_version_that_was_deleted(how: st
     assert bucket.page().versions == ()
 
 
-def test_tries_that_do_not_know_of_each_other_keep_the_versions_that_they_named() -> None:
+def test_attempts_that_do_not_know_of_each_other_keep_the_versions_that_they_named() -> None:
     """They run at the same moment, or a node falls asleep in the middle of one."""
     bucket = VersionedBucket()
     tries = [begin_try(bucket, at) for at in ("n1", "n3")]
@@ -192,7 +194,7 @@ def test_tries_that_do_not_know_of_each_other_keep_the_versions_that_they_named(
 
 @pytest.mark.parametrize("at", ["n1", "n2", "n3"])
 @pytest.mark.parametrize("size", [256, 257, 70_000])
-def test_notes_are_stored_whichever_node_takes_them(size: int, at: str) -> None:
+def test_attributes_are_stored_whichever_node_takes_them(size: int, at: str) -> None:
     """The content may lie apart from the record."""
     bucket = VersionedBucket()
     version_id = bucket.put("k", bytes(size), at="n2")
@@ -239,7 +241,7 @@ def test_large_files_and_long_names_have_versions_too() -> None:
     assert bucket.files() == [key]
 
 
-def test_notes_of_each_version_can_change() -> None:
+def test_attributes_of_each_version_can_change() -> None:
     bucket = VersionedBucket()
     first, second = bucket.put("k", b"1"), bucket.put("k", b"2" * 100_000)
     for version_id, text in ((first, "a"), ("", "b"), (first, "c")):
@@ -266,7 +268,7 @@ HISTORIES = st.lists(
 
 
 @pytest.mark.parametrize("versioning", ["", "Enabled"])
-def test_notes_of_a_file_with_very_many_chunks_can_change(versioning: str) -> None:
+def test_attributes_of_a_file_with_very_many_chunks_can_change(versioning: str) -> None:
     """The nodes need longer to ask each other for the chunks than a read stays recent."""
     bucket = VersionedBucket(versioning=versioning)
     bucket.put("chunk", b"x" * CHUNK_BYTES)

@@ -193,7 +193,7 @@ def test_a_site_cannot_take_the_name_of_the_node(site: Site) -> None:
     ],
     ids=range(7),
 )
-def test_a_configuration_that_cannot_work_is_refused(site: Site, inner: str) -> None:
+def test_a_configuration_that_cannot_work_is_rejected(site: Site, inner: str) -> None:
     assert site.own("PUT", "?website=", configuration(inner)).status == 400
     assert site.visit("/").status == 200
 

@@ -155,7 +155,7 @@ def test_only_what_the_client_may_read_comes_and_the_rest_is_named(users: Users)
         }
 
 
-def test_a_link_opens_its_folder_and_no_other(users: Users) -> None:
+def test_a_presigned_url_opens_its_folder_and_no_other(users: Users) -> None:
     folder = Folder(users, {"a b/1": b"x", "a b/2": b"y", "c/3": b"z"})
     told = users.ask("main", "GET", f"{folder.path}/link?prefix=a%20b/", port=API_PORT)
     url, form = json.loads(told.body)["url"], form_of(["2"]).encode()
@@ -214,7 +214,7 @@ def test_no_further_file_comes_after_the_end_of_the_key_or_the_bucket(
     assert (client.wire.aborted, b"the last file" in client.wire.value()) == (True, False)
 
 
-def test_too_many_downloads_are_refused_until_one_ends(users: Users, monkeypatch) -> None:
+def test_too_many_downloads_are_rejected_until_one_ends(users: Users, monkeypatch) -> None:
     monkeypatch.setattr(api, "ZIPS_MAX", 1)
     folder = Folder(users, {"a": LARGE})
     client = folder.begin()
@@ -223,7 +223,7 @@ def test_too_many_downloads_are_refused_until_one_ends(users: Users, monkeypatch
     assert folder.ask().status == 200
 
 
-def test_spooled_bytes_wait_on_disk_and_give_their_room_back(tmp_path: Path) -> None:
+def test_spooled_bytes_wait_on_disk_and_give_their_space_back(tmp_path: Path) -> None:
     spool, got = Spool(tmp_path, run_here, os.urandom), list[bytes]()
     pieces = [
         bytes([number]) * (SLOT_BYTES // 2) for number in range(2 * spooled_bytes.IN_MEMORY_MAX + 3)

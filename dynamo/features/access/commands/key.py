@@ -41,7 +41,7 @@ RIGHTS = {
 }
 
 
-def with_rights(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_grant_options(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Add the --read, --write and --owner options to a command."""
     for right, text in reversed(RIGHTS.items()):
         verb = click.option(
@@ -90,7 +90,7 @@ def _read_end(text: str, now: float) -> str:
 
 @command.command("make")
 @click.argument("name")
-@with_rights
+@with_grant_options
 @click.option("--create-buckets", is_flag=True, help="Allow the key to create and own buckets.")
 @click.option("--expires", metavar="TIME", help="Expiry of the key, such as 90d or 2027-01-31.")
 @click.option("--email", default="", help="Email address that identifies the key in S3 ACLs.")
@@ -109,7 +109,7 @@ def make(
 ) -> None:
     """Create an access key and print it. NAME is a display name."""
     end = None if expires is None else _read_end(expires, session.timing.wall())
-    client, wanted = session.client(), list(_read_rights(rights))
+    client, wanted = session.client(), list(_read_grants(rights))
     _check_new(client, name, key_id, [place for place, _ in wanted])
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
     more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
@@ -217,11 +217,11 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
 
 @command.command("allow")
 @click.argument("key")
-@with_rights
+@with_grant_options
 @with_cluster
 def allow(session: Session, key: str, **rights: tuple[str]) -> None:
     """Grant permissions to a key. KEY is its name or its id."""
-    wanted = list(_read_rights(rights))
+    wanted = list(_read_grants(rights))
     if not wanted:
         raise click.UsageError("Specify a permission, such as --read photos.")
     client = session.client()
@@ -244,7 +244,7 @@ def disallow(session: Session, key: str, place: str) -> None:
     client, where = session.client(), read_path(place)
     query = {"prefix": where.key} if where.key else None
     key_id = find_key(client, key)["id"]
-    client.ask("DELETE", _path_of_rights(client, where.bucket, key_id), query)
+    client.ask("DELETE", _grants_path(client, where.bucket, key_id), query)
     # Show the remaining grants: a mistyped prefix removes nothing, and a bucket's creator stays its
     # owner.
     now = find_key(client, key_id)
@@ -312,7 +312,7 @@ def _summarize(key: Json) -> str:
     return ", ".join((*describe_grants(key), *policies)) or "none"
 
 
-def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
+def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
     """Yield a (path, permission) pair for each --read, --write and --owner option."""
     for right, places in rights.items():
         for text in places:
@@ -326,11 +326,11 @@ def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
 
 def _allow(client: NodeClient, key_id: str, rights: Iterable[tuple[StoredPath, str]]) -> None:
     for place, right in rights:
-        path = _path_of_rights(client, place.bucket, key_id)
+        path = _grants_path(client, place.bucket, key_id)
         client.ask("PUT", path, body={"right": right, "prefix": place.key or None})
 
 
-def _path_of_rights(client: NodeClient, bucket: str, key_id: str) -> str:
+def _grants_path(client: NodeClient, bucket: str, key_id: str) -> str:
     path = f"/v1/buckets/{quoted(bucket)}"
     if bucket == ALL and client.ask("GET", path, accept=(404,)).status == 404:
         return f"/v1/keys/{quoted(key_id)}/rights"

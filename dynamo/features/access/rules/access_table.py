@@ -70,7 +70,7 @@ class AccessTable:
             if held:
                 self._rights[place] = held
 
-    def has_right(self, key_id: str | None, bucket: Bucket, action: Action, key: str = "") -> bool:
+    def allows(self, key_id: str | None, bucket: Bucket, action: Action, key: str = "") -> bool:
         """Return True if ownership or a grant allows `action` on the file or prefix `key`."""
         if key_id is None:
             return False
@@ -92,7 +92,7 @@ class AccessTable:
         """Return True if the bucket's `public` property allows the action anonymously."""
         return bucket.properties.public in _PUBLIC.get(action, ())
 
-    def has_any_right(self, key_id: str, bucket: Bucket) -> bool:
+    def has_any_grant(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if an access key owns the bucket or has any grant in it."""
         return key_id == self.owner_of(bucket) or bool(self._held(key_id, bucket))
 

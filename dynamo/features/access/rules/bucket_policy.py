@@ -275,7 +275,7 @@ def parse_identity_statement(
 def _read_statements(text: str) -> tuple[list[dict[str, Any]], bool]:
     """Return a policy's statements, and whether its Version supports variables."""
     document = parse_document(text)
-    _refuse_others(document, ("Version", "Id", "Statement"))
+    _reject_unknown(document, ("Version", "Id", "Statement"))
     version = document.get("Version", _VERSIONS[1])
     if version not in _VERSIONS:
         raise PolicyError(f"The policy must have the Version {_VERSIONS[0]}.")
@@ -292,7 +292,9 @@ def _statement(
     with_variables: bool,
 ) -> Statement:
     lists = ("Principal", "Action", "Resource")
-    _refuse_others(found, ("Sid", "Effect", "Condition", *lists, *(f"Not{name}" for name in lists)))
+    _reject_unknown(
+        found, ("Sid", "Effect", "Condition", *lists, *(f"Not{name}" for name in lists))
+    )
     if found.get("Effect") not in ("Allow", "Deny"):
         raise PolicyError("The Effect of a statement must be Allow or Deny.")
     return Statement(
@@ -318,7 +320,7 @@ def _principals(value: Any) -> Iterable[str]:
         return (EVERYBODY,)
     if not isinstance(value, dict) or not value:
         raise PolicyError('The Principal must be "*" or {"AWS": …}.')
-    _refuse_others(value, ("AWS", "CanonicalUser", "Service", "Federated"))
+    _reject_unknown(value, ("AWS", "CanonicalUser", "Service", "Federated"))
     return [
         _principal(item) if kind in ("AWS", "CanonicalUser") else _outsider(kind, item)
         for kind in value
@@ -387,7 +389,7 @@ def _require_resource(actions: Choice, resources: Choice) -> None:
             )
 
 
-def _refuse_others(found: Mapping[str, Any], known: Iterable[str]) -> None:
+def _reject_unknown(found: Mapping[str, Any], known: Iterable[str]) -> None:
     """Reject unknown policy elements, because they could not be enforced."""
     others = sorted(found.keys() - set(known))
     if others:

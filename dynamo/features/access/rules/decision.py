@@ -86,7 +86,7 @@ def decide(table: AccessTable, access: Access) -> Decision:
     """Return whether a request is allowed, and why."""
     if special := _SPECIAL.get(access.action):
         return special(table, access)
-    own = _ask_key(table, access)
+    own = _evaluate_key_policy(table, access)
     if own.verdict == "deny":
         return _decision(own)
     if not access.bucket.is_there:
@@ -107,7 +107,7 @@ def _decide_without_bucket(table: AccessTable, access: Access, own: PolicyResult
     """Decide whether the client may learn that a bucket is missing, or configure a new one."""
     if own is not SILENT:
         return _decision(own)
-    if table.has_right(access.key_id, access.bucket, ACTIONS[access.action].need, access.key):
+    if table.allows(access.key_id, access.bucket, ACTIONS[access.action].need, access.key):
         return _BY_GRANT
     if policy_of(table, access.key_id) is None:
         return _ANY_KEY if access.key_id or access.operation else _NO_PERMISSION
@@ -118,10 +118,10 @@ def _decide_in_bucket(table: AccessTable, access: Access, own: PolicyResult) -> 
     action, bucket, key_id = ACTIONS[access.action], access.bucket, access.key_id
     rules = rules_of(bucket)
     if not rules.is_readable:
-        if table.has_right(key_id, bucket, "configure"):
+        if table.allows(key_id, bucket, "configure"):
             return _BY_GRANT
         return Decision(False, "the bucket's settings, which this release cannot read")
-    has_grant = table.has_right(key_id, bucket, action.need, access.key)
+    has_grant = table.allows(key_id, bucket, action.need, access.key)
     statement = None if rules.policy is None else rules.policy.find(_question(access, "one"))
     is_exempt = has_grant and access.action in _OF_POLICIES
     if statement is not None and statement.effect == "deny" and not is_exempt:
@@ -170,7 +170,7 @@ def _connect(table: AccessTable, access: Access) -> Decision:
 
 
 def _create_bucket(table: AccessTable, access: Access) -> Decision:
-    own = _ask_key(table, access)
+    own = _evaluate_key_policy(table, access)
     if own is SILENT and owns_new_buckets(table, access.key_id):
         return Decision(True, "the key's permission to create buckets")
     return _decision(own)
@@ -178,13 +178,13 @@ def _create_bucket(table: AccessTable, access: Access) -> Decision:
 
 def _find_name_taken(table: AccessTable, access: Access) -> Decision:
     """Decide whether a request to create a bucket may learn that it exists."""
-    own = _ask_key(table, replace(access, action="CreateBucket"))
+    own = _evaluate_key_policy(table, replace(access, action="CreateBucket"))
     return _ANY_KEY if own is SILENT and not is_imported(table, access.key_id) else _decision(own)
 
 
 def _list_buckets(table: AccessTable, access: Access) -> Decision:
     """Authorize ListBuckets. `SeeBucket` then filters the result."""
-    own = _ask_key(table, access)
+    own = _evaluate_key_policy(table, access)
     is_default = own is SILENT and access.key_id and not is_imported(table, access.key_id)
     return _ANY_KEY if is_default else _decision(own)
 
@@ -193,10 +193,12 @@ def _see_bucket(table: AccessTable, access: Access) -> Decision:
     """Decide whether a bucket appears in listings, and shows its properties."""
     key_id, bucket = access.key_id, access.bucket
     is_public = not access.operation and bucket.properties.public == "list"
-    has_grant = is_public or (key_id is not None and table.has_any_right(key_id, bucket))
+    has_grant = is_public or (key_id is not None and table.has_any_grant(key_id, bucket))
     if policy_of(table, key_id) is None:
         return _BY_GRANT if has_grant else _NO_PERMISSION
-    listed = _ask_key(table, replace(access, action="ListAllMyBuckets", bucket=Bucket("")))
+    listed = _evaluate_key_policy(
+        table, replace(access, action="ListAllMyBuckets", bucket=Bucket(""))
+    )
     if listed.verdict == "allow":
         return _decision(listed)
     top = {"s3:prefix": ("",), "s3:delimiter": ("/",)}
@@ -216,7 +218,7 @@ def _store_something(table: AccessTable, access: Access) -> Decision:
 
 def _allow_any(table: AccessTable, uses: list[Access], *, has_grant: bool) -> Decision:
     for use in uses:
-        own = _ask_key(table, use)
+        own = _evaluate_key_policy(table, use)
         if own.verdict == "allow":
             return _decision(own)
         if own is SILENT and has_grant:
@@ -239,7 +241,7 @@ def _force_delete(table: AccessTable, access: Access) -> Decision:
     if not found.is_allowed or policy_of(table, access.key_id) is None:
         return found
     if is_imported(table, access.key_id):
-        has_grant = table.has_right(access.key_id, access.bucket, "configure")
+        has_grant = table.allows(access.key_id, access.bucket, "configure")
         found = _allow_any(table, [access], has_grant=has_grant)
     for action in ("DeleteObject", "DeleteObjectVersion"):
         if found.is_allowed:
@@ -285,7 +287,7 @@ def is_guest_writer(table: AccessTable, bucket: Bucket, key_id: str | None, key:
 
     For such a client, `Access.is_key_free` matters.
     """
-    if not bucket.properties.document(ACL) or table.has_right(key_id, bucket, "write", key):
+    if not bucket.properties.document(ACL) or table.allows(key_id, bucket, "write", key):
         return False
     rules = rules_of(bucket)
     return rules.has_acls and _is_allowed_by_acl(rules.acl, rules, ACTIONS["PutObject"], key_id)
@@ -297,14 +299,14 @@ def owner_of_upload(table: AccessTable, upload: Access) -> str | None:
     "" means an anonymous client: the bucket owner owns the upload, but the client may set its ACL.
     """
     bucket, key_id = upload.bucket, upload.key_id
-    if not rules_of(bucket).has_acls or table.has_right(key_id, bucket, "write", upload.key):
+    if not rules_of(bucket).has_acls or table.allows(key_id, bucket, "write", upload.key):
         return None
-    if is_imported(table, key_id) or _ask_key(table, upload).verdict == "allow":
+    if is_imported(table, key_id) or _evaluate_key_policy(table, upload).verdict == "allow":
         return None
     return key_id or ""
 
 
-def _ask_key(table: AccessTable, access: Access) -> PolicyResult:
+def _evaluate_key_policy(table: AccessTable, access: Access) -> PolicyResult:
     policy = policy_of(table, access.key_id)
     if policy is None:
         return SILENT

@@ -52,7 +52,7 @@ def evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
     try:
         if not policy.minio_user:
             return _evaluate(policy, question)
-        asked = minio_rules.adapt_question(question, policy.minio_user)
+        asked = minio_rules.adapt_request(question, policy.minio_user)
         found = _evaluate(policy, asked)
         if asked.action == "ListBucketVersions" and found.verdict != "allow":
             fallback = _evaluate(policy, attrs.evolve(asked, action="ListBucket"))

@@ -39,7 +39,7 @@ _SIGNED = frozenset(
 
 
 @attrs.frozen
-class OldSignature:
+class SignatureV2:
     key_id: str
     date: bytes
     """The Date header, or the Expires parameter of a presigned URL."""
@@ -51,7 +51,7 @@ class OldSignature:
     """Signing time in seconds since the epoch, or None if unknown."""
 
     def is_made_with(self, secret: str, line: RequestLine) -> bool:
-        made = (sign_old(secret, text) for text in self._texts(line))
+        made = (sign_v2(secret, text) for text in self._texts(line))
         return any(hmac.compare_digest(each, self.value) for each in made)
 
     def describe(self, line: RequestLine) -> dict[str, bytes]:
@@ -82,12 +82,12 @@ class OldSignature:
             yield b"\n".join((line.method, *about, self.date, amz + resource))
 
 
-def sign_old(secret: str, text: bytes) -> bytes:
+def sign_v2(secret: str, text: bytes) -> bytes:
     """Return the base64 HMAC-SHA1 signature of `text`."""
     return base64.b64encode(hmac.digest(secret.encode(), text, "sha1"))
 
 
-def read_old_signature(line: RequestLine, now: float) -> OldSignature | None:
+def read_signature_v2(line: RequestLine, now: float) -> SignatureV2 | None:
     """Parse a request's SigV2 signature, if any. Raise `AccessDenied` if malformed or expired."""
     scheme, _, given = line.fields.get(b"authorization", b"").partition(b" ")
     if scheme == b"AWS":
@@ -113,7 +113,7 @@ def _is_link(query: bytes) -> bool:
     return b"AWSAccessKeyId=" in query and b"Signature=" in query
 
 
-def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
+def _from_header(given: bytes, fields: Fields, now: float) -> SignatureV2:
     key_id, colon, value = given.rpartition(b":")
     if not colon or not key_id or not value:
         raise AccessDenied(
@@ -126,10 +126,10 @@ def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
     require_recent(made, now)
     # X-Amz-Date is signed among the other X-Amz-* headers instead.
     signed_date = b"" if b"x-amz-date" in fields else date
-    return OldSignature(decode_credential(key_id), signed_date, value, made=made)
+    return SignatureV2(decode_credential(key_id), signed_date, value, made=made)
 
 
-def _from_query(query: bytes, now: float) -> OldSignature:
+def _from_query(query: bytes, now: float) -> SignatureV2:
     given = {name: unquote_to_bytes(value) for name, _, value in split_query(query)}
     expires = given.get(b"Expires", b"")
     if not expires.isdigit() or len(expires) > 18:
@@ -137,4 +137,4 @@ def _from_query(query: bytes, now: float) -> OldSignature:
     if int(expires) < now:
         raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
     key_id = decode_credential(given.get(b"AWSAccessKeyId", b""))
-    return OldSignature(key_id, expires, given.get(b"Signature", b""), is_link=True)
+    return SignatureV2(key_id, expires, given.get(b"Signature", b""), is_link=True)

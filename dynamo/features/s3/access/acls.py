@@ -5,7 +5,7 @@ An object's ACL is stored with each version, unless only the bucket owner has ac
 
 from __future__ import annotations
 
-from dynamo.features.access.permissions import StoredRights, stored_rights
+from dynamo.features.access.permissions import ObjectPermissions, object_permissions
 from dynamo.features.access.rules.acl import Acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import (
     ACL,
@@ -21,7 +21,7 @@ from dynamo.features.s3.access.acl_format import (
     acl_of_headers,
     has_acl_headers,
 )
-from dynamo.features.s3.access.policies import check_ownership, refuse_grants
+from dynamo.features.s3.access.policies import check_ownership, reject_acl_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
@@ -78,7 +78,7 @@ def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[st
         found[OWNERSHIP] = check_ownership(ownership, "InvalidArgument")
     acl = acl_of_headers(call, owner, owner, store.users)
     if acl is not None and not acl.is_private:
-        refuse_grants(ownership == "BucketOwnerEnforced")
+        reject_acl_grants(ownership == "BucketOwnerEnforced")
         found[ACL] = encode_acl(acl)
     return found
 
@@ -114,7 +114,7 @@ def _require_no_block(rules: BucketRules, acl: Acl) -> None:
 @operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)
 async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
     found, version = await find_allowed(store, call)
-    rights, rules = stored_rights(version), rules_of(found.bucket)
+    rights, rules = object_permissions(version), rules_of(found.bucket)
     acl = None if rights is None or not rules.has_acls else rights.acl
     answer = acl_answer(acl or private_acl(found.bucket.properties.owner), store.users)
     answer.headers.extend(version_headers(found.version_id))
@@ -126,7 +126,7 @@ async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace an object's ACL without changing its owner."""
     found, version = await find_allowed(store, call)
     rules, bucket_owner = rules_of(found.bucket), found.bucket.properties.owner
-    rights = stored_rights(version)
+    rights = object_permissions(version)
     owner = bucket_owner if rights is None or rights.acl is None else rights.acl.owner
     acl = await _requested(store, call, owner, bucket_owner)
     _require_acls(rules, call, acl)
@@ -136,7 +136,7 @@ async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, version_headers(version_id))
 
 
-def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
+def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
     """Return the ACL attribute for an upload. Empty if only the bucket owner has access."""
     owner = call.access.owner_of_upload(call.bucket, call.key)
     if owner is None and (not has_acl_headers(call) or call.access.ignores_acl_headers):
@@ -159,7 +159,7 @@ def require_on_upload(call: S3Call, action: str) -> None:
     """Raise `AccessDenied` unless the client may perform `action` on the object being uploaded."""
     access = call.access
     is_own = access.owner_of_upload(call.bucket, call.key) is not None
-    access.require(action, call.bucket, call.key, StoredRights(None, {}, is_own))
+    access.require(action, call.bucket, call.key, ObjectPermissions(None, {}, is_own))
 
 
 def _encoded(acl: Acl, bucket_owner: str) -> str:

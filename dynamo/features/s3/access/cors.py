@@ -52,7 +52,7 @@ async def preflight(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, allowed)
 
 
-async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
+async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
     """Add CORS response headers if a bucket rule matches the request.
 
     With open access, also reject other cross-origin writes: a malicious page could otherwise use a

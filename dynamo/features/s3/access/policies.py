@@ -154,7 +154,7 @@ async def put_ownership(store: S3Store, call: S3Call) -> Answer:
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if wanted == "BucketOwnerEnforced":
-            refuse_grants(not rules_with(call.bucket, properties).acl.is_private)
+            reject_acl_grants(not rules_with(call.bucket, properties).acl.is_private)
         return {OWNERSHIP: wanted}
 
     await change_configuration(store, call, edit)
@@ -175,7 +175,7 @@ def check_ownership(text: str, error: str = "MalformedXML") -> str:
     return text
 
 
-def refuse_grants(has_grants: bool) -> None:
+def reject_acl_grants(has_grants: bool) -> None:
     """Reject BucketOwnerEnforced if the bucket's ACL has grants to others."""
     if has_grants:
         raise S3Error(

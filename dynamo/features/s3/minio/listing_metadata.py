@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dynamo.features.access.permissions import stored_rights
+from dynamo.features.access.permissions import object_permissions
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
@@ -35,7 +35,7 @@ def metadata_elements(
         raise S3Error(503, "SlowDown", f"No replica can read the metadata of {key!r}.")
     # Permissions and encryption depend only on the fields that a listing entry has too.
     version = Version("", 0, 0, b"", 0, "", meta=dict(listed.meta), notes=listed.notes)
-    read, rights = "GetObject" if is_latest else "GetObjectVersion", stored_rights(version)
+    read, rights = "GetObject" if is_latest else "GetObjectVersion", object_permissions(version)
     call.access.require(read, call.bucket, key, rights)
     if tags := text_of(version.notes, TAGS):
         call.access.require(f"{read}Tagging", call.bucket, key, rights)

@@ -128,7 +128,7 @@ def test_a_deleted_file_of_which_nothing_is_kept_is_told_from_one_that_never_was
     assert tell(box) == {"gone": "not_kept", "never": "unchanged"}
 
 
-def test_a_time_without_a_fraction_includes_its_second_and_nonsense_is_refused():
+def test_a_time_without_a_fraction_includes_its_second_and_nonsense_is_rejected():
     box = Box()
     for body in (b"early", b"good", b"bad"):
         box.write(f=body)
@@ -191,7 +191,7 @@ def test_a_restore_says_what_it_could_not_bring_back():
 
 
 def test_a_file_that_changes_during_a_restore_stays(monkeypatch):
-    monkeypatch.setattr(service, "AT_ONCE", 1)
+    monkeypatch.setattr(service, "CONCURRENCY", 1)
     box = Box(3)
     for body in (b"old", None):
         box.write(**dict.fromkeys(("a", "b", "c", "y", "z"), body))
@@ -219,7 +219,7 @@ def test_a_damaged_version_does_not_take_the_place_of_a_sound_one():
 
 
 @pytest.mark.parametrize("size", [60_000, 600_000])
-def test_a_restored_file_takes_the_room_that_it_had(size):
+def test_a_restored_file_takes_the_space_that_it_had(size):
     box, body = Box(3), Random(1).randbytes(size)
     assert box.ask("PUT", "", {"conflicts": "latest", "max_bytes": size * 5 // 3}).status == 200
     box.write(f=body)

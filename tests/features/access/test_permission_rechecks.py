@@ -102,7 +102,7 @@ def test_a_revoked_key_can_complete_no_request(shop: Shop) -> None:
         assert shop.ask(user, "GET", "/v1/buckets/shop/objects/a") in (401, 403)
 
 
-def test_a_right_that_was_taken_away_can_complete_no_upload(shop: Shop) -> None:
+def test_a_grant_that_was_taken_away_can_complete_no_upload(shop: Shop) -> None:
     heads = "PUT /v1/buckets/shop/objects/late", "PUT /shop/late"
     ports = API_PORT, S3_PORT
     uploads = [shop.begin("owner", *each) for each in zip(heads, ports, strict=True)]
@@ -146,7 +146,7 @@ def test_of_two_clients_that_make_a_bucket_at_once_only_one_sets_its_properties(
     assert sorted(answer.status for answer in answers) == [201, 403]
 
 
-def test_a_stranger_cannot_leave_files_on_a_node(shop: Shop) -> None:
+def test_an_anonymous_client_cannot_leave_files_on_a_node(shop: Shop) -> None:
     """A form may have the file before the fields that say where it belongs."""
     chunks, size = shop.s3.cluster.nodes["n1"].chunks, 2 * MIB
     file, fields = ("file", bytes(size), "a"), [("bucket", b"shop", None), ("name", b"k", None)]

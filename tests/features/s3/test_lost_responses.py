@@ -49,7 +49,7 @@ class Invocation:
         ("", False),
     ],
 )
-def test_the_first_try_is_known_by_its_number(header: str, first: bool) -> None:
+def test_the_first_attempt_is_known_by_its_number(header: str, first: bool) -> None:
     """It needs no search for earlier ones. boto3 sends no `max` with it."""
     fields = {b"amz-sdk-invocation-id": b"id", b"amz-sdk-request": header.encode()}
     request: Any = SimpleNamespace(head=SimpleNamespace(method=b"PUT", fields=fields))
@@ -103,7 +103,7 @@ def test_a_late_configuration_of_a_bucket_does_not_undo_a_newer_one(
     assert b"Suspended" in s3.ask("GET", f"/{BUCKET}?{part}").body
 
 
-def test_an_upload_is_not_refused_because_of_its_own_bytes(s3: S3Cluster) -> None:
+def test_an_upload_is_not_rejected_because_of_its_own_bytes(s3: S3Cluster) -> None:
     """The first try has filled the bucket, which keeps all versions."""
     limit = b'{"max_bytes": 15, "conflicts": "latest", "quorum": "strict"}'
     assert s3.ask("PUT", "/v1/buckets/narrow", limit, port=API_PORT).status == 201
@@ -151,7 +151,7 @@ def test_a_repeated_delete_of_one_version_spares_a_newer_file(s3: S3Cluster) -> 
     assert s3.get("null").body == b"new"
 
 
-def test_a_late_request_does_not_give_a_right_back_or_take_a_newer_one() -> None:
+def test_a_late_request_does_not_give_a_grant_back_or_take_a_newer_one() -> None:
     s3 = S3Cluster(**WITH_KEYS)
     owner = {"Authorization": f"Bearer {ADMIN}", "Content-Type": "application/json"}
     key = s3.make_key("friend")["id"]

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import QuorumNotMet
 from dynamo.features.s3.error_responses import answer_error
-from dynamo.features.s3.keepalive_responses import BEAT_S, answer_in_time
+from dynamo.features.s3.keepalive_responses import KEEPALIVE_S, respond_with_keepalive
 from dynamo.features.s3.xml import xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
@@ -39,17 +39,19 @@ class Slow:
 
     @app.route("/")
     async def serve(self, request: Request) -> Answer | None:
-        return await answer_in_time(request, self.outcome, lambda e: answer_error(e, "/", "id"))
+        return await respond_with_keepalive(
+            request, self.outcome, lambda e: answer_error(e, "/", "id")
+        )
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_slow_answer_keeps_its_connection_alive(fails: bool) -> None:
+def test_a_slow_response_keeps_its_connection_alive(fails: bool) -> None:
     slow, clock = Slow(), Clock()
     client = Client(site(slow.app, reactor=clock, wall_clock=float, body_limit=0))
     client.send(request_bytes("GET", "/"))
-    clock.advance(BEAT_S - 1)
+    clock.advance(KEEPALIVE_S - 1)
     assert client.wire.value() == b""
-    clock.pump([1, BEAT_S, BEAT_S])
+    clock.pump([1, KEEPALIVE_S, KEEPALIVE_S])
     head, _, body = client.wire.value().partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 ")
     assert body.endswith(b"?>\n\r\n" + b"1\r\n \r\n" * 2), "blanks follow the first line"
@@ -91,7 +93,7 @@ def test_a_client_that_leaves_is_no_error(s3: S3Cluster, monkeypatch: pytest.Mon
         with calls.held():
             client = s3.connect()
             client.send(request_bytes(method, f"/{BUCKET}/k", b"", headers))
-            s3.cluster.pass_time(BEAT_S)
+            s3.cluster.pass_time(KEEPALIVE_S)
             client.vanish()
         assert calls.cancelled == cancelled
 
