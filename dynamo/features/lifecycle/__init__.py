@@ -1,8 +1,9 @@
-"""Lifecycle rules, which delete files, old versions and unfinished uploads when they are due.
+"""S3 lifecycle rules, which expire files, noncurrent versions and incomplete multipart uploads.
 
-rules           the stored form of a rule, and when something is due
-task            the background task that finds what is due on this node's disk
-expiry          asks the owners, and deletes
-s3_operations   `?lifecycle`, and the `ExpiryHooks` of S3
-settings        `expiry` and `old_versions` in the settings of a bucket
+rules           the stored form of rules, and their evaluation
+task            the background scan for expired data on this node
+cursors         the stored progress of that scan
+expiry          confirms an expiration with a read quorum, and deletes
+s3_operations   `?lifecycle`, and the expiration headers
+settings        `expiry` and `old_versions` in the REST bucket settings
 """

@@ -1,17 +1,12 @@
-"""Carries out the lifecycle rules of buckets (`dynamo.features.lifecycle.rules`).
+"""Expires the files that the lifecycle scan has found, after re-evaluating them on a read quorum.
 
-`dynamo.features.lifecycle.task` finds the files in question on this node's disk. Here a read quorum
-is asked for all versions of such a file, and the rules are applied again to what it says.
+This is safe against concurrent expirations and client writes:
 
-Two nodes may do this for the same file at the same time, and clients may write it meanwhile:
+- A delete marker is ordered directly after the version that it hides. All nodes therefore write the
+  same marker, and it never hides a newer version.
+- A removal targets one version (`Version.removal`). A concurrent lock or overwrite survives it.
 
-- A delete marker gets its place directly above the version that it hides. So both nodes write the
-  same one, and it never hides a newer version.
-- A version is deleted by itself (`Version.removal`). It stays if a client locks it meanwhile. A
-  write that replaces the version `null` stays too.
-
-This process may be stopped at any moment, and clients may change the rules before it goes on. So
-the rules are read anew for each change.
+The process may be paused at any time, so the rules are reread before each change.
 """
 
 from __future__ import annotations
@@ -51,26 +46,22 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
 CHANGES_MAX = 1000
-"""Versions of a file that are deleted at a time."""
+"""Maximum versions of one file expired per scan."""
 
 _Change = tuple[FileVersion, Action]
 
 
 @attrs.define(eq=False)
 class FileExpiry:
-    """The part of a node that deletes what the lifecycle rules say."""
-
     coordinator: Coordinator
     day_ms: int
-    """Length of a day in milliseconds."""
 
     audit: AuditLog
 
     async def expire_file(self, bucket: str, key: str) -> bool:
         """Apply the bucket's rules to a file. Return False if expired versions may remain."""
         done: set[str] = set()
-        # The rules are applied again for each change. Clients may lock a version meanwhile, or
-        # delete the delete marker above it.
+        # Re-evaluate before each change: a client may lock a version or remove a delete marker.
         while len(done) < CHANGES_MAX:
             client_left = require_recent_read(self.coordinator.clock)
             try:
@@ -101,7 +92,7 @@ class FileExpiry:
             self.audit.record_expiry(f"{bucket.name}/{file.key}", file.id if is_version else "")
 
     async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
-        """Give up an upload that began at `begun_ms`, if it is still time for that."""
+        """Abort a multipart upload if it has expired under the current rules."""
         try:
             found = await self.coordinator.find_bucket(bucket)
             rules = decode_rules(found.properties.document(LIFECYCLE))
@@ -111,7 +102,7 @@ class FileExpiry:
             return
 
     async def _next(self, bucket: Bucket, key: str) -> _Change | None:
-        """Return the first version to change, as a read quorum knows them, or None."""
+        """Return a file's first expired version and its action, from a quorum read, or None."""
         properties, coordinator = bucket.properties, self.coordinator
         rules, versioning = decode_rules(properties.document(LIFECYCLE)), versioning_of(properties)
         now_ms = self.coordinator.wall_ms()
@@ -132,13 +123,9 @@ class FileExpiry:
     async def _hide(
         self, bucket: Bucket, file: FileVersion, client_left: Callable[[], bool]
     ) -> None:
-        """Put a delete marker on top of a version.
-
-        While versioning is suspended, the marker takes the place of the version `null`, as it does
-        if a client deletes the file.
-        """
+        """Add a delete marker after a version. With suspended versioning it replaces `null`."""
         stamp = max(file.stamp, file.version.stamp) + 1
-        # The marker must not hide what a conditional write puts directly behind the version.
+        # The marker must not hide a conditional write that directly follows the version.
         is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
         marker_id = id_behind(file) if is_between else make_id(stamp, SALT_MAX)
         draft = with_history(make_delete_marker(marker_id.encode()), file)
@@ -151,7 +138,7 @@ class FileExpiry:
                 bucket.name, file.key, options=STRICT, version_id=NULL
             )
             if any(version.stamp >= stamp for version in found.record.versions):
-                return  # Somebody has written the file since.
+                return  # The file was overwritten meanwhile.
             follows = place_behind(found.record, file) if is_between else None
             draft = msgspec.structs.replace(draft, stamp=stamp, follows=follows)
         await replace_version(
@@ -160,7 +147,7 @@ class FileExpiry:
         self.audit.record_expiry(f"{bucket.name}/{file.key}", "")
 
     def _record_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
-        """Return the record of a version, as `replace_version` and `remove_version` need it."""
+        """Build the `ReadResult` that `replace_version` and `remove_version` expect."""
         return ReadResult(
             bucket=bucket,
             key=file.key,

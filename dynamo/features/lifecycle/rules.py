@@ -1,8 +1,6 @@
-"""Lifecycle rules: when files, old versions and unfinished uploads are deleted by themselves.
+"""The lifecycle rule model and its evaluation, without I/O.
 
-The rules are those of "Managing the lifecycle of objects" in the AWS documentation. `FileReview`
-decides about the versions of one file. It knows no other file and changes nothing, so several nodes
-may review the same file.
+The semantics follow "Managing the lifecycle of objects" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from dynamo.kernel.model.record import Version
 from dynamo.text.cache import TextCache
 
 LIFECYCLE = "lifecycle"
-"""Name of the bucket's document that has the rules."""
+"""The name of the bucket configuration entry with the rules."""
 
 
 RULES_MAX = 1000
@@ -30,27 +28,26 @@ KEPT_MAX = 100
 DAY_MS = 24 * 60 * 60 * 1000
 
 ABANDONED_DAYS = 30
-"""Days after which an upload is given up if no rule names another time."""
+"""Days after which an incomplete multipart upload is aborted if no rule applies."""
 
 Form = Literal["", "Filter", "And"]
 
 
 class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The files that a rule concerns. All conditions must hold."""
+    """Selects the files to which a rule applies. All conditions must hold."""
 
     prefix: str | None = None
     tags: tuple[tuple[str, str], ...] = ()
     larger_than: int | None = None
-    """Bytes that the file must exceed."""
+    """Exclusive minimum size in bytes."""
 
     smaller_than: int | None = None
-    """Bytes that the file must stay below."""
+    """Exclusive maximum size in bytes."""
 
     form: Form = "Filter"
-    """The element in which the client sent the conditions. It is empty for a prefix without one."""
+    """The XML element that enclosed the conditions, or "" for a bare `Prefix`."""
 
     def matches(self, key: str, version: Version) -> bool:
-        """Return True if the rule concerns this version of a file."""
         if not key.startswith(self.prefix or ""):
             return False
         if self.larger_than is not None and version.size <= self.larger_than:
@@ -64,30 +61,29 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A rule of a bucket. Numbers of days that are None switch a part of the rule off."""
+    """One lifecycle rule. An action whose field is None is disabled."""
 
     id: str
     is_enabled: bool
     filter: Filter
     days: int | None = None
-    """Days from the writing of a file until it expires."""
+    """Days after creation at which the current version expires."""
 
     date_ms: int | None = None
     """The time at which files expire, in milliseconds since the epoch."""
 
     removes_markers: bool | None = None
-    """True if delete markers are removed once they hide no version any more."""
+    """True to remove delete markers that have no noncurrent versions left."""
 
     noncurrent_days: int | None = None
     """Days for which a version is kept after a newer one was written."""
 
     noncurrent_kept: int | None = None
-    """Number of old versions that are kept however old they are.
-
-    Earlier releases have stored it without `noncurrent_days`. Such a rule deletes nothing."""
+    """Noncurrent versions retained regardless of age. Earlier releases could store this without
+    `noncurrent_days`, in which case nothing expires."""
 
     abort_days: int | None = None
-    """Days from the beginning of an upload until it is given up."""
+    """Days after initiation at which an incomplete multipart upload is aborted."""
 
     is_count_only: bool = False
     """True if the client sent only `noncurrent_kept`, as MinIO allows. `noncurrent_days` is then 1,
@@ -98,12 +94,10 @@ _decode = msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode
 
 
 def encode_rules(rules: Sequence[LifecycleRule]) -> str:
-    """Return the text to store for the rules of a bucket."""
     return msgspec.json.encode(tuple(rules)).decode()
 
 
 def decode_rules(text: str) -> tuple[LifecycleRule, ...]:
-    """Return the rules in a stored text."""
     return _read(text) if text else ()
 
 
@@ -113,11 +107,7 @@ def _read(text: str) -> tuple[LifecycleRule, ...]:
 
 
 def end_of(begin_ms: int, days: int, day_ms: int = DAY_MS) -> int:
-    """Return the time that is so many days after `begin_ms`.
-
-    Real days end at midnight UTC, like those of AWS. Days of another length, which only tests use,
-    end after exactly that length.
-    """
+    """Add `days` to a time and round up to midnight UTC, like AWS. Test days are not rounded."""
     end = begin_ms + days * day_ms
     return end if day_ms != DAY_MS else (end // DAY_MS + 1) * DAY_MS
 
@@ -125,7 +115,7 @@ def end_of(begin_ms: int, days: int, day_ms: int = DAY_MS) -> int:
 def expiry_of(
     rules: Sequence[LifecycleRule], key: str, version: Version, day_ms: int = DAY_MS
 ) -> tuple[int, str] | None:
-    """Return when the current version of a file expires, and the id of the rule that says so."""
+    """Return the expiration time of a current version and the rule's id, or None."""
     written_ms, found = wall_ms_of(version.stamp), []
     for rule in rules:
         if not rule.is_enabled or not rule.filter.matches(key, version):
@@ -140,10 +130,7 @@ def expiry_of(
 def abandonment_of(
     rules: Sequence[LifecycleRule], key: str, begun_ms: int, day_ms: int = DAY_MS
 ) -> tuple[int, str] | None:
-    """Return when an upload for `key` is given up, and the id of the rule that says so.
-
-    `begun_ms` is the time at which it began.
-    """
+    """Return the abort time of a multipart upload and the rule's id, or None."""
     found = [
         (end_of(begun_ms, rule.abort_days, day_ms), rule.id)
         for rule in rules
@@ -157,7 +144,7 @@ def abandonment_of(
 def is_given_up(
     rules: Sequence[LifecycleRule], key: str, begun_ms: int, now_ms: int, day_ms: int
 ) -> bool:
-    """Return True if it is time to give up an upload, because of a rule or of its age."""
+    """Return True if a multipart upload has expired, by a rule or by the default age limit."""
     by_rule = abandonment_of(rules, key, begun_ms, day_ms)
     return (end_of(begun_ms, ABANDONED_DAYS, day_ms) if by_rule is None else by_rule[0]) <= now_ms
 
@@ -168,26 +155,23 @@ Action = Literal["hide", "delete"]
 
 @attrs.define
 class FileReview:
-    """Decides what happens to the versions of one file.
-
-    `review` is called for each version, the newest first, and `finish` after the last one.
-    """
+    """Evaluates the rules for one file. Call `review` per version, newest first, then `finish`."""
 
     rules: Sequence[LifecycleRule]
     versioning: Versioning
     now_ms: int
     day_ms: int = DAY_MS
     _newer: FileVersion | None = None
-    """The version before, which is newer."""
+    """The previously reviewed version."""
 
     _old_count: int = 0
     """Number of noncurrent versions so far."""
 
     _has_unreadable: bool = False
-    """True if nobody could read one of the versions. It stays, and may have been deleted."""
+    """True if a version is unreadable on all replicas. Such a version never expires."""
 
     def review(self, file: FileVersion) -> Action | None:
-        """Return what to do with a version, None if it stays."""
+        """Return the action that is due for a version, or None."""
         if not file.version.is_readable:
             self._has_unreadable = True
             return None
@@ -200,12 +184,12 @@ class FileReview:
         return None
 
     def finish(self) -> FileVersion | None:
-        """Return a delete marker that can go, because it was the only version. Else None."""
+        """Return the file's delete marker if it is the only version and has expired."""
         marker = self._newer
         if marker is None or self._old_count or not marker.is_delete_marker:
             return None
         if self._has_unreadable:
-            return None  # The file would be there again once somebody can read it.
+            return None  # Removing the marker could resurrect the unreadable version.
         written_ms = wall_ms_of(marker.version.stamp)
         for rule in self.rules:
             if not rule.is_enabled or not rule.filter.matches(marker.key, marker.version):

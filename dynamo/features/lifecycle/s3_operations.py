@@ -1,4 +1,4 @@
-"""Lifecycle rules of buckets (`?lifecycle`), and the header that tells when an object expires."""
+"""The S3 operations on `?lifecycle`, and the expiration response headers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from dynamo.text.timestamps import timestamp
 ID_MAX = 255
 _BYTES_MAX = 1024 * 1024
 _MARKS_OF_RULE = 100
-"""As many tags and attributes describe a rule with ten object tags."""
+"""XML tags and attributes allowed per rule, enough for ten object tags."""
 _ACTIONS = frozenset(
     ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 )
@@ -55,8 +55,8 @@ _ABORT = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
 _TRANSITION_SIZE = "transition size"
 _TRANSITION_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
 _TRANSITION_SIZE_HEADER = b"X-Amz-Transition-Default-Minimum-Object-Size"
-"""A setting without effect here, as nothing moves to another storage class. But Terraform waits
-until it reads what it has set."""
+"""Stored but without effect, as there are no transitions. Terraform waits until it reads it
+back."""
 
 operations = Operations()
 
@@ -102,7 +102,7 @@ async def delete_lifecycle(store: S3Store, call: S3Call) -> Answer:
 
 
 class ExpiryHeaders:
-    """The headers about expiry in the other operations of S3. These are its `ExpiryHooks`."""
+    """Implements `ExpiryHooks`: adds expiration and abort headers to S3 responses."""
 
     def of_object(self, properties: BucketProperties, key: str, version: Version) -> Headers:
         rules = properties.document(LIFECYCLE)
@@ -118,7 +118,7 @@ class ExpiryHeaders:
 
 
 def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
-    """Return a time and the id of a rule as headers have them."""
+    """Format a time and a rule id as header values."""
     return http_date(time_ms // 1000).encode(), quote(rule_id).encode()
 
 
@@ -210,7 +210,7 @@ def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]
 def _read_expiration(
     found: ElementTree.Element | None,
 ) -> tuple[int | None, int | None, bool | None]:
-    """Return the days, the date and the choice about delete markers, of which one is set."""
+    """Parse `Days`, `Date` and `ExpiredObjectDeleteMarker`, of which at most one is set."""
     if found is None:
         return None, None, None
     if len(found) != 1:
@@ -226,7 +226,7 @@ def _read_expiration(
 
 
 def _read_noncurrent(found: ElementTree.Element | None) -> tuple[int | None, int | None]:
-    """Return the days, and the number of versions to keep."""
+    """Parse `NoncurrentDays` and `NewerNoncurrentVersions`."""
     if found is None:
         return None, None
     kept = _read_number(found, "NewerNoncurrentVersions")

@@ -1,7 +1,6 @@
-"""Lifecycle rules in the short form of `/v1/buckets/{bucket}/settings`.
+"""The simplified view of lifecycle rules in `/v1/buckets/{bucket}/settings`.
 
-Rules that `expiry` and `old_versions` cannot express are shown as `other_rules`, and stay as they
-are.
+Rules that `expiry` and `old_versions` cannot express are preserved and listed as `other_rules`.
 """
 
 from __future__ import annotations
@@ -36,10 +35,10 @@ _Days = Annotated[int, Meta(ge=1, le=DAYS_MAX), DAYS]
 
 class _OldVersions(msgspec.Struct, forbid_unknown_fields=True):
     days: _Days
-    """Days for which a version stays after it was replaced or deleted."""
+    """Days for which a version is retained after it becomes noncurrent."""
 
     kept: Annotated[int, Meta(ge=1, le=KEPT_MAX)] | None = None
-    """Old versions of each file that stay however old they are."""
+    """Noncurrent versions of each file that are retained regardless of age."""
 
 
 class _Expiry(msgspec.Struct, forbid_unknown_fields=True):
@@ -86,7 +85,7 @@ def change_rules(
     old_versions: NewOldVersions | UnsetType | None,
     expiry: NewExpiry | UnsetType,
 ) -> dict[str, str]:
-    """Return the bucket's document with the changed rules, by its name. Raise `BadRequest`."""
+    """Return the updated lifecycle entry of the bucket configuration. Raises `BadRequest`."""
     rules = list(decode_rules(properties.document(LIFECYCLE)))
     if old_versions is not UNSET:
         before = _rule_of_old_versions(rules)
@@ -121,7 +120,7 @@ def _new_rule(name: str, rules: Sequence[LifecycleRule], prefix: str, **does: An
 
 
 def _only_does(rule: LifecycleRule, *fields: str) -> bool:
-    """Return True if a rule is enabled, chooses files by a prefix, and has no other fields set."""
+    """Return True if a rule is enabled, filters only by prefix, and sets only `fields`."""
     chosen = Filter(prefix=rule.filter.prefix, form=rule.filter.form)
     return rule == LifecycleRule(rule.id, True, chosen, **{f: getattr(rule, f) for f in fields})
 
@@ -135,7 +134,7 @@ def _expiry_of(rule: LifecycleRule) -> _Expiry:
 
 
 def _rule_of_old_versions(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:
-    """Return the first rule that only removes old versions, and does so for all files."""
+    """Return the first bucket-wide rule that only expires noncurrent versions."""
     fields = ("noncurrent_days", "noncurrent_kept", "removes_markers")
     found = (r for r in rules if r.noncurrent_days and not r.filter.prefix)
     return next((rule for rule in found if _only_does(rule, *fields)), None)

@@ -45,17 +45,16 @@ STORE_MS = 30_000
 """Milliseconds between two writes of a running scan's cursor."""
 
 IDLE_MAX_S = 60.0
-"""Longest time in seconds until the idle task checks again if a bucket is due."""
+"""Maximum seconds between two checks for due scans."""
 
 STEP_RECORDS = 256
-"""Records that one step looks at."""
 
 log = make_logger()
 
 
 @attrs.define
 class _BucketScan:
-    """A look through one bucket, which goes on over several steps."""
+    """The state of a running lifecycle scan of one bucket."""
 
     bucket: Bucket
     rules: tuple[LifecycleRule, ...]
@@ -63,23 +62,21 @@ class _BucketScan:
     cursor: ScanCursor
     stored_ms: int
     after: bytes = b""
-    """The last record that was looked at."""
+    """The key of the last scanned record."""
 
     order: VersionOrder = attrs.field(factory=VersionOrder)
     review: FileReview | None = None
-    """The review of the present file, None if another node is responsible for it."""
+    """The rule evaluation for the current file, or None if another node handles it."""
 
     key: str = ""
-    """The present file."""
+    """The key of the current file."""
 
     is_due: bool = False
-    """True if something is to be done with the present file."""
+    """True if a version of the current file has expired."""
 
 
 @attrs.define(eq=False)
 class Lifecycle(Task):
-    """The task that applies the lifecycle rules of all buckets."""
-
     name = "lifecycle"
 
     coordinator: Coordinator
@@ -106,7 +103,6 @@ class Lifecycle(Task):
         self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / RETRIES_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:
-        """Return how many files and uploads were dealt with. How many are left is not known."""
         return self.done, None
 
     async def step(self) -> bool:
@@ -207,7 +203,7 @@ class Lifecycle(Task):
                 self.records.request_repair(scan.bucket.bucket_id, raw)
             upload = upload_of(name) if "\0" in name else None
             if upload is not None:
-                # A corrupt record is enough. If all copies are, nobody else ends the upload.
+                # Include corrupt records: if all replicas are, nothing else aborts the upload.
                 is_there = record.siblings() or raw in corrupt
                 if is_there and self._should_abort(scan, name, upload):
                     uploads[upload] = None
@@ -223,7 +219,7 @@ class Lifecycle(Task):
         return [*files, *self._close(scan)], list(uploads)
 
     def _review(self, scan: _BucketScan, version: FileVersion) -> list[str]:
-        """Review a version. Return the file before it, if that is finished and due."""
+        """Evaluate a version. If it starts a new file, return the previous file if that is due."""
         ended: list[str] = []
         if version.key != scan.key:
             ended, scan.key = self._close(scan), version.key
@@ -238,13 +234,13 @@ class Lifecycle(Task):
         return ended
 
     def _close(self, scan: _BucketScan) -> list[str]:
-        """Return the present file if something is to be done with it."""
+        """Finish the current file. Return a list with its key if an action is due."""
         is_due = scan.is_due or (scan.review is not None and scan.review.finish() is not None)
         scan.is_due = False
         return [scan.key] if is_due else []
 
     def _should_abort(self, scan: _BucketScan, name: str, upload: tuple[str, str, int]) -> bool:
-        """Return True if this node has to give up the upload to which a record belongs."""
+        """Return True if a multipart upload has expired and this node is responsible for it."""
         key, _, begun_ms = upload
         is_due = is_given_up(
             scan.rules, key, begun_ms, self.coordinator.wall_ms(), self._expiry.day_ms

@@ -1,10 +1,10 @@
-"""`dynamo scrub`: verifies the cluster, a node or a bucket now, and lists each damaged file.
+"""`dynamo scrub`: verifies the cluster, a node or a bucket on demand and lists damaged files.
 
-The command asks each member for one slice of work after the other. Members keep no state, so the
-list has no limit, a scrub continues after a member restarts, and it ends with the command.
+The command pages through each member's disk in slices of about a second. Members keep no state, so
+a scrub survives their restarts and ends with the command.
 
-messages  the request for a slice, and its result
-service   verifies a slice of this member's disk
-api       the routes below `/v1/scrub`
-command   the subcommand
+    messages  the peer request for a slice, and its reply
+    service   verifies a slice of this member's disk
+    api       the routes below `/v1/scrub`
+    command   the subcommand
 """

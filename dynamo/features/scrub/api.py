@@ -37,31 +37,31 @@ _NOT_POSSIBLE = Refused("not_alive", "The member is down. With `members_too_old`
 
 
 class _DamagedFile(msgspec.Struct):
-    """A file of which a replica or fragment is damaged or missing."""
+    """A file with a damaged or missing replica or fragment."""
 
     id: str
-    """Its name for `POST /v1/scrub/files`."""
+    """The id to pass to `POST /v1/scrub/files`."""
 
     bucket: str
     key: str
     version_id: str | None
     is_internal: bool
-    """True for data that belongs to the key and is no version of it, such as an uploaded part."""
+    """True for auxiliary data of the key, such as a part of a multipart upload."""
 
     fault: str
 
 
 class _ScrubbedSlice(msgspec.Struct):
-    """The result of about a second of work."""
+    """The result of about one second of scrubbing."""
 
     cursor: str | None
-    """None at the end."""
+    """The cursor for the next request, or null when the scrub is complete."""
 
     rows: int
     bytes: int
     files: list[_DamagedFile]
     tables: dict[str, int]
-    """The number of corrupt rows that name no file, by table."""
+    """The number of corrupt rows that belong to no file, by table."""
 
     refilling: bool
     """True if the member does not have all its replicas yet."""
@@ -72,15 +72,13 @@ class _FileIds(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _FileStates(msgspec.Struct):
-    """The present state of each file, in the order of the request."""
+    """The current state of each file, in request order."""
 
     states: list[FileState]
 
 
 @attrs.define(eq=False)
 class ScrubApi:
-    """The routes `/v1/scrub` and `/v1/scrub/files`."""
-
     kernel: Kernel
 
     app = ApiRoutes()
@@ -93,7 +91,7 @@ class ScrubApi:
         errors=(NoSuchMember, NoSuchBucket, _NOT_POSSIBLE),
     )
     async def scrub_slice(self, request: Request) -> Answer:
-        """Verify the next part of a member's disk. As after any read, damage is then repaired."""
+        """Verify the next part of a member's disk, and queue any damage for repair."""
         given, view = read_query(request, PARAMETERS), self.kernel.cluster.view
         cursor = _decode(given["cursor"], ScrubCursor) if given.get("cursor") else ScrubCursor()
         name, bucket_id = given.get("member", view.name), b""
@@ -122,7 +120,7 @@ class ScrubApi:
     @app.route("/v1/scrub/files", methods=["POST"])
     @describe("Cluster", body=_FileIds, answers={200: _FileStates})
     async def get_file_states(self, request: Request) -> Answer:
-        """Get the present redundancy of files that a scrub has found damaged."""
+        """Get the current redundancy of files that a scrub has found damaged."""
         files = [_decode(each, FileRef) for each in (await read_json(request, _FileIds)).ids]
         if any(len(f.bucket_id) != BASE_BYTES or len(f.content) > CONTENT_ID_BYTES for f in files):
             raise _foreign_token()

@@ -27,10 +27,10 @@ MEMBERS_AT_ONCE = 16
 IDS_AT_ONCE = 32
 POLL_S = 1.0
 REPAIR_S = 20.0
-"""The command stops waiting for repairs if none has ended for so many seconds."""
+"""Seconds without a completed repair after which the command stops waiting."""
 
 NEWS_S = 10.0
-"""Without a terminal, the seconds between two lines of progress."""
+"""Seconds between progress lines if the output is not a terminal."""
 
 _ADVICE = {
     "lost": "Lost files: run `dynamo disk salvage` on a disk that was given up, restore them with "
@@ -74,7 +74,7 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
 
 
 def _list_members(client: NodeClient, name: str | None) -> list[str]:
-    """Return the processes of a node, or of all, except those that have left the ring."""
+    """Return the member processes of one node or of all, except those that have left the ring."""
     nodes = client.cluster().json()["members"]
     members = [
         process["name"]
@@ -105,7 +105,7 @@ class _Scrub:
         self._unverified: dict[str, str] = {}
 
     def verify(self, client: NodeClient, member: str) -> None:
-        """Scrub one member to its end."""
+        """Scrub one member's whole disk, slice by slice."""
 
         def fetch(position: dict[str, str]) -> NodeAnswer:
             query = {"member": member, "cursor": "", **self._scope, **position}

@@ -20,14 +20,12 @@ class ScrubCursor(msgspec.Struct, frozen=True, array_like=True):
     bucket_id: bytes = b""
     row: bytes = b""
     chunks: int = 0
-    """The number of the row's chunks that are verified."""
+    """The number of chunks of `row` that are already verified."""
 
 
 class SliceReply(PeerReply, frozen=True, tag=142):
-    """The reply to `ScrubSlice`."""
-
     cursor: ScrubCursor | None
-    """None at the end."""
+    """None when the scrub is complete."""
 
     rows: int
     size: int
@@ -37,7 +35,7 @@ class SliceReply(PeerReply, frozen=True, tag=142):
     """The damaged files, each with its fault."""
 
     tables: dict[str, int]
-    """The number of corrupt rows that name no file, by table."""
+    """The number of corrupt rows that belong to no file, by table."""
 
     is_refilling: bool
 

@@ -1,4 +1,4 @@
-"""Verifies a slice of this member's disk, and hands the damage to the tasks that repair it."""
+"""Verifies a slice of this member's disk and queues any damage for repair."""
 
 from __future__ import annotations
 
@@ -19,15 +19,14 @@ from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.wire.redundancy_messages import FileRef, InspectFiles
 
 STAGES = tuple(dict.fromkeys((*FILE_TABLES, *CHECKS)))
-"""All tables. Bodies are verified with their records."""
+"""The tables to verify, in order. Bodies are verified with their records."""
 
 SLICE_S = 1.0
 FILES_MAX = 500
-"""A slice ends early when it has found so many damaged files."""
+"""A slice ends early after this many damaged files."""
 
 
 def answer_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferred[SliceReply]:
-    """Answer a `ScrubSlice`."""
     until = kernel.env.reactor.seconds() + SLICE_S
     return Deferred.fromCoroutine(_Slice(kernel, codes, op.bucket_id, until).run(op.cursor))
 
@@ -76,7 +75,7 @@ class _Slice:
         self.rows += page.rows
         self.tables += Counter({table: len(page.corrupt)})
         if page.corrupt and table == "hints":
-            self.kernel.background.runner.hurry("scrub")  # Its pass finds the keys of such hints.
+            self.kernel.background.runner.hurry("scrub")  # Only a full pass can restore hints.
         if page.following is None:
             return ScrubCursor(cursor.stage + 1)
         return ScrubCursor(cursor.stage, b"", page.following)
@@ -134,7 +133,7 @@ class _Slice:
         return not any(shard.damaged for shard in reply.holdings[0].shards)
 
     async def _verify_placement(self, files: list[FileRef]) -> None:
-        """Find the erasure-coded files that lack whole fragments, which no disk can notice."""
+        """Find erasure-coded files with missing fragments, which no local check can detect."""
         locator = self.kernel.redundancy.locator
         misplaced, _ = await locator.find_misplaced(files, SLICE_S)
         for location in await locator.locate(misplaced, SLICE_S):

@@ -1,9 +1,9 @@
-"""The background tasks that move data to its owners, with their names for operators.
+"""Background tasks that move data to its owners, with their task names.
 
-    ownership_transfer  transfer  copies partitions before the ring changes; also `hint_transfer`
-    disk_recovery       refill    copies them back after a lost disk
+    ownership_transfer  transfer  copies partitions and hints (`hint_transfer`) for a ring change
+    disk_recovery       refill    restores the partitions of a lost disk
     cleanup             clearing  deletes the records that this node no longer owns
 
-The first two copy with `partition_pull`, and that with a `pull_pass` for each partition. A member
-that leaves runs a `drain`. That and the cleanup get their evidence from `handover`.
+The first two use `partition_pull`, which runs a `pull_pass` per partition. A leaving member also
+runs a `drain`. Drain and cleanup verify the new replicas with `handover`.
 """

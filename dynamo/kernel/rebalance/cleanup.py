@@ -1,19 +1,12 @@
-"""Deletes records that this node no longer owns, after their owners have them.
+"""Deletes records that this node no longer owns, once all their owners have them.
 
-Such records are left when the ring has changed, when a bucket wants fewer copies, and when a single
-write asked for more copies than its bucket keeps. The node lists the keys of such a partition and
-compares their fingerprints with those of every owner. If an owner lacks a record or has an older
-version, the node sends it the record and compares again. It deletes a record only if every owner
-has it and has verified its chunks, and if it did not change since it was compared. Owners that are
-down are waited for.
+Such records remain after a ring change, a lower replication factor, or a write with a higher N than
+its bucket. The node compares fingerprints with every owner and sends what is missing. A record is
+deleted only if every owner has it and has verified its chunks, and it has not changed since.
 
-While a ring is pending, only partitions that this node owns in neither ring are cleaned up, because
-the change may be waiting for their space. A joining node has such partitions if the pending ring
-has changed. Nothing is deleted while the old ring drains.
-
-A new layout ends the work in progress. A step counts as a request in progress until its
-deletions are on disk. So they are complete before this node reports that it uses the new layout,
-and before it compares what it has to copy for that layout.
+While a ring is pending, only partitions owned in neither ring are cleaned up, because the change
+may need their space. Nothing is deleted while the old ring drains. A new layout aborts the work.
+Each step counts as in flight, so its deletions commit before this node acknowledges that layout.
 """
 
 from __future__ import annotations
@@ -51,20 +44,17 @@ from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_outcomes, all_results
 
 LEAVES_AT_ONCE = 16
-"""Leaves whose keys are listed at once, at first. The number is adjusted to the keys found."""
+"""Initial number of Merkle leaves listed per step. It adapts to the key density."""
 
 KEYS_AT_ONCE = 64
-"""Keys that are compared at once and deleted in one commit. Writes of clients wait for it."""
+"""Maximum keys deleted per commit, which client writes have to wait for."""
 
 KEYS_PER_S = 500
 BYTES_PER_S = 32 * 1024 * 1024
-"""The highest rate, in keys deleted and in bytes sent to owners.
-
-It is low because each deletion makes the disk write a page, and nobody waits for the free space."""
+"""Rate limits for deleted keys and bytes sent. They are low because each deletion writes a page."""
 
 VERIFIED_PER_S = 128
-"""The highest rate of chunks that each owner has to verify. A step takes no further key when it has
-so many."""
+"""Maximum chunks that each owner verifies per second, and roughly per step."""
 
 RETRY_S = 5.0
 """Seconds until records that could not be deleted are tried again."""
@@ -78,23 +68,21 @@ class CleanupStopped(NotReady):
 
 @attrs.define(eq=False)
 class UnownedPartition:
-    """A partition that this node does not own but has records of, and how far its cleanup is."""
+    """The cleanup progress of one partition that this node no longer owns."""
 
     copies: int
-    """Only keys of buckets with this number of copies are meant."""
+    """The replication factor of the buckets to clean up."""
 
     partition: int
     leaves: list[int]
-    """The leaves of its tree that still have to be cleaned up."""
+    """The remaining Merkle leaves."""
 
     after: bytes = b""
-    """The index key up to which the first of these leaves are done."""
+    """The index key at which the cleanup continues."""
 
 
 @attrs.define(eq=False)
 class Cleanup(Task):
-    """The background task that deletes records of partitions that this node does not own."""
-
     name = "clearing"
     idle_s = 5.0
     wakes_on = ("member_up", "member_down", "ring")
@@ -106,17 +94,17 @@ class Cleanup(Task):
     """Records deleted by this process."""
 
     waits_for: str = ""
-    """The reason why records cannot be deleted at the moment, or ""."""
+    """Why the cleanup is blocked, or ""."""
 
     _layout: Layout | None = None
-    """The layout that the work below was planned for."""
+    """The layout for which `_owned` and `_work` are valid."""
 
     _owned: set[tuple[int, int]] = attrs.field(factory=set)
-    """Trees of partitions that this node owns in that layout, as copies and partition."""
+    """The (replication factor, partition) pairs that this node must keep."""
 
     _work: deque[UnownedPartition] = attrs.field(factory=deque)
     _commits: int = -1
-    """The number of commits at the last search for work. Without new ones there is no new work."""
+    """The commit count at the last search. Only a commit can create new work."""
 
     _not_before: float = 0.0
     _sent: int = 0
@@ -126,7 +114,7 @@ class Cleanup(Task):
     """Chunks that this step has made the owners verify."""
 
     _left: int = 0
-    """Records that this search found but could not delete."""
+    """Records that the current pass could not delete."""
 
     _leaves: int = LEAVES_AT_ONCE
 
@@ -163,10 +151,8 @@ class Cleanup(Task):
         """Return how many records were deleted, and how many are left (0, or None if unknown)."""
         return self.dropped, None if self._work or self.waits_for else 0
 
-    # Finding work.
-
     def _may_delete(self) -> bool:
-        """Return True if records may be deleted now. Forget the work planned for another layout."""
+        """Return True if deleting is allowed now. Discard work planned for another layout."""
         view, layout = self.context.view, self.context.view.layout
         if layout != self._layout:
             self._layout, self._commits, self._not_before = layout, -1, 0.0
@@ -208,8 +194,6 @@ class Cleanup(Task):
             self._note("")
         return bool(self._work)
 
-    # Comparing and deleting.
-
     async def _stretch(self, work: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""
         leaves = work.leaves[: self._leaves]
@@ -242,7 +226,7 @@ class Cleanup(Task):
     async def _first_chunks(
         self, entries: Sequence[IndexEntry]
     ) -> dict[RecordId, list[bytes] | None]:
-        """Return the chunks of as many keys as one step takes. None stands for a corrupt record."""
+        """Return the chunk digests of as many keys as fit in one step, None for corrupt records."""
         records, record_ids = self.context.records, [(e.bucket_id, e.key) for e in entries]
         await records.load(record_ids, bytes_max=BYTES_PER_S)
         found: dict[RecordId, list[bytes] | None] = {}
@@ -260,7 +244,7 @@ class Cleanup(Task):
         return found
 
     async def _read_back(self, shown: Sequence[Shown], owner: str) -> list[Shown]:
-        """Return the records that an owner can read. Fingerprints come only from its index."""
+        """Return the records that `owner` can read from disk, which its index does not prove."""
         records = self.context.records
 
         async def confirm(bucket_id: bytes, key: bytes) -> bool:
@@ -281,7 +265,7 @@ class Cleanup(Task):
     async def _confirm(
         self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
     ) -> bool:
-        """Return True if all owners have verified the chunks of a key, or have got them anew."""
+        """Return True once all owners have intact copies of a key's chunks."""
         view, digests = self.context.view, chunks[record_id]
         if digests is None:
             return False
@@ -299,7 +283,7 @@ class Cleanup(Task):
         return True
 
     def _learn(self, keys: int, leaves: int) -> None:
-        """Adjust the number of leaves to list next time, by the number of keys in the last ones."""
+        """Adapt the number of leaves per step to the observed key density."""
         if keys > KEYS_AT_ONCE:
             self._leaves = max(1, self._leaves // 2)
         elif 2 * keys <= KEYS_AT_ONCE and leaves == self._leaves:
@@ -314,10 +298,8 @@ class Cleanup(Task):
     async def _ask(
         self, work: UnownedPartition, owners: Sequence[str], leaves: Sequence[int]
     ) -> tuple[list[dict[bytes, int]], bytes]:
-        """Return the fingerprints that each owner has for the keys of these leaves, by index key.
-
-        Also return the index key up to which all these lists are complete, or b"" for the end.
-        """
+        """Return each owner's fingerprints for these leaves, by index key, and the last index key
+        that all listings cover (b"" if they are complete)."""
         op = TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
         told, ends = [], []
         replies = await all_results(self.context.ask(o, op) for o in owners)
@@ -332,9 +314,9 @@ class Cleanup(Task):
     async def _show(
         self, mine: dict[bytes, IndexEntry], owners: Sequence[str], told: Sequence[dict[bytes, int]]
     ) -> list[Shown]:
-        """Return the keys that every owner has in this node's version or a later one.
+        """Send records to owners that lack them, and return the keys that all owners now have.
 
-        `told` has the fingerprints of each owner. An owner that lacks a record gets it first.
+        `told` has each owner's fingerprints.
         """
         shown: list[Shown] = []
         calls = []
@@ -387,22 +369,21 @@ class Cleanup(Task):
             self._sent += sum(version.size for version in record.versions)
             if not await self._holds(owner, bucket_id, key, record, latest):
                 return None
-        # The other owners were compared with the record as it was listed. If it has changed since,
-        # it must not be deleted yet.
+        # Return the listed fingerprint, so that a record that has changed since is not deleted.
         assert entry.fingerprint is not None
         return bucket_id, key, entry.fingerprint
 
     async def _holds(
         self, owner: str, bucket_id: bytes, key: bytes, record: Record, latest: bool
     ) -> bool:
-        """Return True if the owner's record contains everything that this one does."""
+        """Return True if the owner's record equals or supersedes `record`."""
         reply = await self.context.ask(owner, Inspect(bucket_id, key))
         theirs = reply.owned
         merged = theirs.merge(record.strip(), latest=latest)
         return theirs.has_history() and merged.has_same_versions(theirs)
 
     async def _drop(self, shown: list[Shown]) -> int:
-        """Delete the records that all owners have. Return how many had not changed meanwhile."""
+        """Delete the confirmed records unless they have changed. Return the number deleted."""
         if not shown:
             return 0
         if self.context.view.layout != self._layout:
@@ -411,10 +392,8 @@ class Cleanup(Task):
         self.dropped += dropped
         return dropped
 
-    # What operators are told.
-
     def _hold(self, why: str) -> None:
-        """Wait a few seconds before the next try, and say why."""
+        """Back off for `RETRY_S` and record the reason."""
         self._not_before = self.clock.seconds() + RETRY_S
         self._note(why)
 
@@ -422,7 +401,7 @@ class Cleanup(Task):
         if why != self.waits_for:
             self.waits_for = why
             if why:
-                # After a start this changes with each member that comes up.
+                # Debug level, because the reason changes with each member that comes up.
                 log.debug(
                     "Records that this node no longer owns stay on its disk for now: {why}", why=why
                 )

@@ -1,14 +1,11 @@
-"""Recovers the data of a lost disk from the other owners of each partition.
+"""Restores the data of a lost disk by pulling each owned partition from all its other owners.
 
-For each partition that it owns, the node copies from every other owner until nothing is missing
-(`dynamo.kernel.ring.recovery`, `dynamo.kernel.rebalance.partition_pull`). After a restart of
-either node it compares again. A node that was down while the ring changed does the same, because it
-may own partitions now that it never had.
+A node that was down during a ring change does the same, because it may have gained partitions.
+Comparison starts over if either side restarts.
 
-An owner that is down may have the only other copy of a write. So recovery waits until that owner is
-up again or out of the ring. A change of the ring, however, does not wait for data that only the
-removed member had (`dynamo.kernel.replica.read_dependencies`). Otherwise each would wait for the
-other.
+An owner that is down may have the only other replica of a write, so recovery waits until it is up
+or out of the ring. To avoid a deadlock, a ring change does not wait for data that only a removed
+member had (`dynamo.kernel.replica.read_dependencies`).
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ BEGINNING = (
 )
 
 PATIENCE_S = 5.0
-"""Seconds for which something has to be missing before the log says so."""
+"""Seconds for which recovery must be blocked before the reason is logged."""
 
 REMOVED = "{names}, which is down and being removed (this ends when it is out of the ring)"
 AWAY = (
@@ -37,32 +34,29 @@ AWAY = (
     "remove it with `dynamo ring remove NAME`)"
 )
 HERE = "{names}, which is asked again soon"
-"""Words of the log for members that still have missing data, by the reason."""
+"""Message fragments that explain why a source's data is still missing."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class DiskRecovery(Task):
-    """The background task that recovers the data of this node's lost disk."""
-
     name = "refill"
     busy_s = 0.001
     wakes_on = ("member_up", "ring")
 
     puller: PartitionPuller
     node_state: NodeState
-    """Says whether this node has lost data (`has_all_data` is False then)."""
 
     idle_s: float
     _expected: object = None
-    """The ring and the numbers of copies that the list of pairs was made for."""
+    """The ring version and replication factors for which the pulls were planned."""
 
     _noted_at: float = 0.0
-    """Time when the log is to say what is missing."""
+    """When to log why recovery is blocked."""
 
     _has_the_rest: bool = False
-    """Only members that are being removed may still have missing data."""
+    """True if all remaining sources are down and being removed."""
 
     def __attrs_post_init__(self) -> None:
         self.node_state.refill_watchers.append(self.restart)
@@ -84,7 +78,7 @@ class DiskRecovery(Task):
         return more
 
     def restart(self) -> None:
-        """Forget what was compared, because another recovery begins or will begin."""
+        """Discard all progress, in preparation for another recovery."""
         self.puller.begin_anew()
         self._expected = None
 
@@ -92,22 +86,18 @@ class DiskRecovery(Task):
         self.puller.appeared(peer)
 
     def is_restoring(self) -> bool:
-        """Return True while this node lacks data that was on its disk."""
         return not self.node_state.has_all_data
 
     def granted_share(self) -> float:
         return self.puller.granted_share()
 
     def progress(self) -> tuple[int, int]:
-        """Return how many partitions are complete again, and how many are left."""
+        """Return the numbers of recovered and remaining partitions."""
         state = self.puller.state
         return (state.complete_partitions, state.partitions_left) if self.is_restoring() else (0, 0)
 
     def _look(self) -> bool:
-        """List the pairs to copy, if the ring or buckets have changed.
-
-        Return False if the keys have to be counted again first.
-        """
+        """Replan the pulls if necessary. Return False if the Merkle trees must be rebuilt first."""
         puller, ring = self.puller, self.puller.context.view.ring
         if not puller.check_counts():
             self._expected = None
@@ -123,17 +113,15 @@ class DiskRecovery(Task):
             self._tell()
         return True
 
-    # What the log and operators are told.
-
     def _tell(self) -> None:
         self.puller.log_progress(BEGINNING, "complete")
 
     def why_waiting(self) -> str:
-        """Return one sentence that says why data is still missing, or "" if no more can be had."""
+        """Return why recovery is blocked, or "" if no more data can be recovered."""
         return "" if self._has_the_rest else self.puller.state.waits_for
 
     def _why(self) -> str:
-        """Return one sentence that names the members with missing data, and says what to do."""
+        """Return a message that lists the remaining sources and the remedy."""
         state, view = self.puller.state, self.puller.context.view
         found: dict[str, set[str]] = {AWAY: set(), REMOVED: set(), HERE: set()}
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
@@ -151,7 +139,7 @@ class DiskRecovery(Task):
         return f"{sources} {self.puller.why_blocked()}".strip()
 
     def _note(self, why: str) -> None:
-        """Remember what is missing, and log it if that lasts for more than a few seconds."""
+        """Record why recovery is blocked, and log the reason if it persists."""
         state, now = self.puller.state, self.puller.clock.seconds()
         if why != state.waits_for:
             state.waits_for, self._noted_at = why, now + PATIENCE_S
@@ -160,7 +148,7 @@ class DiskRecovery(Task):
             log.info("{why}", why=why)
 
     async def _end(self) -> None:
-        """Note on disk that nothing is missing any more."""
+        """Persist that recovery is complete."""
         state = self.puller.state
         progress = state.progress(self.puller.clock.seconds())
         self._note("")

@@ -1,11 +1,10 @@
-"""Proves that a leaving member does not hold the last intact copy of anything.
+"""Verifies that a leaving member does not hold the last intact replica of anything.
 
-Its directory is erased when it has left. That the future owners have pulled their partitions is not
-enough: equal Merkle trees say nothing about chunks, and nobody pulls the records that this member
-still keeps from an earlier ring. So the member walks through all its records. For each, one future
-owner has to read the record and its chunks back from disk, and is sent whatever it lacks.
+Pulls by the pending owners are not enough: Merkle trees do not cover chunks, and nobody pulls
+records left from an earlier ring. So for each local record, one pending owner reads the record and
+its chunks back from disk, and is sent whatever it lacks.
 
-Deleted buckets come first, because they may have files that belong to a later bucket of their name.
+Deleted buckets come first, because some of their files may belong to a successor bucket.
 """
 
 from __future__ import annotations
@@ -33,14 +32,14 @@ from dynamo.runtime.outcomes import all_results
 
 KEYS_AT_ONCE = 64
 BLOCKED_MAX = 1000
-"""The walk pauses while this many records cannot be handed over."""
+"""The scan pauses while this many records cannot be handed over."""
 
 RETRY_S = 5.0
 
 
 @attrs.define(eq=False)
 class Drain:
-    """One walk through the records of this member, which is not in the ring `coming`."""
+    """One scan of the records of a member that is not in the pending ring `coming`."""
 
     context: RepairContext
     isolated: IsolatedFiles
@@ -49,7 +48,7 @@ class Drain:
     pace: Pace
 
     _cursors: list[tuple[str, bytes, bytes]] = attrs.field(init=False)
-    """The tables and buckets that are left, each with the key at which its walk continues."""
+    """The table, bucket id and next key of each remaining range."""
 
     _is_in_deleted: bool = attrs.field(default=True, init=False)
 
@@ -126,10 +125,10 @@ class Drain:
         try:
             return self.context.records.read(*record_id)
         except Corrupt:
-            return EMPTY  # This is not an intact copy. Its future owners wait for its repair.
+            return EMPTY  # Nothing to hand over. The pending owners wait for the repair.
 
     async def _find_taker(self, record_id: RecordId) -> None:
-        """Hand a record to the first future owner that takes it, or raise why none does."""
+        """Hand a record to the first pending owner that accepts it, or raise `NotReady`."""
         view, copies = self.context.view, self.context.records.merkle_index.copies_of(record_id[0])
         owners = self.coming.owners(self.coming.partition(*record_id), copies)
         why = f"{', '.join(hosts_of(owners))} must be up"

@@ -1,4 +1,4 @@
-"""Gives a record to an owner before this node gives up its own copy."""
+"""Ensures that an owner has a record before this node deletes its own replica."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ def describe_file(context: RepairContext, record_id: RecordId) -> str:
 
 
 async def confirm_record(context: RepairContext, owner: str, merge: Merge, pace: Pace) -> None:
-    """Return once `owner` has read this record, or a later one, back from its disk.
+    """Have `owner` read this record or a newer one from disk, sending it first if necessary.
 
-    It gets the record first if its own is older or corrupt. Raises `DynamoError`.
+    Raises `DynamoError`.
     """
     with suppress(Corrupt):
         if await _has_record(context, owner, merge):

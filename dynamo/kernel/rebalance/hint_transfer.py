@@ -1,13 +1,10 @@
-"""Sends the records of hints to their future owners before the ring changes.
+"""Sends hinted records to their pending owners before the ring changes.
 
-A hint says that an owner has missed a record. That owner may be down for long, or another node may
-have copied its partitions before it got the record. When the record arrives at last, that owner may
-not own the key any more. So every future owner that is up gets the record too.
+By the time a hint is delivered, its target may no longer own the key, and the new owner may have
+pulled the partition without the record. So every live pending owner gets the record, and a member
+that comes up later gets its own pass.
 
-The hints stay, and are delivered as usual. Only a node that leaves the ring cannot keep them, so it
-waits until a future owner is up.
-
-A pass goes over all hints in order. A member that comes up later gets a pass of its own.
+The hints remain for normal handoff. A leaving node cannot keep them, so it waits for an owner.
 """
 
 from __future__ import annotations
@@ -37,8 +34,6 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class HintTransfer:
-    """A worker that sends the records of this node's hints to members of the pending ring."""
-
     context: RepairContext
     clock: IReactorTime
     pace: Pace | None = None
@@ -51,29 +46,29 @@ class HintTransfer:
     """Members that have received the records of all hints."""
 
     _aim: frozenset[str] = frozenset()
-    """The members that the present pass sends to. Empty between two passes."""
+    """The recipients of the current pass. Empty between passes."""
 
     _target: str = ""
     _row: bytes = b""
-    """The position of the pass: the target of the last hint, and its row."""
+    """The cursor of the pass: the last hint row of `_target`."""
 
     _failed: str = ""
-    """The last error of the present pass."""
+    """The last error of the current pass."""
 
     _not_before: float = 0.0
 
     def restart(self) -> None:
-        """Begin anew, as if no member had received anything."""
+        """Discard all progress, so that every member gets all hinted records again."""
         self._told.clear()
         self._not_before = 0.0
         self._rewind()
 
     def member_appeared(self) -> None:
-        """Try a failed pass again at once, because a member has come up."""
+        """End the backoff after a failed pass."""
         self._not_before = 0.0
 
     async def step(self, coming: Ring) -> bool:
-        """Send the records of some hints. Return True if there is more to do now."""
+        """Send a batch of hinted records. Return True if there is more to do now."""
         if self.clock.seconds() < self._not_before:
             return False
         if not self._aim:
@@ -94,7 +89,7 @@ class HintTransfer:
         return not self._failed and bool(self._lacking(coming))
 
     def why(self, coming: Ring) -> str:
-        """Return what is missing, or "" if all members of the pending ring that are up are done."""
+        """Return why the hint transfer is incomplete, or ""."""
         if self._failed:
             return f"The records of hints could not be sent to their future owners: {self._failed}"
         lacking = ", ".join(hosts_of(self._lacking(coming)))
@@ -104,7 +99,7 @@ class HintTransfer:
         self._aim, self._target, self._row = frozenset(), "", b""
 
     def _lacking(self, coming: Ring) -> list[str]:
-        """Return members of the pending ring that may be up and have not received everything."""
+        """Return the pending ring's members that may be up and still need hinted records."""
         view = self.context.view
         names = [m.name for m in coming.members if m.name not in self._told]
         return [n for n in names if self._is_healthy(n) or view.is_doubtful(n)]
@@ -165,7 +160,7 @@ class HintTransfer:
                     log.failure("A hint could not be sent to the future owners", failure=result)
 
     async def _send(self, coming: Ring, merge: peer_messages.Merge) -> None:
-        """Send a record to those of its future owners that this pass is for."""
+        """Send a record to its pending owners among the recipients of this pass."""
         view, merkle_index = self.context.view, self.context.records.merkle_index
         partition = coming.partition(merge.bucket_id, merge.key)
         owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
@@ -177,8 +172,8 @@ class HintTransfer:
                 await confirm_chunks(view, view.replica(name), record_id, digests)
             else:
                 await deliver_record(view, view.replica(name), merge, self.pace)
-        # The hints of a node that leaves are lost, so a future owner must have the record. One that
-        # has come up during this pass does not have it yet.
+        # A leaving node's hints are lost, so at least one pending owner must have received the
+        # record.
         if goes and self._aim.union(self._told).isdisjoint(owners):
             hosts = ", ".join(hosts_of(owners))
             raise NotReady(f"{hosts} must be up, to take over hints stored here.")

@@ -1,20 +1,13 @@
-"""Prepares this node for a change of the ring.
+"""Moves existing data for a ring change. New writes already reach the pending owners.
 
-While the new ring is pending, writes already reach its owners (`dynamo.kernel.ring.layout.layout`).
-Older data has to follow. This begins as soon as every member that is up uses the layout with both
-rings:
+Once every live member uses the layout with both rings:
 
-- A node that gains partitions copies them from the present owners
-  (`dynamo.kernel.ring.layout.data_requirements`, `dynamo.kernel.rebalance.partition_pull`).
-- A node that holds hints sends their records to the future owners
-  (`dynamo.kernel.rebalance.hint_transfer`).
-- A node that leaves has the future owners verify their copies (`dynamo.kernel.rebalance.drain`).
+- A node that gains partitions pulls them from the current owners (`partition_pull`).
+- A node with hints sends their records to the pending owners (`hint_transfer`).
+- A leaving node has the pending owners verify their replicas (`drain`).
 
-When all that is done, the node reports it to the others. Its progress is not stored, so it compares
-again after a restart, which costs little.
-
-The node begins anew for another layout. It also does if a member comes up that still uses an older
-one, because that member may have sent writes to the present owners only.
+The node then reports that it is ready. It starts over after a restart or a new layout, and when a
+member comes up with an older layout, since that member may have written to the current owners only.
 """
 
 from __future__ import annotations
@@ -42,7 +35,7 @@ from dynamo.log import make_logger
 NOTHING = PullRequirements((), {})
 
 PATIENCE_S = 5.0
-"""Seconds for which something has to be missing before the log says so."""
+"""Seconds for which the transfer must be blocked before the reason is logged."""
 
 NEVER = float("inf")
 
@@ -60,13 +53,11 @@ class KeptData(Protocol):
     """
 
     def why_staying(self) -> str:
-        """Return why this node cannot leave under the present layout yet, or "" if it can."""
+        """Return why this node cannot leave yet, or ""."""
 
 
 @attrs.define(eq=False)
 class OwnershipTransfer(Task):
-    """The background task that prepares this node for the pending ring."""
-
     name = "transfer"
     idle_s = 1.0
     busy_s = 0.001
@@ -85,37 +76,36 @@ class OwnershipTransfer(Task):
     """The layout that this node prepares for."""
 
     _drain: Drain | None = None
-    """None until this node leaves and the future owners have copied their partitions."""
+    """Set on a leaving node once the pending owners have pulled their partitions."""
 
     _needs: PullRequirements = NOTHING
     _expected: object = None
-    """The input from which `_needs` was computed. None if it has to be computed again."""
+    """The inputs from which `_needs` was computed, or None to force recomputation."""
 
     _taken: int = -1
-    """The number of pairs that were complete when `_needs` was computed."""
+    """The number of completed pulls when `_needs` was computed."""
 
     _done: int = 0
     """The version of the last layout that this node was ready for."""
 
     _has_reported: bool = False
-    """This node has been ready for a pending ring, and the change has not moved on since."""
+    """True if this node has reported ready during the current pending phase."""
 
     _owes_pull: bool = False
-    """A read relies on another pass (`promise_pull`)."""
+    """True if a read relies on the pull being repeated (`promise_pull`)."""
 
     _stray: bool = False
-    """A member has come up that does not use the layout yet."""
+    """True if a member has come up with an older layout."""
 
     _late: str = ""
     """A member that is up and does not use the layout yet."""
 
     _seen: object = None
-    """The state in which the last step found nothing to do. While it is unchanged, nothing is
-    new."""
+    """The inputs of the last idle step. Steps are skipped until they change."""
 
     _why: str = ""
     _told_at: float = NEVER
-    """Time when the log is to say what is missing."""
+    """When to log why the transfer is blocked."""
 
     def __attrs_post_init__(self) -> None:
         self.puller.state.seconds_left = self.seconds_left
@@ -132,8 +122,7 @@ class OwnershipTransfer(Task):
             return False
         if layout != self._layout:
             self._begin(layout)
-        # Members report their progress often, and each report wakes this task. Mostly nothing that
-        # matters here has changed.
+        # Every member's progress report wakes this task, usually without a relevant change.
         seen = (layout.version, view.revision, self.puller.context.copy_counts())
         if self._done == layout.version and self._seen == seen and not self._stray:
             return False
@@ -155,7 +144,7 @@ class OwnershipTransfer(Task):
         return False
 
     def promise_pull(self, op: PullAgain) -> PullAgainReply:
-        """Promise to copy all that the present owners have now, unless reads may switch already."""
+        """Agree to repeat the pull before reporting ready, unless that was already reported."""
         layout = self.puller.context.view.layout
         is_pending = (layout.version, layout.stage) == (op.layout, "coming")
         is_promised = is_pending and not self._has_reported
@@ -168,10 +157,8 @@ class OwnershipTransfer(Task):
         if self._layout.knows(name) and self.layouts.acked_layout(name) < self._layout.version:
             self._stray = True
 
-    # For operators.
-
     def why_waiting(self) -> str:
-        """Return one sentence that says what has to happen first, or ""."""
+        """Return why the transfer is blocked, or ""."""
         return self._why
 
     def is_restoring(self) -> bool:
@@ -187,14 +174,12 @@ class OwnershipTransfer(Task):
         return (state.complete_partitions, state.partitions_left) if self._needs.pairs else (0, 0)
 
     def copy_progress(self, now: float) -> Progress | None:
-        """Return how far the copying is, or None if this node gains no partition."""
+        """Return the transfer's progress, or None if this node gains no partition."""
         return self.puller.state.progress(now) if self._needs.pairs else None
 
     def transfers(self, now: float) -> list[Moving]:
         """Return the partitions that are being copied, `MOVING_MAX` at most."""
         return self.puller.partitions_moving(now) if self._needs.pairs else []
-
-    # Whether the work can begin.
 
     def _begin(self, layout: Layout) -> None:
         self._layout, self._stray = layout, False
@@ -205,9 +190,9 @@ class OwnershipTransfer(Task):
         self.puller.begin_anew()
 
     def _restart_if_too_early(self) -> str:
-        """Start the copying anew if a member that is up still used an older layout. It may have
-        sent writes to the present owners only. Return the reason to wait, or an empty text."""
-        # One late member is reason enough, so check the last one first. That saves a look at all.
+        """Restart the transfer if a live member has used an older layout, whose writes may have
+        missed the pending owners. Return the reason to wait, or ""."""
+        # One lagging member suffices, so check the previous one first.
         if not (self._late and self._is_late(self._late)):
             names = self._layout.names()
             self._late = next((name for name in names if self._is_late(name)), "")
@@ -227,8 +212,6 @@ class OwnershipTransfer(Task):
         view = self.puller.context.view
         return name == view.name or view.is_healthy(name) or view.is_doubtful(name)
 
-    # The work.
-
     async def _slice(self, coming: Ring) -> bool:
         """Copy some partitions or a few hints. Return True if there is more to do now."""
         state = self.puller.state
@@ -240,7 +223,7 @@ class OwnershipTransfer(Task):
                 self._tell()
                 return True
             if self._needs.waiting and self._taken != state.version:
-                # Some owners are missing, but one of them may have been copied before it went down.
+                # An owner that is down may have been pulled from before, so replan.
                 self._expected = None
                 return True
         return await self.hint_transfer.step(coming) or await self._drain_some(coming)
@@ -249,13 +232,13 @@ class OwnershipTransfer(Task):
         return self._layout.leaves_by_itself(self.puller.context.view.name)
 
     def _still_copying(self, coming: Ring) -> list[str]:
-        """Return the future owners that are up and have not copied their partitions yet."""
+        """Return the live pending owners that have not finished pulling."""
         layouts, version = self.layouts, self._layout.version
         names = (member.name for member in coming.members)
         return [n for n in names if layouts.synced_layout(n) < version and layouts.is_awaited(n)]
 
     async def _drain_some(self, coming: Ring) -> bool:
-        """Verify some copies if this node leaves. Return True if there is more to do now."""
+        """Run a drain step if this node is leaving. Return True if there is more to do now."""
         if self._drain is None:
             if not self._is_leaving() or self._still_copying(coming):
                 return False
@@ -271,15 +254,14 @@ class OwnershipTransfer(Task):
         return OWNERS_COPYING if self._is_leaving() else ""
 
     def _check_counts(self) -> bool:
-        """Return True if this node's keys are counted, so that partitions can be compared. If not,
-        the requirements are computed again."""
+        """Return True if the Merkle trees are ready. Otherwise invalidate the planned pulls."""
         if self.puller.context.records.merkle_index.is_complete and self.puller.check_counts():
             return True
         self._expected = None
         return False
 
     def _look(self, coming: Ring) -> None:
-        """Compute what to copy, if members or buckets have changed since the last time."""
+        """Replan the pulls if membership or replication factors have changed."""
         state, view = self.puller.state, self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
         present = tuple([m.name for m in view.ring.members if self._is_there(m.name)])
@@ -302,7 +284,7 @@ class OwnershipTransfer(Task):
         self._tell()
 
     def _lacks(self, coming: Ring) -> str:
-        """Return what is missing when there is nothing to do now, or "" if all is done."""
+        """Return what an idle transfer is waiting for, or "" if it is complete."""
         state, waiting = self.puller.state, self._needs.waiting
         if self._expected is None:
             return "This node must count its keys first, which ends by itself."
@@ -337,8 +319,6 @@ class OwnershipTransfer(Task):
                 return why
         return self.hint_transfer.why(coming) or self._why_undrained()
 
-    # What the log says.
-
     def _tell(self) -> None:
         self.puller.log_progress(BEGINNING, "copied")
 
@@ -356,7 +336,7 @@ class OwnershipTransfer(Task):
         self.layouts.report_synced(self._done)
 
     def _note(self, why: str) -> None:
-        """Remember what is missing, and log it if that lasts for more than a few seconds."""
+        """Record why the transfer is blocked, and log the reason if it persists."""
         now = self.puller.clock.seconds()
         if why != self._why:
             self._why, self._told_at = why, now + PATIENCE_S
@@ -366,5 +346,5 @@ class OwnershipTransfer(Task):
 
 
 def _listed(members: Iterable[str]) -> str:
-    """Return the nodes of members, as a list in a sentence."""
+    """Return the members' host names, separated by commas."""
     return ", ".join(hosts_of(members))

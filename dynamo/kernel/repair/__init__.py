@@ -1,14 +1,14 @@
-"""The background tasks that keep copies equal and the disk sound, with their names for operators.
+"""Background tasks that keep replicas consistent and the disk intact, with their task names.
 
-hinted_handoff       handoff      delivers the writes that a member has missed
-anti_entropy         antientropy  compares Merkle trees; `partition_sync` repairs a difference
-tombstone_collector  tombstones   forgets deletes when all members agree (`purge_rounds`)
-bucket_cleanup       reaper       frees deleted buckets; `isolated_files` saves what must stay
-scrub                scrub        reads the disk to find damage; `chunk_audit` after a rebuild
-table_checks                      verifies the rows of the tables without records
-corruption_repair    mending      fetches what is damaged from other nodes
-index_maintenance    census       builds the Merkle trees, and writes the key index
-chunk_sweep          sweep        deletes the chunks of unfinished uploads after a start
-compaction           packing      puts the rows of records closer together
-index_retention      retention    keeps the index of the store in memory
+hinted_handoff       handoff      delivers the writes that a member missed
+anti_entropy         antientropy  compares Merkle trees; `partition_sync` repairs differences
+tombstone_collector  tombstones   purges tombstones when all members agree (`purge_rounds`)
+bucket_cleanup       reaper       frees deleted buckets (`bucket_expiry`, `isolated_files`)
+scrub                scrub        detects corruption (`scrub_schedule`, `table_checks`,
+                                  `tree_checks`, `chunk_audit`)
+corruption_repair    mending      replaces corrupt data from other replicas
+index_maintenance    census       loads the Merkle trees and flushes the key index
+chunk_sweep          sweep        deletes the chunks of interrupted uploads
+compaction           packing      compacts the LMDB pages of the records table
+index_retention      retention    keeps the LMDB index pages in the page cache
 """

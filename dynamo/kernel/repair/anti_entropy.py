@@ -1,15 +1,11 @@
-"""Anti-entropy: two owners regularly compare the partitions that they share (Dynamo §4.7).
+"""Anti-entropy: each pair of owners periodically compares its shared partitions (Dynamo §4.7).
 
-A round compares all partitions that this node shares with one peer, many tree roots in one request.
-Only one node of a pair asks: the one with the lower name for even partitions, and the other for odd
-ones. The request contains the asker's roots, so both nodes learn the result. Partitions that differ
-are repaired in bounded steps (`dynamo.kernel.repair.partition_sync`) and then compared again.
+A round exchanges Merkle roots with one peer, so both nodes learn the result. The lower-named node
+initiates for even partitions, the other for odd ones. `partition_sync` repairs differences.
 
-There is one round for each peer in every `interval`. If nothing was written since the last look, it
-may begin after half of that. When a peer comes up or the ring changes, it begins at once.
-
-A round waits while there are hints between the two nodes, because handoff would send the same
-records. It waits for one more interval at most.
+Each peer gets one round per `interval`, two if the node is idle, and an immediate one when the peer
+comes up or the ring changes. Pending hints delay a round by up to one interval, because handoff
+would send the same records.
 """
 
 from __future__ import annotations
@@ -36,44 +32,41 @@ BATCH = 256
 """Partitions in one request."""
 
 DIVERGENCES_MAX = 512
-"""If this many partitions wait for their repair, no more are compared."""
+"""Comparison pauses while this many partitions await repair."""
 
 AT_ONCE = 8
 """Partitions that are repaired in the same step."""
 
 RETRY_S = 5.0
-"""Seconds until a peer that failed is asked again."""
+"""Seconds before a failed peer is retried."""
 
 JITTER = 0.2
-"""The part of the interval by which rounds are shortened at random, so that they spread."""
+"""The maximum fraction by which the interval is randomly shortened."""
 
 log = make_logger()
 
 Batch = tuple[int, list[int]]
-"""The number of copies, and the partitions to compare for it."""
+"""A replication factor and the partitions to compare for it."""
 
 
 @attrs.define(eq=False)
 class PeerSchedule:
-    """The state of the rounds with one peer. All times are monotonic, in seconds."""
+    """The anti-entropy schedule for one peer, in monotonic seconds."""
 
     due: float
-    """Time when the next round should begin."""
 
     held_until: float = 0.0
-    """Until then nothing is asked of the peer, because it failed."""
+    """The end of the backoff after a failed request."""
 
     again: bool = False
-    """Some partitions could not be compared, so the next round has to begin early."""
+    """True if some partitions could not be compared, so the next round starts early."""
 
     left: deque[Batch] = attrs.field(factory=deque)
-    """The rest of the present round."""
+    """The remaining batches of the current round."""
 
 
 @attrs.define(eq=False)
 class AntiEntropy(Task):
-    """The background task that compares this node's partitions with their other owners."""
-
     name = "antientropy"
     busy_s = 0.001
     wakes_on = ("member_up",)
@@ -87,27 +80,26 @@ class AntiEntropy(Task):
     rng: Random
     new_owners: NewOwners
     sources: StateSources
-    """Used when a bucket gets more copies, because this node may own more files then."""
+    """Fetches feature state when a higher replication factor gives this node more keys."""
 
     _rounds: dict[str, PeerSchedule] = attrs.field(factory=dict)
     _found: deque[PartitionSync] = attrs.field(factory=deque)
-    """The partitions that differ."""
+    """The partitions that await repair."""
 
     _ring: tuple[str, object] = ("", None)
-    """The ring and the numbers of copies that `_rounds` and `_shared` were made for."""
+    """The ring version and replication factors for which `_rounds` and `_shared` are valid."""
 
     _shared: dict[int, dict[str, list[int]]] = attrs.field(factory=dict)
-    """By number of copies and by peer, the partitions that both own."""
+    """The shared partitions, by replication factor and peer."""
 
     _written: int = -1
-    """The number of commits at the last look, which tells whether anything was written since."""
+    """The commit count at the last step, used to detect an idle node."""
 
     def __attrs_post_init__(self) -> None:
         self.context.records.buckets.copies_watchers.append(self._copies_changed)
 
     @property
     def counters(self) -> RepairCounters:
-        """Return what was done since the node started."""
         return self.context.counters
 
     async def step(self) -> bool:
@@ -141,13 +133,13 @@ class AntiEntropy(Task):
         return True
 
     def member_appeared(self, peer: str) -> None:
-        """Begin a round with a member at the next step, because it has come up."""
+        """Schedule an immediate round with a peer that has come up."""
         known = self._rounds.get(peer)
         if known is not None:
             known.due, known.held_until = min(known.due, self.clock.seconds()), 0.0
 
     def request_repair(self, pair: Pair) -> bool:
-        """Repair a partition before its next round. Return False if that has to wait."""
+        """Queue a partition for immediate repair. Return False if hints or a backlog prevent it."""
         partition, peer, copies = pair
         view = self.context.view
         if any(map(view.is_healthy, view.hint_holders())) or len(self._found) >= DIVERGENCES_MAX:
@@ -158,20 +150,15 @@ class AntiEntropy(Task):
         return True
 
     def _copies_changed(self, bucket_id: bytes) -> None:
-        """Bring the files of a bucket to its new owners, without waiting for the next round."""
+        """Start re-replicating a bucket whose replication factor has changed."""
         self.new_owners.copies_changed(bucket_id)
         self.sources.begin_anew()
         for peer in self._rounds:
             self.member_appeared(peer)
         self.wake()
 
-    # Which peer is next.
-
     def _look_at_ring(self, now: float) -> None:
-        """Plan the rounds anew if the ring or the buckets' numbers of copies have changed.
-
-        Only peers that share a partition with this node get rounds. In a large ring these are few.
-        """
+        """Update the set of peers to compare with, if the ring or replication factors changed."""
         view, copy_counts = self.context.view, self.context.copy_counts()
         if (view.ring.version, copy_counts) == self._ring:
             return
@@ -203,14 +190,14 @@ class AntiEntropy(Task):
         return None
 
     def _awaits_hints(self, peer: str, known: PeerSchedule, now: float) -> bool:
-        """Return True if hints may still make the two nodes equal, so that a round can wait."""
+        """Return True if the round with `peer` should wait for hinted handoff."""
         hinted = self.context.records.hints.counts.get(peer)
         if not hinted and peer not in self.context.view.hint_holders():
             return False
         return now < known.due + self.interval
 
     def _begin(self, peer: str, known: PeerSchedule, now: float) -> None:
-        """Plan a round: list the partitions that this node has to ask the peer about."""
+        """Start a round by listing the partitions to compare with `peer`."""
         known.again = False
         known.due = now + self.interval * (1 - JITTER * self.rng.random())
         if not self.context.are_trees_current():
@@ -243,10 +230,8 @@ class AntiEntropy(Task):
         return found
 
     def _asks(self, peer: str, partition: int) -> bool:
-        """Return True if this node asks about the partition, and not the peer."""
+        """Return True if this node, rather than the peer, initiates the partition's comparison."""
         return (partition % 2 == 0) == (self.context.view.name < peer)
-
-    # Comparing and repairing.
 
     async def _compare(self, peer: str, now: float) -> None:
         """Compare the next batch of roots with those of a peer."""
@@ -270,10 +255,9 @@ class AntiEntropy(Task):
     async def _roots(
         self, peer: str, copies: int, partitions: list[int], unrepaired: int = 0
     ) -> dict[int, bool | None]:
-        """Return for each partition whether it is equal on both nodes.
+        """Return whether each partition's Merkle roots match, or None if a tree is not ready.
 
-        None if that is unknown, because one of them has not counted its keys yet. `unrepaired` is
-        described at `TreeRoots`.
+        See `TreeRoots` for `unrepaired`.
         """
         view, merkle_index = self.context.view, self.context.records.merkle_index
         basis = self.context.trees.basis()
@@ -289,7 +273,7 @@ class AntiEntropy(Task):
         roots = (await self.context.ask_roots(peer, op)).roots
         outcome: dict[int, bool | None] = {}
         for partition, theirs in zip(partitions, roots, strict=True):
-            # Read the root again: writes may have changed it while the request was on its way.
+            # Writes may have changed the root while the request was in flight.
             mine = merkle_index.root(copies, partition)
             if not theirs or not mine:
                 outcome[partition] = None
@@ -300,7 +284,7 @@ class AntiEntropy(Task):
         return outcome
 
     async def _mend(self, found: PartitionSync, now: float) -> None:
-        """Do a piece of a partition's repair. When all is done, compare the partition again."""
+        """Run one step of a partition's repair, and compare it again after the last step."""
         try:
             if found.peer not in self._rounds or not self.context.view.is_healthy(found.peer):
                 self._give_up(found, now)
@@ -326,7 +310,7 @@ class AntiEntropy(Task):
             history.record_unrepaired(pair, found.failed, may_succeed=found.may_succeed)
 
     def _give_up(self, found: PartitionSync, now: float) -> None:
-        """Leave a partition to the next round, which begins soon after the peer is up again."""
+        """Abort a partition's repair and schedule an early round with its peer."""
         self._forget(found)
         known = self._rounds.get(found.peer)
         if known is not None:
@@ -336,14 +320,11 @@ class AntiEntropy(Task):
         if found in self._found:
             self._found.remove(found)
 
-    # For operators.
-
     def iter_reports(self) -> Iterator[dict[str, Any]]:
-        """Yield a report on each partition that this node owns, for `GET /v1/repair`.
+        """Yield the entry of `GET /v1/repair` for each owned partition.
 
-        `last_equal` is when this node last found the partition equal on another owner, in seconds
-        since the epoch. With several owners it is the oldest of these times, and None if one of
-        them is missing. `differing` is the number of keys known to differ.
+        `last_equal` is the oldest of the Unix times at which each other owner last matched, or None
+        if one never has. `differing` counts the keys known to differ.
         """
         view, exchanges = self.context.view, self.context.trees.exchanges
         ring, copy_counts = view.ring, self.context.copy_counts()

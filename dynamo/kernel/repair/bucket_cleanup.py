@@ -1,4 +1,4 @@
-"""Deletes what is left of deleted buckets."""
+"""Frees the records and chunks of deleted buckets."""
 
 from __future__ import annotations
 
@@ -26,20 +26,18 @@ class DeletedBucket(NamedTuple):
     name: str
     bucket_id: bytes
     moment: int
-    """Requests that began before this moment of `WorkInFlight` may still store a file there."""
+    """A `WorkInFlight` barrier. Requests that began before it may still write to the bucket."""
 
     is_purged: bool
-    """False for a retained bucket, which is only searched for files of the present generation."""
+    """False during the grace period, when the bucket is only scanned for isolated files."""
 
 
 @attrs.define(eq=False)
 class BucketCleanup(Task):
-    """The task that deletes the records and chunks of deleted buckets, some hundred keys a step.
+    """Deletes the records of purged buckets, a few hundred per step.
 
-    A bucket that is made again under its old name gets a new generation, with a bucket id of its
-    own. The records of a deleted generation stay until it is purged (`BucketExpiry`). Files
-    that belong to the present generation are brought there first. If that is not possible now, the
-    generation waits, and others go first.
+    A recreated bucket is a new generation with its own id. Files that belong to it are first moved
+    there (`IsolatedFiles`). If that fails, the old generation goes to the back of the queue.
     """
 
     name = "reaper"
@@ -50,18 +48,17 @@ class BucketCleanup(Task):
     expiry: BucketExpiry
     freed: int = 0
     _seen: dict[bytes, int] = attrs.field(factory=dict)
-    """The ids that were put into `_waiting`, with the retained generation, or 0 if purged."""
+    """For each bucket id that was queued, its retained generation, or 0 if it is purged."""
 
     _waiting: deque[DeletedBucket] = attrs.field(factory=deque)
     _searched: bytes | None = b""
-    """The key up to which the first bucket in `_waiting` was searched for files to keep. None if it
-    was searched completely."""
+    """The scan cursor in the first bucket of `_waiting`, or None if its scan is complete."""
 
     _put_off: int = 0
-    """The number of generations in a row that had to wait."""
+    """The number of consecutive generations that were postponed."""
 
     def progress(self) -> tuple[int, int]:
-        """Return how many generations of buckets were cleaned up, and how many are left."""
+        """Return the numbers of freed and remaining bucket generations."""
         return self.freed, sum(each.is_purged for each in self._waiting)
 
     async def step(self) -> bool:
@@ -94,7 +91,7 @@ class BucketCleanup(Task):
         self._searched, self._put_off = b"", 0
 
     async def _search(self, gone: DeletedBucket) -> bool:
-        """Bring some files to the present bucket. Return True if there is more to do now."""
+        """Move a batch of isolated files to the current bucket. Return True if work remains."""
         with self.records.in_flight.work():
             try:
                 self._searched = await self.isolated.save_some(
@@ -113,7 +110,7 @@ class BucketCleanup(Task):
         if self._put_off < len(self._waiting):
             return True
         self._put_off = 0
-        self._find_deleted()  # A generation that has to wait must not hold up later purges.
+        self._find_deleted()  # A postponed generation must not block later purges.
         return False
 
     def _find_deleted(self) -> None:

@@ -19,16 +19,16 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
 LOW_SHARE, LOW_BYTES = 0.1, 1024**3
-"""A disk is low on space if both less than this share and less than this size are usable."""
+"""A disk is low on space if its usable space is below both this fraction and this size."""
 
 SETTLE_S = 10.0
-"""Seconds that a purge gets to show as free space, before a shortage causes the next one."""
+"""Seconds to wait for a purge to free space before purging another bucket."""
 
 TURN_S = 3.0
-"""Seconds that a member leaves to each member that ranks before it, so that they seldom compete."""
+"""Seconds of delay per higher-ranked member, so that purge proposals rarely conflict."""
 
 BATCH = 64
-"""The most names that one step purges."""
+"""Maximum buckets purged per step."""
 
 log = make_logger()
 
@@ -44,7 +44,7 @@ class BucketExpiry:
     _settled_at: float = float("-inf")
 
     def note_freed(self) -> None:
-        """Note that records were just deleted, so the measured free space is out of date."""
+        """Ignore the free space measurement for a while, because records were just deleted."""
         self._settled_at = self.buckets.clock.seconds() + SETTLE_S
 
     async def step(self) -> bool:
@@ -82,7 +82,7 @@ class BucketExpiry:
         return TURN_S * [*order, view.name].index(view.name)
 
     async def _relieve_shortage(self) -> bool:
-        """Purge the oldest deletions, until their size covers the shortage."""
+        """Purge the oldest deleted buckets until their size covers the lack of free space."""
         table = self.buckets.table
         if not table.retained or (missing := self._missing_bytes()) <= 0:
             return False

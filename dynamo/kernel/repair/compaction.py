@@ -1,12 +1,8 @@
-"""Packing: puts the rows of table `records` closer together, so that more of them fit into memory.
+"""Compacts table `records`, so that more of it fits in the page cache.
 
-When a page of the table is full, LMDB moves half of its rows to a new page. So after many writes
-the pages are little more than half full. But if rows are added at the end of a page, LMDB starts an
-empty page and leaves the full one as it is. Therefore this task deletes the rows of some
-neighbouring pages and stores them again in order, in one commit. Nobody else sees a difference.
-
-The task goes through the whole table after it has grown by a quarter. It begins only while the node
-reads from its disk. Otherwise everything that is used is in memory already.
+LMDB splits a full page in half, so random inserts leave pages about half full, whereas appends fill
+them. This task therefore deletes the rows of adjacent pages and reinserts them in order, in one
+commit. It runs after the table has grown by a quarter, and only if reads miss the cache.
 """
 
 from __future__ import annotations
@@ -23,33 +19,30 @@ from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 PACKED = b"packed"
-"""The row of `meta` with the number of pages that the table had after it was last packed."""
+"""The row of `meta` with the table's page count after the last compaction."""
 
 GROWTH = 1.25
-"""The table is packed again when it has so many times more pages than after the last time."""
+"""The growth factor that triggers another compaction."""
 
 PAGES_LEAST = 2048
-"""A smaller table, of up to 8 MiB, is never packed."""
+"""Tables with fewer pages (8 MiB) are never compacted."""
 
 PAGES_AT_ONCE = 8
-"""Pages whose rows are stored again together. LMDB fills the last of them only in part, and also
-those in which a branch of its tree ends. The first loss is smaller with more pages, and the second
-one with fewer."""
+"""Pages rewritten as one run. Short runs waste space in their last page, long ones at B-tree branch
+boundaries."""
 
 LOOSE = 0.72
-"""Pages that are filled less than this are packed."""
+"""Runs with a lower fill ratio are compacted."""
 
 RUNS_LOOKED_AT = 8
-"""The most runs of pages that one step looks at. A slow disk needs half a second for them."""
+"""Maximum page runs examined per step: half a second on a slow disk."""
 
 RUNS_PACKED = 4
-"""The most runs that one step packs. This takes some milliseconds on the committer's thread."""
+"""Maximum page runs rewritten per step: a few milliseconds on the commit thread."""
 
 
 @attrs.define(eq=False)
 class Packing(Task):
-    """The background task that packs the records of this node."""
-
     name = "packing"
     idle_s = 60.0
     needs_membership = False
@@ -57,10 +50,10 @@ class Packing(Task):
     records: RecordStore
     pages_least: int = PAGES_LEAST
     packed: int = 0
-    """The number of pages whose rows this process has stored again."""
+    """Pages rewritten since startup."""
 
     _at: bytes | None = None
-    """The row key from which the present pass goes on. None between two passes."""
+    """The cursor of the running compaction, or None."""
 
     async def step(self) -> bool:
         engine, committer = self.records.engine, self.records.committer
@@ -72,7 +65,7 @@ class Packing(Task):
             if engine.pages(RECORDS) < max(GROWTH * before, self.pages_least):
                 return False
             self._at = b""
-        # The pages come from the disk in another thread. The committer then finds them in memory.
+        # Read the pages in another thread, so that the commit finds them cached.
         loose, stop = await preloader.call(partial(self._look, self._at))
         if loose:
             await committer.submit(lambda txn: _store_again(txn, loose))
@@ -84,10 +77,7 @@ class Packing(Task):
         return self._at is not None
 
     def _look(self, at: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        """Return the first and the last limit of each loose run from `at` on, and where to go on.
-
-        Any thread may call this.
-        """
+        """Return the key ranges of sparse page runs from `at`, and the next cursor. Thread-safe."""
         loose = []
         for _ in range(RUNS_LOOKED_AT):
             run = self.records.engine.next_pages(RECORDS, at, PAGES_AT_ONCE)
@@ -100,10 +90,10 @@ class Packing(Task):
 
 
 def _store_again(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:
-    """Delete the rows between the limits of each run, and store them again in order, inside a job.
+    """Delete the rows in each key range and reinsert them in order.
 
-    The last rows are deleted first. LMDB moves rows from the page before into a page that gets
-    empty. So what is left in the end stands before the first row that is stored.
+    Deletion runs backwards: LMDB refills an emptying page from its predecessor, so the remaining
+    rows end up before the first reinserted one.
     """
     for start, stop in runs:
         rows = list(txn.scan(RECORDS, start, stop or None))

@@ -1,22 +1,14 @@
-"""Repairs corrupt records and chunks of this disk with the data of other nodes.
+"""Repairs the corrupt records and chunks that reads and the scrub report, from other replicas.
 
-Reads and the scrub report what is corrupt, and each step repairs some of it. A chunk is named by
-its content, so any node that has it will do.
+Chunks are content-addressed, so any source will do. A record needs replies from N - W + 1 other
+owners, which intersects every write quorum. As in a read, an owner's reply counts only if the
+members with hints for it have replied too.
 
-For a record this node asks the key's other owners. With N copies and W acknowledgements for a
-write, N - W + 1 of them have to answer. At least W - 1 of the others have acknowledged each write,
-so one of those that answer has it. As in a read, the answer of an owner counts only if the members
-that hold hints for this owner have answered too.
+An owner is not awaited if its replica is corrupt, if it is down and being removed, or if it has
+itself been waiting for this node for `MUTUAL_S`. Shorter mutual waits are normal after a restart.
 
-Some owners can never answer. Their own copy is corrupt, or they are down and on their way out of
-the ring, or they wait for this node themselves. When all others have answered, that is enough. But
-after a restart, members wait for each other for a moment, until they know who has hints for whom.
-So an owner that waits for this node is only given up after `MUTUAL_S`.
-
-Until the record is repaired, reads of it fail on this node. If no owner has the record, it stays
-corrupt until a client overwrites or deletes it.
-
-Damage that outlasts an attempt at repair is stored, so that a restart does not hide it.
+Local reads of a record fail until it is repaired. If no owner has it, it stays corrupt until a
+client overwrites or deletes it. Failed repairs are persisted, so that a restart does not hide them.
 """
 
 from __future__ import annotations
@@ -50,16 +42,16 @@ from dynamo.runtime.outcomes import all_results
 
 BATCH = 16
 WAITING_MAX = 10_000
-"""Records (and chunks) that wait for repair. The scrub finds the others again in its next pass."""
+"""Maximum length of each repair queue. The next scrub finds any damage that did not fit."""
 
 PATIENCE_S = 2.0
-"""Seconds that one member may take to answer."""
+"""Timeout for one member's reply, in seconds."""
 
 MUTUAL_S = 10.0
-"""Seconds for which an owner must have waited for this node before its answer is given up."""
+"""Seconds after which an owner that is waiting for this node is no longer awaited."""
 
 GIVEN_UP_S = 60.0
-"""Seconds until the owners of a lost record are asked again."""
+"""Seconds before the repair of an unrecoverable record is retried."""
 
 log = make_logger()
 
@@ -69,16 +61,14 @@ class ChunkRebuilder(Protocol):
     `dynamo.features.erasure_coding.rebalance.FragmentRebalance`."""
 
     def chunk_lost(self, digest: bytes) -> None:
-        """Learn that this node needs a chunk that no other node has sent. This may be repeated."""
+        """Handle a chunk that no other node could supply. May be called repeatedly."""
 
     def look_at(self, bucket_id: bytes, row: bytes) -> None:
-        """Learn that the row of a fragment is corrupt."""
+        """Schedule the repair of a corrupt fragment row."""
 
 
 @attrs.define(eq=False)
 class CorruptionRepair(Task):
-    """The background task that repairs this node's corrupt records and chunks."""
-
     name = "mending"
     idle_s, busy_s = 5.0, 0.0
     wakes_on = ("member_up",)
@@ -93,31 +83,31 @@ class CorruptionRepair(Task):
     rebuilders: list[ChunkRebuilder] = attrs.field(factory=list)
     repaired: int = 0
     found: int = 0
-    """Rises whenever new damage is reported."""
+    """Incremented whenever new damage is reported."""
 
     vanished: int = 0
-    """Rises whenever a read misses a chunk. Others may have vanished with it."""
+    """Incremented whenever a chunk is found missing, which suggests that others are too."""
 
     unreadable: dict[bytes, ChunkFault] = attrs.field(factory=dict)
-    """The queued chunks whose file may still exist, although its last read has failed."""
+    """Queued chunks that failed to read but whose files may still exist."""
 
     _busy_since: float | None = None
-    """Time since which anything has been waiting for its repair, None if nothing is."""
+    """When the repair queues last became non-empty, or None while they are empty."""
 
     _repaired_before: int = 0
-    """The value of `repaired` at that time."""
+    """The value of `repaired` at `_busy_since`."""
 
     _bad_records: dict[RecordId, None] = attrs.field(factory=dict)
     _given_up: BoundedMap[RecordId, float] = attrs.field(factory=lambda: BoundedMap(WAITING_MAX))
-    """The records that no owner has, and when the owners may be asked again."""
+    """The retry time of each record that no owner could supply."""
 
     _mutual_since: dict[RecordId, float] = attrs.field(factory=dict)
-    """The records whose owners wait for this node, and since when."""
+    """For each record, the time since which other owners have been waiting for this node."""
 
     _bad_chunks: dict[bytes, None] = attrs.field(factory=dict)
 
     _untried: int = 0
-    """The places in the longer queue up to its newest entry. Lasting damage must not delay it."""
+    """Entries left until the newest one has been attempted. The task does not idle before that."""
 
     _rows: RowRepair = attrs.field(init=False)
     _stored: KnownDamage = attrs.field(init=False)
@@ -137,14 +127,13 @@ class CorruptionRepair(Task):
 
     @property
     def has_damage(self) -> bool:
-        """True if a record or chunk of this disk is known to be damaged."""
         return self.has_corrupt_records or bool(self._bad_chunks)
 
     def count_corruption(self, kind: str) -> None:
         self.metrics.corruption_found(kind)
 
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
-        """Remember a record that could not be read, so that the next steps repair it."""
+        """Queue an unreadable record for repair."""
         record_id = (bucket_id, key)
         if self._given_up.get(record_id, 0.0) > self.clock.seconds():
             return
@@ -155,7 +144,7 @@ class CorruptionRepair(Task):
             self._begin()
 
     def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
-        """Remember a chunk that is corrupt or missing, so that the next steps fetch it."""
+        """Queue a corrupt or missing chunk for repair."""
         if isinstance(error, Corrupt):
             log.error("A chunk is corrupt and is fetched from another node: {why}", why=error)
             self.count_corruption("chunk")
@@ -179,7 +168,7 @@ class CorruptionRepair(Task):
         return is_needed
 
     def chunk_intact(self, digest: bytes) -> None:
-        """Learn that a chunk has been read or written successfully."""
+        """Clear a chunk's read error after a successful read or write."""
         self.unreadable.pop(digest, None)
 
     def _note_read(self, digest: bytes, error: StorageFault) -> None:
@@ -189,7 +178,7 @@ class CorruptionRepair(Task):
             self.unreadable[digest] = "corrupt" if isinstance(error, Corrupt) else "error"
 
     async def fetch_now(self, digests: Sequence[bytes]) -> int:
-        """Fetch missing chunks. Return how many of them cannot be had now, and have to wait."""
+        """Fetch missing chunks immediately. Queue the failures and return their number."""
         fetched = await all_results([self._mend_chunk(digest) for digest in digests])
         for digest, is_done in zip(digests, fetched, strict=True):
             if not is_done:
@@ -203,7 +192,7 @@ class CorruptionRepair(Task):
         self.wake()
 
     def _end(self) -> None:
-        """Tell people what was repaired, if nothing more waits for its repair."""
+        """Publish an event with the number of repairs once the queues are empty."""
         if self._busy_since is None or self._bad_records or self._bad_chunks:
             return
         count, since = self.repaired - self._repaired_before, self._busy_since
@@ -212,14 +201,13 @@ class CorruptionRepair(Task):
             self.tell(copies_repaired(self.view.name, count, self.clock.seconds() - since))
 
     def progress(self) -> tuple[int, int]:
-        """Return how many records and chunks were repaired, and how many wait for it."""
+        """Return the numbers of completed and queued repairs."""
         return self.repaired, len(self._bad_records) + len(self._bad_chunks)
 
     def is_restoring(self) -> bool:
         return bool(self._bad_records or self._bad_chunks)
 
     async def step(self) -> bool:
-        """Try to repair some records and chunks. Return True if the next ones may follow."""
         for record_id in [i for i, due in self._given_up.items() if due <= self.clock.seconds()]:
             self.record_corrupt(*record_id)  # A client may have replaced it, or an owner returned.
         keys, digests = list(self._bad_records)[:BATCH], list(self._bad_chunks)[:BATCH]
@@ -239,7 +227,7 @@ class CorruptionRepair(Task):
             self._stored = damage
 
     async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
-        """Try to repair a record. Return True if there is nothing left to do for it."""
+        """Attempt to repair a record. Return False if the repair must be retried."""
         with self.records.in_flight.work():
             is_done = await self._mend_held(bucket_id, key)
         if is_done:
@@ -250,7 +238,7 @@ class CorruptionRepair(Task):
         return self.records.hints.targets_of(self.records.engine.view(), bucket_id, key)
 
     async def _mend_held(self, bucket_id: bytes, key: bytes) -> bool:
-        """Ask the other owners of a key, and store what they know once enough have answered."""
+        """Read a key from its other owners, and restore it if enough of them reply."""
         bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None or not await self._rows.set_aside(bucket_id, key):
             return True
@@ -263,8 +251,7 @@ class CorruptionRepair(Task):
             asked = [name for name in asked if name not in missed] or asked
         w = bucket.properties.w or self.defaults.w
         needed = majority(len(owners)) if w == "quorum" else min(w, len(owners))
-        # This node and `needed - 1` of the others have acknowledged a write, so one of these has to
-        # answer.
+        # At least `needed - 1` other owners have each write. The quorum must include one of them.
         tally = ReadTally(min(len(asked), len(asked) - needed + 2))
         lost = await self._ask(tally, asked, bucket_id, key)
         silent = [name for name in asked if name in tally.faults and name not in lost]
@@ -294,10 +281,7 @@ class CorruptionRepair(Task):
         return True
 
     def _has_lasted(self, record_id: RecordId, is_mutual: bool) -> bool:
-        """Return True if owners of a record have waited for this node for at least `MUTUAL_S`.
-
-        `is_mutual` says if they do so now.
-        """
+        """Track a mutual wait between owners. Return True once it has lasted `MUTUAL_S`."""
         if not is_mutual:
             self._mutual_since.pop(record_id, None)
             return False
@@ -305,26 +289,22 @@ class CorruptionRepair(Task):
         return now - self._mutual_since.setdefault(record_id, now) >= MUTUAL_S
 
     async def _give_up(self, bucket_id: bytes, key: bytes) -> None:
-        """Let clients overwrite the record, and do not ask its owners again for a while."""
+        """Flag a record as unrecoverable, so that clients may overwrite it, and retry later."""
         await self._rows.leave_to_clients(bucket_id, key)
         self._given_up[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
 
     async def _ask(
         self, tally: ReadTally, names: Sequence[str], bucket_id: bytes, key: bytes
     ) -> list[str]:
-        """Read the record from these members, and from those that hold hints for any of them.
-
-        Return the members whose own copy is corrupt.
-        """
+        """Read a record from `names` and their hint holders. Return those whose copy is corrupt."""
         lost, me, hints = [], self.view.name, self.records.hints.counts
         read = peer_messages.Read(bucket_id, key, True, is_background=True)
         for _ in range(2):
             replies = await all_results([self._read(name, read) for name in names])
             for name, reply in zip(names, replies, strict=True):
                 if isinstance(reply, peer_messages.ReadReply):
-                    # The answer may depend on this node because of hints. These stand for the
-                    # corrupt record, so count the answer without them. If this node has no hints,
-                    # the member itself lacks data, and its answer proves nothing.
+                    # Ignore a dependency on this node's hints, which refer to the corrupt record.
+                    # Without such hints, the dependency means that the member lacks data.
                     awaited = [
                         other for other in reply.awaiting if other != me or name not in hints
                     ]
@@ -348,7 +328,7 @@ class CorruptionRepair(Task):
             return error
 
     async def _store(self, bucket_id: bytes, key: bytes, tally: ReadTally, latest: bool) -> None:
-        """Repair the record with the merge of all answers. Fetch chunks that are missing here."""
+        """Restore a record from the merged replies, fetching any missing chunks."""
         record = tally.merged(latest)
         try:
             await self._rows.mend(bucket_id, key, record, latest=latest)
@@ -372,7 +352,7 @@ class CorruptionRepair(Task):
         )
 
     async def _mend_chunk(self, digest: bytes) -> bool:
-        """Try to fetch a chunk. Return True if there is nothing left to do for it."""
+        """Attempt to repair a chunk. Return False if the repair must be retried."""
         if is_done := await self._fetch_chunk(digest):
             self.chunk_intact(digest)
         return is_done
@@ -403,7 +383,7 @@ class CorruptionRepair(Task):
 
 
 def _settle(waiting: dict[Any, None], tried: Sequence[Any], settled: Sequence[bool]) -> bool:
-    """Remove what is done, and put the rest at the end. Return True if anything was done."""
+    """Dequeue finished repairs and requeue the others. Return True if any finished."""
     for record_id, done in zip(tried, settled, strict=True):
         waiting.pop(record_id, None)
         if not done:

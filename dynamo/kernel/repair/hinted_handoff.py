@@ -1,20 +1,11 @@
-"""Hinted handoff: delivers the writes that a member missed as soon as it is up again (Dynamo §4.6).
+"""Hinted handoff: delivers the writes that a member missed once it is up again (Dynamo §4.6).
 
-A hint says that a member lacks the record of a key. For each member that is up, the node sends a
-batch of these records, and their chunks where they are missing. It deletes a hint when the member
-has acknowledged the record, and has verified the chunks that go with the hint. If the record
-changed meanwhile, the hint stays for the next round. No progress is stored, because the hints that
-are left are the work that is left.
+A hint is deleted when its target has acknowledged the record and verified the chunks, unless the
+record changed meanwhile. The remaining hints are the only stored progress. Undeliverable hints are
+logged once and block no others. Large files are sent over several rounds.
 
-If a member refuses a record, or no node has its chunks, the others are still delivered. The hint is
-counted and logged once. A large file is sent in pieces, one in each round, so that the others need
-not wait for all of it.
-
-A member that was removed from the ring will never come back for its hints. Their records go to the
-present owners of the key. For owners that are down, new hints are stored.
-
-If the bucket was deleted, its records need not be delivered. Only files that belong to a later
-bucket of the same name are kept (`dynamo.kernel.repair.isolated_files`).
+Hints for a removed member go to the key's current owners. Those for a deleted bucket are dropped,
+except for files that belong to its successor (`isolated_files`).
 """
 
 from __future__ import annotations
@@ -51,36 +42,32 @@ from dynamo.runtime.outcomes import all_results
 
 BATCH = 64
 BATCH_BYTES = 8 * 1024 * 1024
-"""A batch for one member ends when its files have this many bytes, so that clients get a turn. Of a
-larger file, one batch brings about so many bytes."""
+"""Approximate bytes sent to one member per batch. Larger files span several batches."""
 
 CONFIRMED_AT_ONCE = 4 * VERIFIED_AT_ONCE
 """Chunks of one file that its target verifies in one batch."""
 
 TOLD_MIN = 100
-"""If a member was never away, people only hear of at least this many hints for it. A few arise
-whenever an answer comes late."""
+"""Minimum deliveries that cause an event if the target was never down. Slow replies cause a few."""
 
 STUCK_MAX = 10_000
-"""Refused hints that are remembered for one member. Further ones are sent again in each round."""
+"""Maximum rejected hints tracked per member. Any others are resent in every round."""
 
 LACKING_S = 30.0
-"""Seconds for which chunks must be missing before people hear of it."""
+"""Seconds for which a hint's chunks must be missing before that is reported."""
 
 PARTIAL_MAX = 1000
-"""Large files of which it is remembered how far they were sent."""
+"""Maximum number of partly sent files whose progress is tracked."""
 
 log = make_logger()
 
 
 class _SentInPart(Exception):
-    """Says that a member has got a piece of a large file, and that there is more of it."""
+    """Raised when a large file needs another round to be delivered."""
 
 
 @attrs.define(eq=False)
 class HintedHandoff(Task):
-    """The background task that delivers the hints which this node holds."""
-
     name = "handoff"
     idle_s, busy_s, weight = 1.0, 0.0, 4.0
     wakes_on = ("member_up", "member_down", "ring")
@@ -96,48 +83,46 @@ class HintedHandoff(Task):
     """By target, the time when it last received a hint."""
 
     _returned: set[str] = attrs.field(factory=set)
-    """Members that have come up and had missed writes, until people hear that they have them."""
+    """Members that came up with pending hints and have not received all of them yet."""
 
     _delivering: dict[str, tuple[float, int]] = attrs.field(factory=dict)
-    """For each member that still lacks some writes, since when hints are delivered to it, and how
-    many were."""
+    """The start time and delivered count of each unfinished handoff, by target."""
 
     _cursor: dict[str, bytes] = attrs.field(factory=dict)
-    """By target, the row of the last hint that was looked at in this round."""
+    """The last hint row processed in this round, by target."""
 
     _stuck: dict[str, dict[bytes, Context | None]] = attrs.field(factory=dict)
-    """By target, the rows of hints that could not be delivered. If the target refused the record,
-    its context is kept here, and the record is not sent again until it has changed."""
+    """Undeliverable hint rows by target. A rejected record's context is kept, so that the record is
+    resent only after it changes."""
 
     _lacking: dict[bytes, float] = attrs.field(factory=dict)
-    """By the row of a hint, the time since which chunks of its record are missing."""
+    """The time since which each hint's chunks have been missing, by row."""
 
     _sent: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
         factory=lambda: BoundedMap(PARTIAL_MAX)
     )
-    """For the hints of large files that were sent in part, the context of the record, and how many
-    of its chunks the target has."""
+    """The context and the number of chunks sent for each partly sent file, by hint row."""
 
     _confirmed: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
         factory=lambda: BoundedMap(PARTIAL_MAX)
     )
-    """The same for the chunks that the target has verified, after it has got the record."""
+    """Like `_sent`, for the chunks that the target has verified."""
 
     def undeliverable(self) -> dict[str, int]:
         """Return for each member that is up how many of its hints cannot be delivered."""
         return {target: len(rows) for target, rows in self._stuck.items() if rows}
 
     def member_appeared(self, target: str) -> None:
-        """Try refused hints again, because the member has restarted and may accept them now."""
+        """Retry rejected hints, which a restarted member may now accept."""
         self._stuck.pop(target, None)
         self._lacking.clear()
         self._confirmed.clear()
-        self._sent.clear()  # A restarted member has deleted the chunks that no record names.
+        self._sent.clear()  # A restarted member may have deleted unreferenced chunks.
         if self.records.hints.counts.get(target, 0):
             self._returned.add(target)
 
     def progress(self) -> tuple[int, int]:
-        """Return how many hints this process has delivered, and how many are left."""
+        """Return the numbers of delivered and pending hints."""
         return self.delivered, sum(self.records.hints.counts.values())
 
     def is_restoring(self) -> bool:
@@ -151,8 +136,7 @@ class HintedHandoff(Task):
 
     async def step(self) -> bool:
         """Deliver one batch to each member that is up. Return True if any hint was delivered."""
-        # If this node was removed from the ring, the others may have purged tombstones since. Its
-        # old records would bring deleted files back.
+        # A removed node must not deliver: its records could resurrect files with purged tombstones.
         if self._is_gone(self.view.name):
             return False
         targets = filter(self._can_deliver_to, sorted(self.records.hints.counts))
@@ -168,8 +152,8 @@ class HintedHandoff(Task):
         found = records.hints.batch(records.engine.view(), target, after, BATCH)
         anew = not found
         if not found and after:
-            # This round is through. The hints that are left failed or have changed, so begin a new
-            # round. That does not count as progress, or with several targets it would never end.
+            # Start over with the hints that failed or changed. This does not count as progress, or
+            # the task would never become idle.
             found = records.hints.batch(records.engine.view(), target, b"", BATCH)
         if not found:
             return False
@@ -208,8 +192,7 @@ class HintedHandoff(Task):
         return bool(taken) or is_partial or (not calls and len(found) == BATCH and not anew)
 
     def _tell_delivered(self, target: str, count: int, began: float, gone: bool) -> None:
-        """Tell people when a member has received all that it missed. `count` hints were delivered
-        since the time `began`."""
+        """Count delivered hints, and publish an event when the target has received all."""
         self.delivered_at[target] = self.clock.seconds()
         since, before = self._delivering.pop(target, (began, 0))
         count += before
@@ -222,10 +205,9 @@ class HintedHandoff(Task):
             self.tell(hints_delivered(target, self.view.name, count, self.clock.seconds() - since))
 
     def _note_stuck(self, target: str, row: bytes, hint: Hint, error: DynamoError) -> None:
-        """Remember a hint that cannot be delivered, and log it once.
+        """Record an undeliverable hint and log it once.
 
-        Missing chunks only count if they stay missing. A client may have replaced the file
-        meanwhile, or the target may have restarted and deleted those that it just got.
+        Missing chunks count only after a while, since an overwrite or a restart can cause them.
         """
         stuck, why = self._stuck.setdefault(target, {}), str(error)
         if isinstance(error, MissingChunks):
@@ -251,17 +233,17 @@ class HintedHandoff(Task):
         stuck[row] = known
 
     def _has_lacked_long(self, row: bytes) -> bool:
-        """Note that chunks for a hint are missing. Return True if they have been for a while."""
+        """Track missing chunks of a hint. Return True once they have been so for `LACKING_S`."""
         now = self.clock.seconds()
         if row not in self._lacking and len(self._lacking) >= STUCK_MAX:
             return True
         return now - self._lacking.setdefault(row, now) >= LACKING_S
 
     async def _send(self, target: str, merge: peer_messages.Merge, row: bytes) -> None:
-        """Bring the record of the hint in `row` to where it is needed now.
+        """Deliver a hinted record to its target, or to the current owners if that was removed.
 
-        That of a deleted bucket goes to the later bucket of that name, if it belongs there. If its
-        file was deleted, the target hears of that first. It may be about to bring the file.
+        In a deleted bucket, tombstones are still delivered, so that the target does not move the
+        deleted file to the bucket's successor.
         """
         if merge.bucket_id in self.records.buckets.gone:
             if merge.record.is_tombstone() and not self._is_gone(target):
@@ -297,10 +279,7 @@ class HintedHandoff(Task):
     async def _confirm_piece(
         self, replica: Replica, row: bytes, merge: peer_messages.Merge
     ) -> None:
-        """Make the target verify the next chunks that the hint keeps on this disk.
-
-        Raise `_SentInPart` if there are more.
-        """
+        """Have the target verify the next chunks of a hint. Raise `_SentInPart` if more remain."""
         record_id, record = (merge.bucket_id, merge.key), merge.record
         context, done = self._confirmed.pop(row, (record.context, 0))
         chunks = [digest for each in record.chunk_lists() for digest in each]
@@ -315,13 +294,10 @@ class HintedHandoff(Task):
     async def _send_to_target(
         self, replica: Replica, merge: peer_messages.Merge, row: bytes
     ) -> None:
-        """Send a record to its target and, while the ring changes, to the future owners too.
+        """Send a hinted record to its target and, during a ring change, to the pending owners.
 
-        `row` is that of the hint.
-
-        A future owner may have copied the partition from the target before the target had this
-        record. Raises `NotReady` if a future owner is down or the ring has changed. The hint then
-        has to stay, because the target may soon not own the key any more.
+        A pending owner may have pulled the partition before the target had the record. Raises
+        `NotReady`, which keeps the hint, if such an owner is down or the ring has changed.
         """
         view, layout = self.view, self.view.layout
         coming = view.second_ring if layout.stage == "coming" else view.ring
@@ -347,15 +323,12 @@ class HintedHandoff(Task):
             raise NotReady(f"{', '.join(away)} must be up, because the key will be theirs.")
 
     def _can_deliver_to(self, target: str) -> bool:
-        """Return True if hints for this member can be delivered now.
-
-        If the member was removed from the ring, they go to the present owners.
-        """
+        """Return True if the target is up, or was removed so that its hints go to other owners."""
         well = self.view.is_healthy(target) and target != self.view.name
         return well or self._is_gone(target)
 
     def _is_gone(self, target: str) -> bool:
-        """Return True if the present layout has no member of this name."""
+        """Return True if `target` is no longer in the layout."""
         layout = self.view.layout
         return layout.version > 0 and not layout.knows(target)
 

@@ -1,4 +1,4 @@
-"""Builds the Merkle trees after a start, and writes changes of the key index to disk."""
+"""Loads or rebuilds the Merkle trees, and flushes the key index."""
 
 from __future__ import annotations
 
@@ -8,19 +8,14 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 PENDING = 8192
-"""Changes of the key index that may wait in memory while there are other writes: about 3 MB."""
+"""Unflushed index entries (about 3 MB) that trigger a flush on a busy node."""
 
 
 @attrs.define(eq=False)
 class IndexMaintenance(Task):
-    """The task that keeps the key index on disk and the Merkle trees in memory up to date.
+    """Prepares the Merkle trees, then flushes the key index, then steps the `FileCounter`.
 
-    First it counts all keys into the trees, which takes many steps. The index on disk must not
-    change meanwhile. That is certain because the same task writes it, and only after the count. It
-    writes when many changes wait in memory, or when nothing else is written.
-
-    Trees are counted again if a bucket's number of copies changes. When all that is done, the task
-    does the steps of the store's `FileCounter`.
+    One task does all this, so that the index is never flushed while the trees are being built.
     """
 
     name = "census"
@@ -31,7 +26,7 @@ class IndexMaintenance(Task):
     idle_s: float = 1.0
     _flushing: bool = False
     _commits: int = -1
-    """The number of commits at the last step. If it has not changed, nothing else is written."""
+    """The commit count at the last step, used to detect an idle node."""
 
     async def step(self) -> bool:
         records, merkle_index = self.records, self.records.merkle_index

@@ -1,14 +1,8 @@
-"""Index retention: keeps the index of the store in memory.
+"""Keeps the LMDB index pages in the page cache, in preference to file bodies.
 
-To find a file, a node reads some pages of the index, and then those of the body. A page of the
-index serves many files, and one of a body only one. So the index should be in memory, and bodies in
-the room that is left. The system does not know that. It takes back what was not used for the
-longest time.
-
-After a start nothing is in memory. As soon as the node reads from its disk, this task loads the
-whole index once. Later it touches pages of the index again, the more the node reads and writes.
-While everything is in memory, it does nothing. A slow disk is busy with clients, and does not have
-to load the whole index at once.
+An index page serves many files and a body page only one, but the operating system evicts both by
+LRU. Once reads miss the cache, this task preloads the index, unless the disk is slow. It then
+touches index pages in proportion to the node's I/O.
 """
 
 from __future__ import annotations
@@ -26,21 +20,19 @@ from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 LOADED_AT_ONCE = 32
-"""Pages that one step loads. This takes about 0.5 ms of the reactor's thread."""
+"""Pages preloaded per step: about 0.5 ms on the reactor thread."""
 
 TOUCHED_AT_ONCE = 256
-"""Pages in memory that one step touches. This takes as long."""
+"""Cached pages touched per step: about 0.5 ms."""
 
 TOUCHES = 2
-"""Pages that are touched for each page that the node has read or written. So each page of an index
-that takes up to half of the memory is touched again before the system takes it back."""
+"""Index pages touched per page of I/O. This retains an index of up to half the memory."""
 
 MISSING_COST = 4
-"""For each page that is not in memory, the task waits until the node has moved so many pages. So if
-the index is larger than the memory, the disk has little more to read."""
+"""Pages of I/O to wait for after each cache miss, in case the index exceeds the memory."""
 
 BLOCK_BYTES = 512
-"""The unit in which the system counts what a process reads and writes."""
+"""The unit of the I/O counters of `getrusage`."""
 
 
 def pages_moved() -> int:
@@ -56,10 +48,7 @@ def half_of_memory() -> int:
 
 @attrs.define(eq=False)
 class IndexRetention(Task):
-    """The background task that keeps the index of this node's records in memory.
-
-    `moved` is `pages_moved`, except in tests. At most `loaded_max` pages are loaded after a start.
-    """
+    """Touches index pages. At most `loaded_max` pages are preloaded after a start."""
 
     name = "retention"
     idle_s, busy_s = 1.0, 0.0
@@ -69,25 +58,22 @@ class IndexRetention(Task):
     moved: Callable[[], int] = pages_moved
     loaded_max: int = attrs.field(factory=half_of_memory)
     touched: int = 0
-    """The number of pages that were touched so far."""
 
     _is_loaded: bool = False
-    """True if the task has gone through the whole index since the start."""
+    """True once the initial preload has finished."""
 
     _tables: tuple[str, ...] = (RECORDS, BODIES)
-    """The tables in the order in which to go through them."""
 
     _at: bytes = b""
-    """The row key of the first table from which to go on."""
+    """The cursor in the first of `_tables`."""
 
     _counted: int = 0
-    """The last result of `moved`."""
 
     _due: int = 0
-    """The number of pages that have to be touched by now."""
+    """The backlog of pages to touch."""
 
     _ends: int = 0
-    """The number of tables whose end was reached since pages last became due."""
+    """Tables completed since the backlog was last increased."""
 
     async def step(self) -> bool:
         preloader = self.records.preloader
@@ -104,17 +90,16 @@ class IndexRetention(Task):
             self._due += TOUCHES * (self._counted - before)
             self._ends = 0
         if self._due > 0:
-            # On a slow disk, clients would wait behind the pages that turn out to be missing.
+            # On a slow disk, cache misses here would delay client reads.
             most = LOADED_AT_ONCE if preloader.is_needed else TOUCHED_AT_ONCE
             found = self._touch(min(self._due, most))
             self._due -= found.pages + TOUCHES * MISSING_COST * found.missing
             self._ends += not found.stop
             if self._ends > len(self._tables):
-                self._due = min(self._due, 0)  # Each page has had its turn.
+                self._due = min(self._due, 0)  # Every page has been touched.
         return self._due > 0
 
     def _touch(self, count: int) -> TouchedPages:
-        """Touch the next pages, and go on behind them the next time."""
         found = self.records.engine.touch_index(self._tables[0], self._at, count)
         self.touched += found.pages
         self._at = found.stop

@@ -1,8 +1,7 @@
-"""Brings files from a deleted generation of a bucket to the present one.
+"""Moves files that were written to a deleted bucket by an unaware node into its successor.
 
-`dynamo.kernel.model.isolated_writes` says which files these are. They are looked for when a
-generation is deleted, before it is freed, and before a hint for one of its keys is dropped. If the
-bucket is still deleted, it is made again for them.
+`dynamo.kernel.model.isolated_writes` selects the files. The check runs when a bucket is deleted,
+before it is freed, and before one of its hints is dropped. The bucket is recreated if necessary.
 """
 
 from __future__ import annotations
@@ -29,22 +28,20 @@ from dynamo.kernel.wire.peer_messages import Merge, Read
 from dynamo.log import make_logger
 
 KEYS = 256
-"""Keys that one call of `save_some` looks at."""
+"""Keys scanned per call of `save_some`."""
 
 log = make_logger()
 
 
 class FragmentSource(Protocol):
-    """The seam for the contents of coded files: `dynamo.features.erasure_coding.reader.Readers`."""
+    """Extension point that reads the content of erasure-coded files."""
 
     def source_of(self, record_id: RecordId) -> Fetch:
-        """Return a function that gets the chunks of a record from its copies and fragments."""
+        """Return a function that fetches a record's chunks from its replicas or fragments."""
 
 
 @attrs.define(eq=False)
 class IsolatedFiles:
-    """Finds files of deleted buckets that belong to the present ones, and brings them there."""
-
     view: ClusterView
     records: RecordStore
     clock: AgreedClock
@@ -54,11 +51,10 @@ class IsolatedFiles:
     async def save(
         self, bucket_id: bytes, key: bytes, record: Record, pace: Pace, *, missed: bool
     ) -> None:
-        """Store the part of a whole record that belongs to the present generation on its owners.
+        """Copy the versions that belong to the successor of the deleted `bucket_id` to its owners.
 
-        `bucket_id` is the id of a deleted generation. `missed` is True if a hint says that an owner
-        missed the record. Raises `DynamoError` if an owner that is up does not take it, or if the
-        bucket has to be made again and too few members answer.
+        `missed` is True if the record has a hint. Raises `DynamoError` if a live owner rejects it,
+        or if there is no quorum to recreate the bucket.
         """
         present, now_ms = self._present(bucket_id), self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
@@ -66,7 +62,7 @@ class IsolatedFiles:
             present = await self.bucket_changes.restore(present.name, is_needed)
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
         if present.is_there and present.bucket_id == bucket_id:
-            return  # The bucket was undeleted, so the file is in its place.
+            return  # The bucket was undeleted, so the file need not move.
         new_key, moved = isolated_writes.move(
             bucket_id, key, record, present, now_ms=now_ms, missed=missed
         )
@@ -82,7 +78,7 @@ class IsolatedFiles:
             await deliver_to_owners(self.view, copies, merge, pace, source)
         except MissingChunks as error:
             if not all(self.view.is_healthy(member.name) for member in self.view.ring.members):
-                raise  # A node that is away may help later.
+                raise  # A node that is down may have the chunks.
             log.error(
                 "{key} was stored in bucket {name} after the bucket had been deleted. It cannot be "
                 "brought to the new bucket of that name, and is lost: {why}",
@@ -101,10 +97,9 @@ class IsolatedFiles:
         )
 
     async def save_some(self, bucket_id: bytes, after: bytes, pace: Pace) -> bytes | None:
-        """Do what `save` does for the next records that this node owns, after the key `after`.
+        """Apply `save` to the next batch of owned records and return the new cursor.
 
-        Return the last of their keys, None if there are no more. Return b"" to begin again, because
-        the bucket was made again for one of them.
+        The cursor is None at the end, and b"" if the bucket was recreated and must be rescanned.
         """
         if bucket_id in self.records.buckets.live:
             return None
@@ -128,22 +123,22 @@ class IsolatedFiles:
             try:
                 record = self.records.read(bucket_id, key)
             except Corrupt:
-                continue  # Nobody repairs a deleted bucket. Other nodes have their own copies.
+                continue  # Deleted buckets are not repaired. Other replicas move the file.
             await self.save(bucket_id, key, record, pace, missed=missed)
         if not was_there and self._present(bucket_id).is_there:
             return b""
         return last
 
     def _is_late_delete(self, bucket_id: bytes, record: Record) -> bool:
-        """Return True if a file of a retained bucket was deleted after the bucket. Any node may
-        still bring a copy of it, so the tombstone moves too."""
+        """Return True if a file was deleted after its retained bucket. Its tombstone must move too,
+        because another node may still move the file."""
         if bucket_id not in self.records.buckets.retained or not record.is_tombstone():
             return False
         since_ms = self._present(bucket_id).emptied_ms + isolated_writes.CLOCKS_MS
         return wall_ms_of(record.newest_stamp()) > since_ms
 
     async def _is_deleted_on_owners(self, bucket_id: bytes, key: bytes, record: Record) -> bool:
-        """Return True if an owner in a retained bucket knows that this file was deleted since."""
+        """Return True if the bucket is retained and an owner has a newer tombstone for the file."""
         table, ring = self.records.buckets, self.view.ring
         if bucket_id not in table.retained:
             return False
@@ -157,6 +152,6 @@ class IsolatedFiles:
         return False
 
     def _present(self, bucket_id: bytes) -> Bucket:
-        """Return the present state of the bucket that a deleted generation belonged to."""
+        """Return the current state of the bucket name to which `bucket_id` belonged."""
         table = self.records.buckets
         return table.get(table.deleted_name(bucket_id) or table.live[bucket_id].name)

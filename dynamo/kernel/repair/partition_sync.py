@@ -1,9 +1,8 @@
-"""Finds out where one partition differs between this node and another owner, and repairs it.
+"""Finds and repairs the keys of one partition that differ between this node and another owner.
 
-The Merkle trees lead to the leaves that differ. Both nodes then list the keys of these leaves. A
-second later, when writes in progress should have reached both, each key that differed is compared
-again (`Inspect`). If it still differs, both nodes get the merge of their records, with missing
-chunks first. A key that cannot be repaired is left to the next round, and delays no other.
+The Merkle trees identify the differing leaves, whose keys both nodes list. After a delay for
+in-flight writes, each differing key is compared again and merged in both directions, chunks first.
+Keys that fail are left to the next round.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ from dynamo.runtime.outcomes import all_outcomes
 LEAVES_AT_ONCE = 16
 KEYS_AT_ONCE = 64
 MENDING_MAX = 8
-"""Keys that are repaired at the same time. Each may need a few chunks of 1 MiB in memory."""
+"""Concurrent key repairs. Each may hold a few chunks in memory."""
 
 SETTLE_S = 1.0
-"""Seconds until keys that differed are compared again."""
+"""Seconds to let in-flight writes arrive before differing keys are compared again."""
 
 log = make_logger()
 
@@ -65,7 +64,7 @@ class RepairCounters:
 
 @attrs.define(eq=False)
 class RepairContext:
-    """The parts of the node that are needed to compare and repair partitions."""
+    """The node components shared by anti-entropy and rebalancing."""
 
     view: ClusterView
     records: RecordStore
@@ -74,15 +73,15 @@ class RepairContext:
     slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(MENDING_MAX))
 
     def copy_counts(self) -> tuple[int, ...]:
-        """Return all numbers of copies in use: those that buckets ask for, and the default."""
+        """Return all replication factors in use, including the default."""
         return tuple(sorted(self.records.buckets.copy_counts(self.view.ring.copies)))
 
     def are_trees_current(self) -> bool:
-        """Return False if a bucket has another number of copies now. The trees are built anew."""
+        """Return False, and reset the Merkle trees, if a bucket's replication factor changed."""
         return self.records.merkle_index.check_copies(sorted(self.records.buckets.by_id))
 
     def pairs_of(self, partition: int, copy_counts: Iterable[int]) -> list[Pair]:
-        """Return a pair for each other owner of a partition, if this node owns it too."""
+        """Return (partition, peer, replication factor) for each co-owner of an owned partition."""
         ring, me = self.view.ring, self.view.name
         return [
             (partition, peer, copies)
@@ -96,7 +95,7 @@ class RepairContext:
         return await self.view.replica(peer).call(op)
 
     async def ask_roots(self, peer: str, op: TreeRoots) -> TreeRootsReply:
-        """Return a member's root of each partition that `op` names."""
+        """Return a peer's Merkle root for each requested partition."""
         reply = await self.view.replica(peer).call(op)
         if len(reply.roots) != len(op.partitions):
             raise PeerBroke(peer, "did not answer with one root for each partition")
@@ -110,11 +109,11 @@ class PartitionSync:
     context: RepairContext
     peer: str
     copies: int
-    """Only keys of buckets with this number of copies are compared."""
+    """The replication factor of the buckets to compare."""
 
     partition: int
     ready_at: float = 0.0
-    """Time when the next step may begin. `now` is read from the same clock."""
+    """The earliest time of the next step."""
 
     pace: Pace = attrs.field(kw_only=True)
     leaves_at_once: int = LEAVES_AT_ONCE
@@ -125,21 +124,21 @@ class PartitionSync:
     """Keys that could not be repaired."""
 
     may_succeed: bool = False
-    """True if a key failed for a reason that passes, such as a full disk."""
+    """True if a failure was transient, such as a full disk."""
 
     _leaves: list[int] | None = None
     """The differing leaves whose keys are not listed yet. None before the first step."""
 
     _after: bytes = b""
-    """The index key up to which the keys of the present leaves are listed."""
+    """The index key at which the listing of the current leaves continues."""
 
     _keys: deque[RecordId] = attrs.field(factory=deque)
     """Keys that differed and have to be compared again."""
 
     async def step(self, now: float) -> bool:
-        """Do a bounded piece of the repair. Return True if all of it is done.
+        """Run one repair step and return True when finished. Raises `PeerFault`.
 
-        Raises `PeerFault` if the peer fails. A key that cannot be repaired is only counted.
+        Failures of individual keys are only counted.
         """
         if self._leaves is None:
             self._leaves = await self._descend()
@@ -187,7 +186,7 @@ class PartitionSync:
             for bucket_id, key, fingerprint in reply.keys
         }
         self.context.counters.listed += len(mine) + len(theirs)
-        # Each node lists only so many keys at a time. Compare up to where both lists are complete.
+        # Listings are paginated, so compare only the range that both cover.
         ends = [last for last in (my_last, reply.last) if last]
         horizon = min(ends) if ends else b""
         if horizon and horizon <= self._after:
@@ -209,7 +208,7 @@ class PartitionSync:
         return differing
 
     async def _mend_all(self, keys: list[RecordId]) -> None:
-        """Repair some keys at the same time. Raises the peer's error if the peer itself failed."""
+        """Repair keys concurrently. Raises `PeerFault` if the peer fails."""
         slots = self.context.slots
         calls = [slots.run(self._mend_held, key) for key in keys]
         outcomes = await all_outcomes(calls)
@@ -242,7 +241,7 @@ class PartitionSync:
             await self._mend(*key)
 
     async def _mend(self, bucket_id: bytes, key: bytes) -> None:
-        """Give both nodes the merge of their two records of a key, if these still differ."""
+        """Merge a key's local and remote records on both nodes, if they still differ."""
         records, view, peer = self.context.records, self.context.view, self._replica
         bucket = self.context.records.buckets.by_id.get(bucket_id)
         if bucket is None:
@@ -254,7 +253,7 @@ class PartitionSync:
         if mine.has_same_versions(theirs):
             return
         self.confirmed += 1
-        # Records without their bytes are enough to see whether the peer has anything new.
+        # Metadata suffices to tell whether the peer has anything new.
         if not mine.merge(theirs, latest=latest).has_same_versions(mine):
             full = await peer.call(Read(bucket_id, key, True, is_background=True))
             if _is_short(full.record):
@@ -270,5 +269,5 @@ class PartitionSync:
 
 
 def _is_short(record: Record) -> bool:
-    """Return True if the bytes of a version were left out."""
+    """Return True if any version lacks its content."""
     return any(version.stripped for version in record.versions)

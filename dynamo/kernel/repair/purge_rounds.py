@@ -1,8 +1,7 @@
-"""The four questions by which all members agree that something can be deleted for good.
+"""The four-phase protocol by which all members agree to purge tombstones or obsolete fragments.
 
-`dynamo.kernel.replica.tombstone_responder` describes them. The first and the last one say what is
-to go: tombstones, or the fragments of replaced files. The two in between make sure that no work
-and no message still carries an older state of these keys.
+The check and purge phases list the candidates. Between them, the drain and fence phases ensure that
+no operation or message carries an older state. See `dynamo.kernel.replica.tombstone_responder`.
 """
 
 from __future__ import annotations
@@ -29,44 +28,40 @@ from dynamo.runtime.outcomes import all_results
 
 POLL_S = 0.1
 POLLS_MAX = 200
-"""Number of times that a member is asked if its earlier work has ended, before the attempt is
-given up."""
+"""Maximum polls of a draining member before the round is aborted."""
 
 REPLY_S = 60.0
 """Seconds to wait for all members' replies in one phase."""
 
 ROUNDS = 2**62
-"""Each attempt has a random number below this."""
+"""Upper bound of the random round ids."""
 
 Candidate = TypeVar("Candidate", tuple[bytes, bytes, int], tuple[bytes, bytes, bytes])
-"""A bucket id, a key, and what is to go of that key."""
+"""A bucket id, a key, and the tombstone fingerprint or content id to purge."""
 
 
 class Purged(NamedTuple):
-    """The end of a round."""
+    """The result of a purge round."""
 
     agreed: list[int]
-    """The places in the batch of the candidates that the last question has named."""
+    """The batch indexes of the candidates that reached the purge phase."""
 
     answers: list[tuple[bool, ...]]
-    """The answer of each member to the last question. That of this node is the last."""
+    """Each member's reply in the purge phase, with this node's last."""
 
 
 @attrs.define(eq=False)
 class PurgeRounds:
-    """Asks all members the four questions."""
+    """Leads purge rounds with all members."""
 
     view: ClusterView
     clock: IReactorTime
     rng: Random
     _turn: DeferredLock = attrs.field(factory=DeferredLock)
-    """A member watches only the keys of the last round of each asker, so rounds take turns."""
+    """Serializes rounds, because members watch only the keys of each leader's latest round."""
 
     def names(self) -> list[str]:
-        """Return the members to ask: those of both rings, and those that are about to join.
-
-        A member that the operator has removed is left out while it is down.
-        """
+        """Return the participants: ring members and joining nodes, unless removed and down."""
         view = self.view
         rings = filter(None, (view.ring, view.second_ring))
         names = {member.name for ring in rings for member in ring.members}
@@ -97,9 +92,9 @@ class PurgeRounds:
             [str, int, tuple[Candidate, ...]], PeerRequest[control_messages.TombstoneCheckReply]
         ],
     ) -> Purged | None:
-        """Ask the members `names`. `check` and `purge` are the first and the last question.
+        """Run one round among `names`. `check` and `purge` build the first and last request.
 
-        Return None if no candidate has passed the first one. Raises the errors of the members.
+        Return None if no candidate passes the check. Raises the members' errors.
         """
         async with self._turn:
             if not set(names).issuperset(self.names()):
@@ -115,16 +110,16 @@ class PurgeRounds:
             agreed = _agreed(agreed, await self._ask_all(names, fence))
             if not agreed:
                 return Purged([], [])
-            # This node is the last. If another one fails, it still knows what is left to do.
+            # Purge locally last, so that the candidates are retried if another member fails.
             last = purge(me, number, tuple([batch[at] for at in agreed]))
             answers = await self._ask_all([name for name in names if name != me], last)
             return Purged(agreed, answers + await self._ask_all([me], last))
 
     async def _drain_member(self, name: str, ring: str) -> MessageOrigin:
-        """Wait until a member has ended all work that began before the check. Return its fence.
+        """Wait for a member's operations that began before the check, and return its fence.
 
-        It takes two rounds. When the first ends, the member names the fence. The second waits for
-        the requests that it had sent before, so that the fence refuses none that is still wanted.
+        The first wait yields the fence. The second covers requests sent before the fence, so that
+        only abandoned requests are rejected.
         """
         reply = await self._ask_to_drain(name, ring, 0)
         for _ in range(2):
@@ -159,7 +154,7 @@ class PurgeRounds:
 
 
 def _agreed(places: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:
-    """Return those of the places that every member agreed to."""
+    """Return the batch indexes that every member approved."""
     if any(len(yes) != len(places) for yes in answers):
         return []
     return [at for i, at in enumerate(places) if all(yes[i] for yes in answers)]

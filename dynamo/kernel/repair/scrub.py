@@ -1,18 +1,10 @@
-"""Scrub: reads everything on this disk again and again, to find what has become corrupt.
+"""The background scrub, which periodically reads the whole disk to detect corruption.
 
-A pass goes through these parts in order: hints, owned records, copies held for others, the chunks
-that they refer to, chunk files without a reference, small bodies without a record, bucket states,
-and the rows of fragments. A pass begins when `interval` seconds have passed since the last one
-began, or when an operator hurries the task. It is spread over half of that time, so that clients do
-not notice it, and reads at most `bytes_per_second`. Its position is stored now and then, so that it
-goes on there after a restart.
-`dynamo.kernel.repair.corruption_repair` repairs what is corrupt.
+`scrub_schedule` paces it, and `corruption_repair` repairs what it finds. The cursor is stored, so a
+pass continues after a restart.
 
-A chunk without a reference may belong to an upload in progress. It is deleted if nobody has needed
-it for `orphan_s` seconds.
-
-The row of a hint names its key only by a digest. If a hint is corrupt, its key is looked for among
-the records that the same pass reads.
+An unreferenced chunk may belong to a running upload, so it is deleted only after `orphan_s`. A
+corrupt hint retains only a hash of its key, which is matched against the records of the same pass.
 """
 
 from __future__ import annotations
@@ -47,43 +39,42 @@ from dynamo.log import make_logger
 
 ROWS_MAX = 128
 ROWS_BYTES = 256 * 1024
-"""Rows that are read at a time, and in one step."""
+"""Limits on the rows verified per read and per step."""
 
 STEP_BYTES = 4 * 1024 * 1024
-"""The most that one step reads."""
+"""Maximum bytes read per step."""
 
 LOOK_BYTES = 4096
-"""The cost of the smallest read, because even a look that finds nothing costs time."""
+"""The minimum charged to the rate limit for any read."""
 
 ROW_BYTES = 512
-"""The cost of looking at a record that is most likely in memory."""
+"""Bytes charged for looking up a record that is probably cached."""
 
 SLOW_PART = 0.1
-"""The part of its time that a slow disk has for the scrub. Such a disk needs long for small files,
-although they have few bytes."""
+"""The fraction of a slow disk's time that the scrub may use. A byte rate alone ignores seeks."""
 
 SLOW_PART_BEHIND = 0.5
 """Replaces `SLOW_PART` while the pass is behind schedule."""
 
 PASS_BYTES = 2 * 1024 * 1024
 FILE_BYTES = 1024
-"""The cost of a pass, and that of each file in it, besides the content of the files."""
+"""Estimated overhead in bytes per pass and per file."""
 
 NAME_BYTES = 64
-"""The cost of a file name in a folder."""
+"""Bytes charged per directory entry or index row."""
 
 ORPHAN_S = 24 * 3600.0
 ORPHANS_MAX = 100_000
-"""Chunks without a reference that are remembered. Further ones are found in a later pass."""
+"""Maximum unreferenced chunks tracked. Later passes find the rest."""
 
 HINTS_MAX = 1000
 """Corrupt hints that one pass tries to restore."""
 
 WRITE_DOWN_S = 30.0
-"""Seconds after which the position of the pass is stored again."""
+"""Seconds between two writes of the cursor."""
 
 HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES, BUCKETS, FRAGMENTS, TREES = range(9)
-"""The parts of a pass, in order."""
+"""The phases of a pass, in order."""
 
 START = ScrubPosition()
 
@@ -92,8 +83,6 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class Scrubber(Task):
-    """The background task that verifies this node's disk."""
-
     name = "scrub"
     idle_s, busy_s = 1.0, 0.02
     needs_membership = False
@@ -110,20 +99,18 @@ class Scrubber(Task):
     _position: ScrubPosition = START
     _restarts: bool = False
     _credit: float = 0.0
-    """Bytes that may be read now without exceeding the rate. Below 0 after a large read."""
+    """The token bucket of the rate limit, in bytes. Negative after a large read."""
 
     _credited: float = 0.0
-    """Time when `_credit` was last increased."""
 
     _written_down: float = 0.0
-    """Time when the position was last stored."""
 
     bytes_read: int = 0
     _in_pass: int = 0
-    """Bytes read by this process, and in this pass."""
+    """Bytes read in the current pass."""
 
     _bad_hints: dict[bytes, list[bytes]] = attrs.field(factory=dict)
-    """The rows of corrupt hints, by the part of the row that stands for the key."""
+    """The rows of corrupt hints, by bucket id and key hash."""
 
     _repair: RowRepair = attrs.field(init=False)
     _audit: ChunkAudit = attrs.field(init=False)
@@ -141,18 +128,17 @@ class Scrubber(Task):
         return self.schedule.is_behind
 
     async def step(self) -> bool:
-        """Do a step of the audit of the chunks if one is due, otherwise a step of the pass."""
         if not self._audit.is_due:
             return await self._go_on()
         await self._audit.step()
         return True
 
     def hurry(self) -> None:
-        """Verify the whole disk again, including what the present pass has covered already."""
+        """Restart the pass from the beginning, so that the whole disk is verified now."""
         self._restarts = True
 
     async def _go_on(self) -> bool:
-        """Verify a piece of the disk. Return True if the next piece may follow at once."""
+        """Verify as much as the rate allows. Return True if the next step should follow soon."""
         now = self.clock.seconds()
         if not self._start_if_due():
             return False
@@ -163,7 +149,7 @@ class Scrubber(Task):
             most = min(max(self.schedule.rate_max or inf, LOOK_BYTES), STEP_BYTES)
             self._credit = min(self._credit + rate * (now - self._credited), most)
         self._credited = now
-        # Unlike chunks, rows take much processor time. So only rows end a step early.
+        # Rows cost much more CPU than chunks, so they have a lower limit per step.
         held_up = 0
         while self._credit > 0 and held_up < ROWS_BYTES:
             in_rows = self._position.part not in (CHUNKS, ORPHANS)
@@ -203,13 +189,13 @@ class Scrubber(Task):
         log.debug("A scrub pass has verified {bytes} bytes", bytes=self._in_pass)
 
     def _cost_of(self, seconds: float, rate: float) -> float:
-        """Return how many bytes so much time of the disk counts for."""
+        """Convert time spent on a slow disk into bytes to charge to the rate limit."""
         if rate == inf or not self.records.preloader.is_needed:
             return 0.0
         return seconds * rate / (SLOW_PART_BEHIND if self.schedule.is_behind else SLOW_PART)
 
     async def _stretch(self) -> int:
-        """Verify what comes next and move on. Return how many bytes that counts for."""
+        """Verify the next item or page and advance the cursor. Return the bytes to charge."""
         part = self._position.part
         if part == HINTS:
             return self._hints()
@@ -226,8 +212,6 @@ class Scrubber(Task):
     def _next_part(self) -> None:
         part = self._position.part + 1
         self._position = ScrubPosition(part) if part <= TREES else START
-
-    # Rows.
 
     def _hints(self) -> int:
         if not self._position.key:  # A new pass begins.
@@ -277,7 +261,7 @@ class Scrubber(Task):
         return max(rows.size, LOOK_BYTES)
 
     async def _end_of_rows(self, table: str) -> None:
-        """Begin the next part. After the last table, delete the hints that stay corrupt."""
+        """Start the next phase. After the last record table, delete unrecoverable hints."""
         self._next_part()
         if table != TABLES[-1] or not self._bad_hints:
             return
@@ -286,7 +270,7 @@ class Scrubber(Task):
         await self._repair.delete_hints(lost)
 
     async def _bodies(self) -> int:
-        """Delete bodies that no record names. A corrupt record may have left them."""
+        """Delete a page of orphaned bodies, which corrupt records can leave behind."""
         records, after = self.records, self._position.key
         body_rows, unnamed = await records.preloader.call(partial(_look_at_bodies, records, after))
         if len(body_rows) < ROWS_MAX:
@@ -314,19 +298,17 @@ class Scrubber(Task):
             self._next_part()
         return max(LOOK_BYTES, NAME_BYTES * len(page.entries))
 
-    # Chunks.
-
     async def _chunk(self) -> int:
         view = self.records.engine.view()
         digest, _ = next(view.scan("refs", self._position.key + b"\x00"), (b"", b""))
-        del view  # It is only valid until control returns to the reactor.
+        del view  # A view is only valid until control returns to the reactor.
         if not digest:
             self._next_part()
             return LOOK_BYTES
         before, self._position = self._position, ScrubPosition(CHUNKS, b"", digest)
         try:
             data = await self.records.chunks.read(digest)
-        except NotReady:  # The disk hangs, so this chunk has not been looked at.
+        except NotReady:  # The disk is unresponsive, so retry this chunk.
             self._position = before
             raise
         except StorageFault as error:
@@ -336,8 +318,8 @@ class Scrubber(Task):
         return max(len(data), LOOK_BYTES)
 
     async def _unreferred(self) -> int:
-        """Look at the chunk files in the next folder, and delete those that nobody has needed."""
-        # A folder has all chunks whose digest begins with the same byte.
+        """Scan the next chunk directory and delete chunks that have long been unreferenced."""
+        # Chunk directories are named after the first byte of the digest.
         first = self._position.key[0] if self._position.key else 0
         names = await self.records.chunks.names(first)
         records, orphans, now = self.records, self.records.uses.orphans, self.clock.seconds()
@@ -363,26 +345,25 @@ class Scrubber(Task):
 
 
 class _Verified(NamedTuple):
-    """The result of one look at some records."""
+    """The result of verifying a page of records."""
 
     keys: Sequence[bytes]
     corrupt: Sequence[bytes]
 
     uncounted: Sequence[bytes]
-    """The keys of records that name a chunk without a reference count."""
+    """Keys with a chunk whose reference count is missing."""
 
     without_outline: Sequence[bytes]
-    """The keys of long rows that an earlier release has written."""
+    """Keys of long rows that an earlier release wrote without a summary."""
 
     size: int
-    """The bytes that were read."""
 
     ended: bool
     """True if the bucket has no more records."""
 
 
 def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) -> _Verified:
-    """Read and verify the next records of a bucket, with their bodies. Any thread may call this."""
+    """Verify the next records of a bucket, including their bodies. Thread-safe."""
     view, size = records.engine.view(), 0
     keys: list[bytes] = []
     corrupt: list[bytes] = []
@@ -412,8 +393,7 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
 
 
 def _look_at_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:
-    """Return the row keys of the next bodies, and those that no record names. Any thread may call
-    this."""
+    """Return the next body row keys, and the orphans among them. Thread-safe."""
     view, before = records.engine.view(), pages_read()
     body_rows = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
     if pages_read() > before:
@@ -422,9 +402,6 @@ def _look_at_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], li
 
 
 def _give_back(records: RecordStore, body_rows: Sequence[bytes]) -> None:
-    """Give back the memory of bodies that only the scrub has read.
-
-    Otherwise they take the place of pages that clients use.
-    """
+    """Evict bodies that only the scrub has read, to preserve the page cache for clients."""
     for body_row in body_rows:
         records.engine.give_back(bodies.BODIES, body_row)

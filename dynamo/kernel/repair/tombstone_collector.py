@@ -1,18 +1,12 @@
-"""Deletes tombstones when no node can bring the deleted file back any more.
+"""Purges tombstones once no node can resurrect the deleted file.
 
-A tombstone has to outlive all older versions of its key. No timer can tell when that is, because a
-member may be down for a year and still hold one (riak_kv issue 679). So the first owner of a key
-asks every member four questions (`dynamo.kernel.repair.purge_rounds`), each about many keys.
+No timeout is safe, because a member may be down for a year with an older version (riak_kv issue
+679). So each key's primary owner queues its tombstone for a round with all members
+(`purge_rounds`). In large clusters, one member collects all partial batches. Failed rounds are
+retried, and anti-entropy undoes a partial purge.
 
-The attempt ends if a member is down, holds another version of the key, or has stored something for
-it meanwhile. It is made again later. If a crash leaves the tombstone on some owners only,
-anti-entropy copies it back to the others.
-
-In a bucket that keeps the latest version, the first round only settles a tombstone, and a second
-one deletes it (`dynamo.kernel.storage.records.purge.needs_settling`).
-
-The same requests shorten contexts that have grown long. Once no older version is left, a record
-needs only the context entries of its live versions.
+Last-write-wins buckets need two rounds (`dynamo.kernel.storage.records.purge.needs_settling`). The
+same rounds prune long causal contexts.
 """
 
 from __future__ import annotations
@@ -47,7 +41,7 @@ from dynamo.kernel.wire.control_messages import (
 from dynamo.log import make_logger
 
 BATCH = 128
-"""Tombstones in one request. Every member looks them all up between two of its commits."""
+"""Tombstones per round. Each member checks them in one commit job."""
 
 SMALL_CLUSTER = 5
 """With at most this many members, rounds are cheap and start without delay."""
@@ -56,7 +50,7 @@ DELAY_PER_MEMBER_S, DELAY_MAX_S = 4.0, 600.0
 """A partial batch waits this long for each further member, up to the maximum."""
 
 ROWS = 1024
-"""Tombstones that are looked at to fill one request."""
+"""Tombstone index rows scanned per step."""
 
 log = make_logger()
 
@@ -69,13 +63,11 @@ class TombstoneKeeper(Protocol):
     """
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
-        """Return True if the tombstone must not be purged yet. Only the first owner asks."""
+        """Return True if the tombstone must not be purged yet. Called on the primary owner."""
 
 
 @attrs.define(eq=False)
 class TombstoneCollector(Task):
-    """The background task that deletes tombstones, for keys whose first owner is this node."""
-
     name = "tombstones"
     idle_s = 2.0
     wakes_on = ("ring",)
@@ -87,10 +79,10 @@ class TombstoneCollector(Task):
     keepers: Sequence[TombstoneKeeper]
 
     waits_for: str = ""
-    """The reason why tombstones cannot be deleted at the moment, or ""."""
+    """Why purging is blocked, or ""."""
 
     purged: int = 0
-    """Tombstones that this node has had deleted everywhere."""
+    """Local tombstones purged in rounds that this node has led."""
     _after: bytes = b""
     _queued: dict[tuple[bytes, bytes], None] = attrs.field(factory=dict)
     """The bucket ids and keys that wait for a round. They are checked again before use."""
@@ -200,7 +192,7 @@ class TombstoneCollector(Task):
         return ring.owners(ring.partition(bucket_id, key), copies)[:1] == (self.view.name,)
 
     def progress(self) -> tuple[int, int]:
-        """Return how many tombstones this process had deleted, and how many this node still has."""
+        """Return the numbers of purged and remaining tombstones."""
         return self.purged, self.pending()
 
     def pending(self) -> int:
@@ -208,7 +200,7 @@ class TombstoneCollector(Task):
         return tombstone_index.count(self.records.engine.view())
 
     async def _load(self) -> None:
-        """Bring the records that `_next_batch` looks at into memory, if the disk is slow."""
+        """Preload the records for `_next_batch` if the disk is slow."""
         if self.records.preloader.is_needed:
             view = self.records.engine.view()
             rows = islice(tombstone_index.walk(view, self._after), ROWS)
@@ -217,7 +209,7 @@ class TombstoneCollector(Task):
             await self.records.load(keys, whole=False)
 
     def _next_batch(self) -> list[PurgeCandidate]:
-        """Return the next tombstones of keys whose first owner is this node."""
+        """Scan for unqueued tombstones whose primary owner is this node."""
         view, found = self.records.engine.view(), []
         after, self._after = self._after, b""
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
@@ -231,10 +223,7 @@ class TombstoneCollector(Task):
     def _candidate(
         self, view: View, where: bytes, bucket_id: bytes, key: bytes
     ) -> list[PurgeCandidate]:
-        """Return the key with its fingerprint, as a list of one, or an empty list.
-
-        The list is empty if the record has nothing to purge any more, or if it is still needed.
-        """
+        """Return a list with the key's purge candidate, or [] if it cannot be purged now."""
         try:
             record = load_owned(view, bucket_id, key)
         except Corrupt as error:
@@ -247,17 +236,15 @@ class TombstoneCollector(Task):
         return [(bucket_id, key, fingerprint(where, record))]
 
     def _is_needed(self, bucket_id: bytes, key: bytes, tombstone: Record) -> bool:
-        """Return True if a tombstone is too young to go.
-
-        A client may still repeat a write that it remembers, which would bring the file back.
-        """
+        """Return True if a feature needs the tombstone, or a client may still retry an old
+        write."""
         now_ms = self.agreed_clock.wall_ms()
         if tombstone.newest_repeatable() > (now_ms - RETRIED_MS) << LOGICAL_BITS:
             return True
         return any(each.needs_tombstone(bucket_id, key, tombstone, now_ms) for each in self.keepers)
 
     def _settled(self, batch: list[PurgeCandidate]) -> list[PurgeCandidate]:
-        """Return the tombstones that a first round has settled. They go in a second one."""
+        """Return the tombstones that the first round has changed, which need a second round."""
         view = self.records.engine.view()
         return [
             candidate
@@ -267,7 +254,7 @@ class TombstoneCollector(Task):
         ]
 
     async def _purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
-        """Send the four requests to all members. Return how many tombstones left this disk."""
+        """Run one purge round. Return the number of tombstones deleted locally."""
         purged = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
         if purged is None:
             self._failure = "an owner has another version, or hints for it are still on their way"
@@ -280,10 +267,7 @@ class TombstoneCollector(Task):
         return gone
 
     def _note(self, why: str) -> None:
-        """Remember why nothing can be deleted.
-
-        If this lasts, it becomes one of the problems in `/v1/problems` and in the log.
-        """
+        """Record why purging is blocked. A lasting reason is reported in `/v1/problems`."""
         if why != self.waits_for:
             self.waits_for = why
             if why:
