@@ -18,8 +18,8 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.scanner import (
     PAGE_ROWS,
+    BucketScan,
     SavedScan,
-    Scan,
     ScanningTask,
     read_page,
     read_versions,
@@ -72,14 +72,14 @@ class Conversion(ScanningTask):
     def scans_first(self) -> bool:
         return True  # The status needs the totals early.
 
-    def begin_scan(self, scan: Scan) -> None:
+    def begin_scan(self, scan: BucketScan) -> None:
         super().begin_scan(scan)
         self._counted[scan.plan.bucket_id] = Counter()
 
     def save_scans(self) -> dict[bytes, SavedScan]:
         return {} if self._is_freeing else super().save_scans()
 
-    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+    async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         records, plan = self.plans.records, scan.plan
         await records.load_range(plan.bucket_id, start, PAGE_ROWS)
         # Reading in a commit job orders the page with the changes that `record_changed` counts.

@@ -237,8 +237,8 @@ class FragmentReader:
             for stripe in reply.stripes:
                 for chunk in stripe.chunks:
                     self._stripes.setdefault(chunk, {})[stripe] = None
-        held = ((name, *each) for name, reply in found.items() for each in reply.fragments)
-        self.spare = count_spare(group_shards(held), found)
+        shards = ((name, *each) for name, reply in found.items() for each in reply.fragments)
+        self.spare = count_spare(group_shards(shards), found)
         return {reply.layout for reply in found.values()}
 
     async def _gather(

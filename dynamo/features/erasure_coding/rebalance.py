@@ -23,7 +23,7 @@ from dynamo.features.erasure_coding.low_space_conversion import convert
 from dynamo.features.erasure_coding.messages import CodedFile, Content, FragmentsLost, NameFragments
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.scanner import Scan, ScanningTask, worst
+from dynamo.features.erasure_coding.scanner import BucketScan, ScanningTask, worst
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.features.erasure_coding.work_queue import BATCH
 from dynamo.kernel.model.formats.fragments import Fragment
@@ -112,7 +112,7 @@ class FragmentRebalance(ScanningTask):
                 self.rescan(bucket_id)
                 self._losses[bucket_id] += 1
 
-    def begin_scan(self, scan: Scan) -> None:
+    def begin_scan(self, scan: BucketScan) -> None:
         super().begin_scan(scan)
         losses = self._losses.pop(scan.plan.bucket_id, 0)
         self._is_deep[scan.plan.bucket_id] = losses >= MASS_LOSS or self.is_hurried()
@@ -144,7 +144,7 @@ class FragmentRebalance(ScanningTask):
         is_measuring = await self.meter.step()
         return await super().step() or is_measuring
 
-    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+    async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         records, bucket_id = self.plans.records, scan.plan.bucket_id
 
         def read() -> list[bytes]:

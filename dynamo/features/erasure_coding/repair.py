@@ -12,7 +12,7 @@ from dynamo.features.erasure_coding.holder_client import Verdict
 from dynamo.features.erasure_coding.messages import CodedFile
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.scanner import (
-    Scan,
+    BucketScan,
     ScanningTask,
     read_page,
     read_versions,
@@ -57,7 +57,7 @@ class FragmentRepair(ScanningTask):
     def is_restoring(self) -> bool:
         return self.is_busy()
 
-    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+    async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         records, bucket_id = self.plans.records, scan.plan.bucket_id
         found, following = await records.preloader.call(
             lambda: read_page(records.engine.view(), bucket_id, start)

@@ -56,7 +56,7 @@ Page = tuple[list[tuple[bytes, list[Version]]], bytes | None]
 
 
 @attrs.define(eq=False)
-class Scan:
+class BucketScan:
     """A task's scan state for one bucket under one placement."""
 
     plan: CodePlan
@@ -104,11 +104,11 @@ class ScanningTask(Task):
     epochs: StoreEpochs
     done: int = attrs.field(default=0, init=False)
     queue: WorkQueue = attrs.field(factory=WorkQueue, init=False)
-    scans: dict[bytes, Scan] = attrs.field(factory=dict, init=False)
+    scans: dict[bytes, BucketScan] = attrs.field(factory=dict, init=False)
     retries: dict[Item, tuple[int, Verdict]] = attrs.field(factory=dict, init=False)
     """Items awaiting a retry, with their failure count and last verdict."""
 
-    _scanning: dict[bytes, Scan] = attrs.field(factory=dict, init=False)
+    _scanning: dict[bytes, BucketScan] = attrs.field(factory=dict, init=False)
     _in_progress: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
     _has_retried: bool = attrs.field(default=False, init=False)
     _known: object = attrs.field(default=None, init=False)
@@ -120,7 +120,7 @@ class ScanningTask(Task):
         self.plans.watchers.append(self.wake)
 
     @abstractmethod
-    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+    async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         """Queue the work in one page of a bucket. Return the next page's start, or None."""
 
     @abstractmethod
@@ -131,7 +131,7 @@ class ScanningTask(Task):
         """Return True if scanning takes priority over queued work."""
         return False
 
-    def begin_scan(self, scan: Scan) -> None:
+    def begin_scan(self, scan: BucketScan) -> None:
         scan.cursor, scan.due = b"", self.clock.seconds() + SCAN_INTERVAL_S
         scan.has_overflowed, scan.why, scan.awaited, scan.deferred = False, "", set(), {}
         self._scanning[scan.plan.bucket_id] = scan
@@ -177,7 +177,9 @@ class ScanningTask(Task):
         then = self.clock.seconds() - downtime_s
         for bucket_id, each in saved.items():
             if (plan := self.plans.of(bucket_id)) and plan.terms == each.terms:
-                self.scans[bucket_id] = Scan(plan, None, then + each.due_s, each.has_overflowed)
+                self.scans[bucket_id] = BucketScan(
+                    plan, None, then + each.due_s, each.has_overflowed
+                )
                 for key, due_s in each.items.items():
                     self.add((bucket_id, key), then + due_s)
 
@@ -250,7 +252,7 @@ class ScanningTask(Task):
             for plan in filter(None, map(plans.of, plans.watched)):
                 scan = before.get(plan.bucket_id)
                 if scan is None or scan.plan.terms != plan.terms:
-                    self.begin_scan(scan := Scan(plan))
+                    self.begin_scan(scan := BucketScan(plan))
                 self.scans[plan.bucket_id] = scan
             self._scanning = {i: scan for i, scan in self._scanning.items() if i in self.scans}
 
@@ -267,7 +269,7 @@ class ScanningTask(Task):
             if any(map(view.is_healthy, scan.awaited)):  # It was down only between two checks.
                 self._resume(scan)
 
-    def _resume(self, scan: Scan) -> None:
+    def _resume(self, scan: BucketScan) -> None:
         if len(scan.deferred) >= DEFERRED_MAX:
             scan.due = 0.0
             return
