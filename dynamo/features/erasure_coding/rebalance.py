@@ -256,23 +256,29 @@ class FragmentRebalance(ScanningTask):
         """Reconstruct a batch of a fragment's lost chunks, skipping unrecoverable ones."""
         records, own = self.plans.records, fragment.own_chunks
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
-        repaired = lost = 0
-        for number in lacking:
-            if REPAIRED_AT_ONCE in (repaired, lost):
-                break
-            await self.give_way()
-            try:
-                made = await self.builder.stripes.make(reader, fragment, number)
-                await records.chunks.write(own[number], made.data)
-            except FileLost:
-                lost += 1
-            except (StorageFault, Overloaded) as error:
-                return Verdict("failed", str(error))
-            else:
-                repaired += 1
-                self._lost.pop(own[number], None)
-                records.free([own[number]])  # In case the fragment was purged meanwhile.
-        if repaired == REPAIRED_AT_ONCE:
+        written, lost, why = list[bytes](), 0, ""
+        try:
+            for number in lacking:
+                if REPAIRED_AT_ONCE in (len(written), lost):
+                    break
+                await self.give_way()
+                try:
+                    made = await self.builder.stripes.make(reader, fragment, number)
+                except FileLost:
+                    lost += 1
+                else:
+                    await records.chunks.write(own[number], made.data, defers_sync=True)
+                    written.append(own[number])
+        except (StorageFault, Overloaded) as error:
+            why = str(error)
+        # This check also makes the whole batch durable, with one group sync.
+        missing = await records.preloader.call(partial(records.missing_chunks, written))
+        for digest in set(written).difference(missing):
+            self._lost.pop(digest, None)
+        records.free(written)  # In case the fragment was purged meanwhile.
+        if why or missing:
+            return Verdict("failed", why or "A reconstructed chunk could not be synced.")
+        if len(written) == REPAIRED_AT_ONCE:
             return Verdict("later")
         return Verdict("lost", TOO_FEW) if lost else Verdict("kept")
 
