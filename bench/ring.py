@@ -9,10 +9,12 @@ from __future__ import annotations
 import random
 import time
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Callable
 from statistics import fmean
 
 from bench.harness.report import format_table, make_parser, publish
+from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.ring import Ring, RingMember
 
 COPIES = 3
@@ -84,6 +86,31 @@ def describe(rows: list[tuple[int, int, int]], runs_of: Callable[[int], int]) ->
         found.append([size, zones, partitions, round(partitions * COPIES / size), *figures])
     head = ["nodes", "zones", "Q", "replicas per node", "efficiency", "join", "leave", "build, s"]
     return format_table(head, found, labels=0)
+
+
+def fragment_holders(hosts: int, is_balanced: bool) -> set[tuple[int, str]]:
+    """Return the (partition, disk) pairs for 4+2 on hosts with eight equal disks."""
+    disks = [
+        RingMember(member_name(f"n{host + 1}", at), "", 1.0, 16 * 10**12, at, is_balanced)
+        for host in range(hosts)
+        for at in range(8)
+    ]
+    ring = Ring(disks, 1024, COPIES)
+    return {(p, name) for p in range(ring.partitions) for name in ring.owners(p, 6)}
+
+
+def describe_fragments() -> str:
+    """Return the table of disk balance and data movement, with and without fragment balancing."""
+    rows = []
+    for hosts in (6, 10, 12, 30):
+        rows.append([str(hosts)])
+        for is_balanced in (True, False):
+            held, grown = (fragment_holders(count, is_balanced) for count in (hosts, hosts + 1))
+            fullest = max(Counter(name for _, name in held).values())
+            moved = len(grown - held) / len(grown) * (hosts + 1)
+            rows[-1] += [f"{len(held) / (8 * hosts) / fullest:.2f}", f"{moved:.1f}"]
+    head = ["nodes", "efficiency", "join", "efficiency, unbalanced", "join, unbalanced"]
+    return format_table(head, rows, labels=0)
 
 
 def walk(tokens: list[tuple[float, int]], start: int) -> list[int]:
@@ -177,6 +204,7 @@ def main() -> None:
         rows = [(size, partitions, 1) for size, partitions in ROWS] + ZONED
         table = describe(rows, lambda work: max(2, min(20, 8_000_000 // work)))
         publish(table, arguments.page, "ring")
+    publish(describe_fragments(), arguments.page, "fragments")
     strategies(3 if arguments.quick else 20)
 
 
