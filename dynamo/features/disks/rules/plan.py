@@ -14,7 +14,7 @@ from dynamo.kernel.ring.ring import Ring
 
 
 @attrs.frozen
-class Capacity:
+class RingCapacity:
     """A ring's logical capacity in bytes, and the host that fills up first."""
 
     size: int
@@ -23,7 +23,7 @@ class Capacity:
 
 def find_capacity(
     ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]
-) -> Capacity | None:
+) -> RingCapacity | None:
     """Return a ring's capacity, or None if no member's is known.
 
     `uses` and `shares` are keyed by member. A disk that is down counts with its nominal size.
@@ -44,7 +44,7 @@ def find_capacity(
         for where, share in taken.items()
         if share
     ]
-    return Capacity(*min(capacities)) if capacities else None
+    return RingCapacity(*min(capacities)) if capacities else None
 
 
 def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, float]:
