@@ -72,9 +72,12 @@ def test_a_start_syncs_the_names_that_the_previous_process_has_left(store: Store
 
 
 def test_a_large_backlog_of_other_programs_is_not_synced(store: Store, monkeypatch) -> None:
+    digests = store.stage(3)
     monkeypatch.setattr(bulk_sync, "dirty_bytes", lambda: 1 << 30)
-    store.chunks.sync(store.stage(3))
+    store.chunks.sync(digests)
     assert store.calls == ["fsync"] * 3 + ["rename"] * 3 + ["fsync"] * 3
+    assert all(map(store.chunks.has, store.stage(bulk_sync.POLL_EVERY, first=3)))
+    assert "syncfs" not in store.calls
 
 
 def test_without_a_reliable_syncfs_each_write_is_durable(store: Store, monkeypatch) -> None:

@@ -9,6 +9,7 @@ import weakref
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from operator import call
 
 from dynamo.kernel.storage.disk.files import BTRFS, EXT4, TMPFS, XFS, file_system_type
@@ -23,9 +24,11 @@ FILE_SYSTEMS = (EXT4, XFS, BTRFS, TMPFS)
 PATHS_MIN = 3
 """Fewer paths are synced individually, so that a small upload never waits for unrelated data."""
 
-DIRTY_BYTES_MAX = 256 << 20
-"""`syncfs` also writes back the data of other programs. With more than this in the page cache, a
-hard disk is faster at syncing a group file by file."""
+DIRTY_BYTES_MAX, DIRTY_BYTES_EACH = 256 << 20, 8 << 20
+"""Limits on the unwritten page cache, in total and per path. `syncfs` also writes back the data of
+other programs, so beyond these limits individual syncs are faster."""
+
+POLL_EVERY = 8
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -34,10 +37,17 @@ class BulkSync:
     """Syncs files and directories on the file system of `directory`, one call at a time."""
 
     def __init__(self, directory: str) -> None:
-        self.has_syncfs = has_reliable_syncfs(directory)
+        self._has_syncfs = self._is_cheap = has_reliable_syncfs(directory)
+        self._polls = count()
         # `syncfs` reports the write errors that occurred since its descriptor was opened.
         self._handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self.close = weakref.finalize(self, os.close, self._handle)
+
+    def is_cheap(self) -> bool:
+        """Return True if a large group would probably be synced with one call. Thread-safe."""
+        if self._has_syncfs and next(self._polls) % POLL_EVERY == 0:
+            self._is_cheap = dirty_bytes() <= DIRTY_BYTES_MAX
+        return self._is_cheap
 
     def sync(self, paths: Collection[str], times: SyncTimes | None = None) -> None:
         """Make those of the paths durable that still exist. Raises `OSError`.
@@ -45,7 +55,8 @@ class BulkSync:
         `times` records the latency of each system call.
         """
         measure = call if times is None else times.measure
-        if self.has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= DIRTY_BYTES_MAX:
+        dirty_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_EACH * len(paths))
+        if self._has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= dirty_max:
             measure(partial(syncfs, self._handle))
             return
         for path in paths:

@@ -334,7 +334,7 @@ class FileChunks:
                     return None
                 defers_sync = False  # Until it is replaced, `has` reports the corrupt file.
             chunk = chunk or self._stage(digest, data, uses_reserve)
-        if not (defers_sync and self._bulk.has_syncfs) or staging.is_failing:
+        if not defers_sync or chunk.is_synced or staging.is_failing:
             return chunk
         if staging.is_full:
             self._flush(chunk)
@@ -344,8 +344,8 @@ class FileChunks:
         compressed = chunk_files.compress(digest, data) if self._compresses else None
         stored, fault_before = compressed or data, self._staging.last_fault
         path = f"{self._temp}/{digest.hex()}.{next(self._numbers)}"
-        # Without `syncfs`, each file needs its own sync. The writers can do those in parallel.
-        chunk = StagedChunk(digest, path, len(stored), is_synced=not self._bulk.has_syncfs)
+        # If each file needs its own sync, the writers do those in parallel, and spare the commit.
+        chunk = StagedChunk(digest, path, len(stored), is_synced=not self._bulk.is_cheap())
 
         def write() -> None:
             self._check_room(chunk.size, self._kept_free(uses_reserve))
