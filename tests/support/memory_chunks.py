@@ -30,6 +30,8 @@ class MemoryChunks:
         self.aside: dict[bytes, bytes] = {}
         """The corrupt chunks that reads have found, and those that no record claims."""
         self.is_doubted = False
+        self.is_complete: Callable[[], bool] = lambda: False
+        self.was_complete = False
         self.before_compressing: Callable[[], Deferred[None]] | None = None
         self.bytes_max = bytes_max
         self.reserve = 0

@@ -3,6 +3,7 @@
 A scan has two phases, each skipped unless needed:
 
 1. After startup, or after a chunk has vanished, compare the chunk files with the references.
+   After a clean restart with unchanged chunk directories, a sample confirms the previous result.
 2. Locate all shards of locally damaged files, and of the erasure-coded files that this member owns.
 
 The scan is read-only and independent of repair tasks, so it stays accurate while they are paused or
@@ -40,6 +41,7 @@ from dynamo.kernel.wire.redundancy_messages import (
 FINDINGS_MAX = 10_000
 """Limit on findings per scan. A member that reaches it reports itself as unverified."""
 
+SAMPLE_CHUNKS = 4096
 EXAMPLES_MAX = 3
 
 PROMPT_S = 1.0
@@ -64,6 +66,7 @@ class InventoryPass:
     folder: int = 256
     """The next chunk directory to compare (first digest byte); 256 when done."""
 
+    compared: int = 0
     has_absent: bool = False
     has_damage: bool = False
     ranges: list[tuple[bytes, str, bytes]] | None = None
@@ -100,6 +103,9 @@ class Inventory(Task):
         self._repair, self._view = self.locator.repair, self.locator.view
         self._records, self._clock = self._repair.records, self._repair.clock
         self._verified = VerifiedPlacement.read(self._records.engine.view())
+        self._records.chunks.is_complete = lambda: (
+            self._is_undamaged() and not self.why_unverified()
+        )
 
     def why_unverified(self) -> str:
         """Return why the last scan is out of date, as a phrase following the node's name, or ""."""
@@ -166,6 +172,10 @@ class Inventory(Task):
     def _is_due(self) -> bool:
         return self._is_wanted or bool(self.why_unverified()) or not self.covers_placement
 
+    def _is_undamaged(self) -> bool:
+        """Return True if this process has seen no sign of missing or corrupt data."""
+        return not (self._repair.found or self._records.chunks.is_doubted)
+
     def _disk(self) -> object:
         """Return a value that changes if chunk files may have vanished."""
         return self._repair.vanished, self._records.chunks.is_doubted
@@ -217,7 +227,9 @@ class Inventory(Task):
             absent = await records.preloader.call(partial(records.missing_chunks, unlisted))
             for digest in absent:
                 running.has_absent |= self._repair.queue_chunk(digest, MissingChunks((digest,)))
-        running.folder = wanted[0][0] + 1
+        running.compared += len(wanted)
+        is_known = self.last.disk is None and records.chunks.was_complete and self._is_undamaged()
+        running.folder = 256 if is_known and running.compared >= SAMPLE_CHUNKS else wanted[0][0] + 1
 
     def _read_references(self, folder: int) -> list[bytes]:
         view = self._records.engine.view()

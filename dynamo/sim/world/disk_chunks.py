@@ -196,6 +196,8 @@ class SimChunks:
     ) -> None:
         self._shelves = shelves
         self._process = process
+        self.is_complete: Callable[[], bool] = lambda: False
+        self.was_complete = False
         self._room = room
         self._free = CHUNK_THREADS
         self._open = 0

@@ -127,3 +127,19 @@ def test_an_owner_is_behind_until_its_hints_are_delivered():
     assert checked(cluster).counts["degraded"] == 1
     cluster.hand_off()
     assert survey(cluster).grade.state == "healthy"
+
+
+@pytest.mark.parametrize(("was_complete", "is_lost"), [(True, False), (False, False), (True, True)])
+def test_a_start_compares_only_a_sample_if_the_chunks_were_complete(was_complete, is_lost):
+    cluster = stored(code="")
+    cluster.restart("n2")
+    node = cluster.nodes["n2"]
+    node.chunks.was_complete, total = was_complete, len(node.chunks.stored)
+    if is_lost:
+        node.chunks.delete(min(node.chunks.stored))
+    assert not node.chunks.is_complete()
+    with patch("dynamo.kernel.redundancy.inventory.SAMPLE_CHUNKS", 1):
+        while cluster.run(node.background.inventory.step()):
+            pass
+    assert (node.background.inventory.last.compared < total) == (was_complete and not is_lost)
+    assert node.chunks.is_complete() != is_lost

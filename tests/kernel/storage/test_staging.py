@@ -161,11 +161,36 @@ def test_concurrent_uploads_find_their_chunks_after_a_sync(store: Store) -> None
     assert store.chunks.bytes_used() == 4 * len(files_in(store.path)) == 4 * 205
 
 
-def test_a_start_knows_the_bytes_used_and_sweeps_only_some_files(store, monkeypatch) -> None:
+def require_attributes(path: Path) -> None:
     try:
-        os.setxattr(store.path, "user.test", b"")
+        os.setxattr(path, "user.test", b"")
     except (OSError, AttributeError):
         pytest.skip("This file system has no extended attributes.")
+
+
+def test_only_a_clean_restart_with_unchanged_directories_counts_as_complete(store: Store) -> None:
+    def shut_down(is_complete: bool) -> None:
+        store.chunks.is_complete = lambda: is_complete
+        store.chunks.close()
+
+    def start() -> bool:
+        store.restart()
+        return store.chunks.was_complete
+
+    require_attributes(store.path)
+    shut_down(True)
+    assert start()
+    assert not start(), "the previous process has crashed"
+    shut_down(False)
+    assert not start()
+    shut_down(True)
+    (store.path / "07").rename(store.path / "old")
+    (store.path / "07").mkdir()
+    assert not start()
+
+
+def test_a_start_knows_the_bytes_used_and_sweeps_only_some_files(store, monkeypatch) -> None:
+    require_attributes(store.path)
     monkeypatch.setattr(chunk_sweep, "FILES_AT_ONCE", 20)
     count_all(store.chunks)
     left = len(store.stage(60))

@@ -13,11 +13,13 @@ import struct
 import sys
 import threading
 from contextlib import suppress
+from hashlib import blake2b
 
 from dynamo.errors import StorageFault
 
 NAMES = tuple(f"{number:02x}" for number in range(256))
 USAGE_ATTRIBUTE = "user.usage"
+COMPLETE_ATTRIBUTE = "user.complete"
 
 _USAGE = struct.Struct("<B256q")
 """The next directory to count, and the bytes in each directory."""
@@ -125,6 +127,25 @@ class ChunkDirectories:
                 with suppress(OSError):
                     os.setxattr(self._root, USAGE_ATTRIBUTE, usage)
                     self._saved = usage
+
+    def mark_complete(self) -> None:
+        """Record at shutdown that no referenced chunk is known to be missing."""
+        if sys.platform == "linux":
+            with suppress(OSError):
+                os.setxattr(self._root, COMPLETE_ATTRIBUTE, self._fingerprint())
+
+    def take_complete_marker(self) -> bool:
+        """Remove the marker of `mark_complete`. Return True if no directory has changed since."""
+        with suppress(OSError):
+            if sys.platform == "linux":
+                marker = os.getxattr(self._root, COMPLETE_ATTRIBUTE)
+                os.removexattr(self._root, COMPLETE_ATTRIBUTE)
+                return marker == self._fingerprint()
+        return False
+
+    def _fingerprint(self) -> bytes:
+        found = [os.stat(directory.path) for directory in self.all]
+        return blake2b(repr([(each.st_ino, each.st_ctime_ns) for each in found]).encode()).digest()
 
 
 def parse_digest(name: str) -> bytes | None:

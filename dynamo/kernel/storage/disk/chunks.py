@@ -71,6 +71,12 @@ class Chunks(Protocol):
     """True while chunk files and references may disagree (`dynamo.kernel.repair.chunk_audit`). No
     chunk is treated as orphaned meanwhile."""
 
+    is_complete: Callable[[], bool]
+    """Asked at shutdown whether all referenced chunks were found. The inventory sets this."""
+
+    was_complete: bool
+    """True if `is_complete` held at the last shutdown, and no file was added or removed since."""
+
     before_compressing: Callable[[], Deferred[None]] | None
     """Enables compression if set. It is awaited before the first chunk is compressed."""
 
@@ -187,6 +193,8 @@ class FileChunks:
         self._unclaimed = os.path.join(self._directory, UNCLAIMED)
         self.syncs = SyncTimes()
         self.is_doubted = False
+        self.is_complete: Callable[[], bool] = lambda: False
+        self.was_complete = self._directories.take_complete_marker()
         self.before_compressing: Callable[[], Deferred[None]] | None = None
         self._compresses = False
         self._numbers = count()
@@ -211,7 +219,7 @@ class FileChunks:
 
     def doubt(self) -> None:
         """Request an audit at startup, and restore the chunks in `unclaimed/` for it."""
-        self.is_doubted = True
+        self.is_doubted, self.was_complete = True, False
         self._directories.next_count = None
         with suppress(OSError):
             for name in os.listdir(self._unclaimed):
@@ -257,6 +265,8 @@ class FileChunks:
         with suppress(StorageFault):  # No record references a staged chunk.
             self._staging.sync_all()
         self._directories.save_usage()
+        if self.is_complete():
+            self._directories.mark_complete()
         self._bulk.close()
 
     async def _begin_compressing(self, digest: bytes, data: bytes) -> None:

@@ -1,6 +1,6 @@
 """Persists the list of unrepaired corruption across restarts.
 
-Missing chunks are not listed, because every start compares the chunk files with the references.
+Missing chunks are not listed, because the inventory finds them again after a restart.
 """
 
 from __future__ import annotations
