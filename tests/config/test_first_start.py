@@ -174,7 +174,7 @@ def test_a_node_that_has_lost_all_its_secrets_does_not_open_its_port_to_everybod
 
 def test_files_that_belong_to_somebody_else_are_named(tmp_path: Path) -> None:
     (tmp_path / "data" / "secrets" / "members.pem").mkdir(parents=True)
-    with pytest.raises(ConfigError, match=r"members\.pem cannot be written .*is in the way"):
+    with pytest.raises(ConfigError, match=r"members\.pem cannot be written .*has that path"):
         start(tmp_path, settings={"secret": STRONG})
 
 
@@ -183,7 +183,7 @@ def test_a_full_disk_is_named_as_such(tmp_path: Path, monkeypatch: pytest.Monkey
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(os, "fsync", fail)
-    with pytest.raises(ConfigError, match=r"No space left on device\); make room on its disk"):
+    with pytest.raises(ConfigError, match=r"No space left on device\); free up space on its disk"):
         start(tmp_path, THERE, THERE)
 
 

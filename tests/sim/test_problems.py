@@ -121,7 +121,10 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
 
 @pytest.mark.parametrize(
     ("code", "advice"),
-    [(errno.ENOSPC, "Make room on its disk"), (errno.EACCES, "Give it to the user of this node")],
+    [
+        (errno.ENOSPC, "Free up space on its disk"),
+        (errno.EACCES, "Make it writable for the user that runs this node"),
+    ],
 )
 def test_a_node_that_cannot_use_its_folder_says_what_to_do(
     code: int, advice: str, monkeypatch: pytest.MonkeyPatch

@@ -72,7 +72,7 @@ GRANT_S = 10.0
 GRANT_RENEWED_S = 1.0
 """The interval for refreshing a source's time budget during chunk transfers."""
 
-NO_ROOM = "The disk of this node is full, so it cannot copy the files that it lacks. Make room."
+NO_ROOM = "The disk of this node is full, so it cannot copy its missing files. Free up space."
 
 log = make_logger()
 
@@ -315,7 +315,7 @@ class PartitionPuller:
                 self._hold(pull.peer, error)
                 return
             except CancelledError:
-                self._hold(pull.peer, "this node stops")
+                self._hold(pull.peer, "this node is stopping")
                 return
             except Exception:
                 self._hold(pull.peer, "copying a partition failed")
@@ -334,7 +334,7 @@ class PartitionPuller:
 
     def _hold(self, peer: str, why: object) -> None:
         """Back off from a failed source for `RETRY_S`."""
-        log.debug("{peer} is asked again later: {why}", peer=peer, why=why)
+        log.debug("Will retry {peer} later: {why}", peer=peer, why=why)
         self._held_until[peer] = self.clock.seconds() + RETRY_S
 
     async def fetch(self, digest: bytes, peer: str) -> int:

@@ -111,8 +111,8 @@ class ChunkAudit:
     def _end(self) -> None:
         if self._set_aside:
             log.warn(
-                "The store knows no use for {n} chunks. They are not deleted, but lie in "
-                "chunks/unclaimed. If a store that needs them comes back, it gets them again.",
+                "No record references {n} chunks, so they were moved to "
+                "chunks/unclaimed. They are moved back if a store that needs them is restored.",
                 n=self._set_aside,
             )
         self.records.chunks.is_doubted = False

@@ -109,9 +109,9 @@ class TombstoneResponder:
 
     def _require_same_ring(self, ring: str, number: int) -> None:
         if ring != ring_of(self.view):
-            raise NotReady("This node has another list of members.")
+            raise NotReady("This node has a different ring layout.")
         if self.view.min_layout < self.view.layout.version:
             # A member that just left takes no part, so its requests must already be rejected.
-            raise NotReady("Some members may still use an earlier list of members.")
+            raise NotReady("Some members may still use an earlier ring layout.")
         if number > GRAVES_MAX:
             raise BadRequest("bad_graves", f"One request may name at most {GRAVES_MAX} keys.")

@@ -134,7 +134,7 @@ class TreeResponder:
         shape = self.merkle_index.shape
         self._check(op.partition)
         if not self.merkle_index.is_counted(op.partition):
-            raise NotReady("This node has just started and is still counting its keys.")
+            raise NotReady("This node has just started and is still loading its Merkle trees.")
         if not 0 <= op.level < shape.depth or len(op.nodes) > NODES_MAX:
             raise BadRequest("bad_tree", f"A tree has levels 0 to {shape.depth}.")
         children = shape.children(op.level, op.nodes)

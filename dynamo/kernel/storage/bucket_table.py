@@ -103,7 +103,7 @@ class BucketTable:
             except Corrupt as error:
                 thing = describe_name(row.decode("utf-8", "replace"))
                 log.error(
-                    "The state of {thing} is corrupt. Other members are asked: {e}",
+                    "The state of {thing} is corrupt. It will be restored from peers: {e}",
                     thing=thing,
                     e=error,
                 )

@@ -204,7 +204,7 @@ class RecordCodec(RowCodec[Record]):
                 for version in record.versions:
                     _unpack(version, record.context)
             except IndexError:
-                raise Corrupt("A version in a packed record has no number in its body.") from None
+                raise Corrupt("A version in a packed record lacks its ETag length.") from None
         return record
 
 

@@ -165,7 +165,7 @@ def test_a_single_node_finds_its_files_without_the_first_pages(
     overwrite(data, 0, bytes(2 * PAGE_BYTES))
     told, is_loss = rebuild(data)
     assert is_loss
-    assert "loose pages" in told
+    assert "orphaned pages" in told
     with opened(data) as records:
         assert all(read(records, key) == had[-1] for key, had in sample[1].items())
 

@@ -53,7 +53,7 @@ def digest_of(data: bytes) -> bytes:
 def verify(digest: bytes, data: bytes) -> bytes:
     """Return `data` if it matches `digest`, and raise `Corrupt` otherwise."""
     if digest_of(data) != digest:
-        raise Corrupt(f"Chunk {digest.hex()} is corrupt: its bytes have another digest.")
+        raise Corrupt(f"Chunk {digest.hex()} is corrupt: its content does not match its digest.")
     return data
 
 

@@ -51,14 +51,14 @@ def is_full(code: int | None) -> bool:
 def remedy(code: int | None) -> str:
     """Return advice for the operator about a write that failed with this `errno`."""
     if is_full(code):
-        return "make room on its disk"
+        return "free up space on its disk"
     if code == errno.EROFS:
-        return "look in the system's log why its disk is read-only, and mount it for writing"
+        return "check the system log for why its disk is read-only, and remount it read-write"
     if code in (errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENOENT, errno.ELOOP):
-        return "see that its disk is mounted, and that no other file or link is in the way"
+        return "check that its disk is mounted, and that no other file or link has that path"
     if code in (errno.EACCES, errno.EPERM, None):
-        return "give it to the user of this node"
-    return "look for errors of its disk in the system's log"
+        return "make it writable for the user that runs this node"
+    return "check the system log for disk errors"
 
 
 def file_system_type(path: str) -> int | None:

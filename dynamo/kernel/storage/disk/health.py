@@ -30,7 +30,7 @@ REMEMBERED_S = 30.0
 HANGS_S = 10.0
 """A disk counts as hung after this many seconds without progress."""
 
-SILENT = "The disk of this node does not answer."
+SILENT = "The disk of this node is unresponsive."
 
 RESTORED_S = 3600.0
 """How long recreated directories are reported."""

@@ -272,7 +272,7 @@ class LmdbEngine:
         if self._env.info()["last_txnid"] != self.last_commit:
             self._env.close()
             # The node's in-memory state no longer matches the store.
-            raise self._damage("a commit that has failed is in it all the same")
+            raise self._damage("it contains a commit that was reported as failed")
         self._is_shut = False
 
     def _cursor_at(self, table: str, key: bytes) -> Any:
@@ -368,7 +368,7 @@ class LmdbEngine:
             return StorageFull()
         return AddressesUsedUp(
             f"The store has reached {self._map_bytes >> 20} MiB, the most that fits into the "
-            "addresses of this process."
+            "address space of this process."
         )
 
     def _spare_bytes(self, txn: Any) -> int:
@@ -431,14 +431,16 @@ def _growth(transaction: LmdbTransaction, page_bytes: int) -> int:
 def _open_fault(path: str, error: Exception) -> StorageFault:
     code = _code(error)
     if is_full(code):
-        return StorageFull(f"There is no room to open the store in {path}. Make room on its disk.")
+        return StorageFull(
+            f"The store in {path} cannot be opened: its disk is full. Free up space."
+        )
     if isinstance(error, DAMAGE):
         return Corrupt(f"The store in {path} is corrupt: {error}.")
     advice = remedy(code).capitalize()
     if isinstance(error, lmdb.VersionMismatchError):
-        advice = "It was written by a later release or on another kind of machine, use that one"
+        advice = "Open it with the release and on the architecture that wrote it"
     elif code == errno.ENOMEM:
-        advice = "It does not fit into the addresses of this process. Raise `ulimit -v`"
+        advice = "It does not fit into the address space of this process. Raise `ulimit -v`"
     why = error.strerror if isinstance(error, OSError) else error
     return StorageFault(f"The store in {path} cannot be opened ({why}). {advice}.")
 

@@ -113,7 +113,7 @@ class LmdbFile:
             or (not depth and root != (1 << 64) - 1)
             or (is_sorted and (flags or pad))
         ):
-            gaps.append(Gap(b"", None, "the description of a table is garbage"))
+            gaps.append(Gap(b"", None, "a table header is corrupt"))
         elif depth:
             for row in self._walk(root, depth, Gap(b"", None, ""), gaps, is_sorted=is_sorted):
                 found += 1
@@ -131,10 +131,10 @@ class LmdbFile:
         for value in lists:
             numbers = memoryview(value[: len(value) // 8 * 8]).cast("Q")
             if not numbers or numbers[0] >= len(numbers):
-                raise Corrupt("the list of unused pages is garbage")
+                raise Corrupt("the list of free pages is corrupt")
             for number in numbers[1 : numbers[0] + 1]:
                 if not 2 <= number < head.pages or self._used[number : number + 1] == b"\x01":
-                    raise Corrupt(f"page {number} is listed as unused by mistake")
+                    raise Corrupt(f"page {number} is wrongly listed as free")
                 if number < len(self._used):
                     self._used[number] = 1
                 else:
@@ -166,7 +166,7 @@ class LmdbFile:
             # LMDB ignores the first key of a branch page.
             keys = [node.key for node in nodes[depth > 1 :]]
             if is_sorted and not _is_in_order(keys, span):
-                raise Corrupt(f"page {number} has rows that belong elsewhere")
+                raise Corrupt(f"page {number} has keys that are out of order")
             self._use(number, 1)
         except Corrupt as error:
             gaps.append(span._replace(why=str(error)))
@@ -190,13 +190,13 @@ class LmdbFile:
 
     def _use(self, first: int, count: int) -> None:
         if first + count > self._pages or any(self._used[first : first + count]):
-            raise Corrupt(f"page {first} is in use by mistake")
+            raise Corrupt(f"page {first} is referenced twice or out of range")
         self._used[first : first + count] = b"\x01" * count
 
     def _nodes(self, number: int, kind: int) -> list[_Node]:
         """Return the nodes of a branch or a leaf. Raises `Corrupt`."""
         page = self._read(number, self.page_bytes)
-        garbage = Corrupt(f"page {number} has garbage")
+        garbage = Corrupt(f"page {number} is corrupt")
         own, _, flags, lower, upper = _PAGE.unpack_from(page)
         if (
             (own, flags) != (number, kind)
@@ -229,7 +229,7 @@ class LmdbFile:
         (first,) = _NUMBER.unpack(node.value)
         own, _, flags, count = _OVERFLOW.unpack(self._read(first, PAGE_HEAD))
         if (own, flags) != (first, OVERFLOW) or count * self.page_bytes < PAGE_HEAD + node.size:
-            raise Corrupt(f"page {first} has garbage")
+            raise Corrupt(f"page {first} is corrupt")
         return self._read(first, PAGE_HEAD + node.size)[PAGE_HEAD:], first, count
 
     def _read(self, number: int, size: int) -> bytes:

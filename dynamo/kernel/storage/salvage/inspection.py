@@ -112,7 +112,7 @@ def read_catalog(file: LmdbFile, head: Head, gaps: list[Gap]) -> dict[str, bytes
     trees = {name.decode(errors="replace"): tree for name, tree in file.rows(head.catalog, gaps)}
     if all(name.isidentifier() and len(tree) == TREE.size for name, tree in trees.items()):
         return trees
-    gaps.append(Gap(b"", None, "the list of its tables is garbage"))
+    gaps.append(Gap(b"", None, "its list of tables is corrupt"))
     return {}
 
 

@@ -104,7 +104,7 @@ def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
         raise StorageFull(
             f"{data} is damaged: {given.damage}. This node can rebuild it, but needs up to "
             f"{spoken_size(size + (1 << 20))} for that, and {spoken_size(bytes_free(str(folder)))} "
-            "are free. Make room, or copy the data directory to a larger disk."
+            "are free. Free up space, or copy the data directory to a larger disk."
         ) from error
     finally:
         shutil.rmtree(work, ignore_errors=True)
@@ -179,20 +179,20 @@ def _summary(
         bad.append(f"It has lost the only copy of {spoken_count(losses.lost, 'file')}.")
     if losses.uncertain:
         bad.append(
-            f"It has found {spoken_count(losses.uncertain, 'file')} only in loose pages. Such a "
-            "file may be in an earlier state, or may have been deleted."
+            f"It has found {spoken_count(losses.uncertain, 'file')} only in orphaned pages. Such a "
+            "file may be outdated, or may have been deleted."
         )
     if losses.lost or losses.uncertain:
-        bad.append(f"{aside / LOST_FILES} has the names.")
+        bad.append(f"{aside / LOST_FILES} lists their names.")
     if losses.has_unknown and (given.is_alone or given.copies == 1):
         bad.append("Other files or their latest changes may be lost, whose names are not known.")
     if losses.has_lost_buckets and given.is_alone:
         bad.append(
             "Buckets and access keys may be lost or in an earlier state, so check them. A bucket "
-            "that is made again may have its files again."
+            "that is recreated may regain its files."
         )
     if not given.is_alone:
-        told.append("It gets the files that it lacks from the other members, if they have a copy.")
+        told.append("It recovers missing files from the other members, if they have a replica.")
     elif not bad:
         told.append("No file is lost.")
     kept = [f"The damaged file is kept in {aside}."] if is_kept else []
