@@ -82,7 +82,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     sent = client.ask("GET", "/v1/deliveries", accept=(404,))
     if sent.status == 200:
         print_deliveries(sent.json()["deliveries"], now, everything=everybody)
-    print_codes(ask_codes(client), everything=everybody)
+    print_codes(ask_codes(client, with_savings=True), everything=everybody)
     print_deleted(ask_deleted(client), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))

@@ -50,6 +50,9 @@ from dynamo.text.phrases import spoken_count, spoken_names
 _TRIAL: Named = {"code": about(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")}
 _OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
 
+_PREFER: Named = {
+    "Prefer": about(str, "`return=minimal` estimates `saved_bytes`, which is cheaper.")
+}
 _LESS_SAFE = Refused("code_less_safe", "The scheme tolerates fewer failures than replication.")
 _NO_SPACE = Refused("too_little_room", "The erasure-coded files would no longer fit.")
 _TOO_OLD = Refused("members_too_old", "A member runs a release without erasure coding.")
@@ -193,13 +196,14 @@ class CodesApi:
     app = ApiRoutes()
 
     @app.route("/v1/codes", methods=["GET"])
-    @describe("Buckets", needs="any key", answers={200: _Codes})
+    @describe("Buckets", needs="any key", headers=_PREFER, answers={200: _Codes})
     async def list_codes(self, request: Request) -> Answer:
         """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
         buckets = list(filter(rights_of(request).sees, buckets))
-        return json_answer(_Codes(await self._describe(buckets)))
+        measures = request.header(b"prefer") != "return=minimal"
+        return json_answer(_Codes(await self._describe(buckets, measures=measures)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
     @describe("Buckets", needs="see bucket", query=_TRIAL, answers={200: _Code})
@@ -289,10 +293,10 @@ class CodesApi:
         if forecast and (why := await self.forecasts.in_thread(partial(forecast.overflow, plan))):
             raise Refused(_NO_SPACE.code, f"{why} Free some space first, or ask again with force.")
 
-    async def _describe(self, buckets: list[Bucket]) -> list[_Code]:
+    async def _describe(self, buckets: list[Bucket], *, measures: bool = True) -> list[_Code]:
         plans = [self.plans.make(bucket) for bucket in buckets]
         coded = [plan for plan in plans if plan.bucket.properties.document(CODE)]
-        totals = await self.status.totals(coded) if coded else {}
+        totals = await self.status.totals(coded, measures=measures) if coded else {}
         return [_code_json(plan, totals.get(plan.bucket_id)) for plan in plans]
 
 

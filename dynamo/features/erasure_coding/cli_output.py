@@ -87,9 +87,10 @@ def set_code(client: NodeClient, path: str, change: Json, done: str = "") -> Nod
         raise Failure(text, failure.exit_code, failure.code, document=failure.document) from None
 
 
-def ask_codes(client: NodeClient) -> list[Json]:
+def ask_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
     """Fetch the buckets that use or have used erasure coding. Empty before release 0.4."""
-    answer = client.ask("GET", "/v1/codes", accept=(404,))
+    headers = {} if with_savings else {"Prefer": "return=minimal"}
+    answer = client.ask("GET", "/v1/codes", headers=headers, accept=(404,))
     return list(answer.json()["buckets"]) if answer.status == 200 else []
 
 

@@ -27,7 +27,7 @@ class Forecasts(CodeForecasts):
     async def forecast(self) -> CodedFilesForecast | None:
         if not (plans := self._plans()):
             return None
-        totals = await self.status.totals(plans)
+        totals = await self.status.totals(plans, measures=False)
         grades = (await self.redundancy.survey()).coded_buckets
         # An unverified bucket may still be readable, so assume zero redundancy rather than loss.
         verified = {

@@ -192,6 +192,9 @@ class ReadCoding(PeerRequest[CodingReply], frozen=True, tag=106):
     lane = SEARCHES
     since = CODED_FILES
 
+    measures: bool = True
+    """False to skip measuring disk usage, which reads all fragment rows."""
+
 
 class FragmentsReply(PeerReply, frozen=True, tag=107):
     versions: tuple[tuple[str, bytes, bool], ...]

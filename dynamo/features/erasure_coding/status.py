@@ -66,7 +66,8 @@ class CodeStatus:
     async def describe_own(self, op: ReadCoding) -> CodingReply:
         """Report this member's progress in each bucket."""
         plans = list(filter(None, map(self.plans.of, self.plans.watched)))
-        await self.rebalance.meter.refresh(plans)
+        if op.measures:
+            await self.rebalance.meter.refresh(plans)
         lacks = bool(self.holder.builder.builds)
         return CodingReply(tuple(map(self._describe, plans)), lacks)
 
@@ -85,11 +86,13 @@ class CodeStatus:
         usage = None if measured is None else measured.usage
         return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state, usage)
 
-    async def totals(self, plans: Iterable[CodePlan]) -> dict[bytes, CodedTotal]:
+    async def totals(
+        self, plans: Iterable[CodePlan], *, measures: bool = True
+    ) -> dict[bytes, CodedTotal]:
         """Return cluster totals by bucket id, extrapolating for unresponsive members."""
         ring = self.plans.view.ring
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
-        replies = await self._ask(owned, ReadCoding())
+        replies = await self._ask(owned, ReadCoding(measures))
         share = sum(owned[name] for name in replies) / max(sum(owned.values()), 1)
         parts: dict[bytes, dict[str, BucketCoding]] = {}
         for name, reply in replies.items():
@@ -103,7 +106,7 @@ class CodeStatus:
             totals[plan.bucket_id] = CodedTotal(
                 coded=round(sum(part.coded for part in found) / seen),
                 saved=_saved_bytes(plan, list(found), min(plan.copies, len(ring.hosts)), seen),
-                is_measured=all(part.usage and part.usage.is_exact for part in found),
+                is_measured=measures and all(part.usage and part.usage.is_exact for part in found),
                 waiting=round(sum(part.waiting for part in found) / seen),
                 is_exact=sum(part.is_counted for part in found) == len(owned),
                 is_busy=any(part.is_busy for part in found),

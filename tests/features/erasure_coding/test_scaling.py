@@ -178,3 +178,11 @@ def test_retries_read_no_fragment_while_one_holder_keeps_failing():
     cluster.pass_time(scanner.RETRY_MAX_S)
     cluster.work()
     assert cluster.marks() == [True] * 3
+
+
+def test_a_forecast_measures_no_chunk_files():
+    cluster = stored()
+    node = cluster.nodes["n1"]
+    with spy(type(node.chunks), "measure") as measured:
+        assert cluster.run(node.erasure_coding.forecasts.forecast()).size
+    assert not measured.called
