@@ -1,14 +1,13 @@
-"""Backups: all of a running cluster in a folder, and back (docs/internals/features/backup.md).
+"""Online backup and restore of a whole cluster (docs/internals/features/backup.md).
 
-The command does the work and holds the folder. The nodes keep no session for it.
+The CLI does the work and owns the backup directory. Nodes keep no session state.
 
-    api            the routes that the command calls
-    catalog        buckets, keys and rights, out of the cluster and into it
-    monitoring     the time of the last backup, and its metrics; `status_line` prints it
-    export         records and their contents, out of the cluster
-    ingest         the same, into it
-    permissions/   revocations, and the permissions that a restore gives
-    rules/         what is saved and sent, the format of the folder, and what a restore may change
-    engine/        creates, restores, checks and prunes snapshots
-    commands/      `dynamo backup`
+    api              the routes that the CLI calls
+    catalog          exports and restores buckets, access keys and permissions
+    export, ingest   export and restore records and their content
+    monitoring       metrics on the last backup; `status_line` prints its age
+    permissions/     keeps revoked access from being restored
+    rules/           formats, encryption, retention and restore logic
+    engine/          creates, restores, checks and prunes snapshots
+    commands/        `dynamo backup`
 """

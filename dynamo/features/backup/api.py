@@ -29,10 +29,10 @@ _BYTES = {protocol.MEDIA_TYPE: bytes}
 _HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
 _ANSWERS = {200: Returned(_BYTES, "A binary response for `dynamo backup`.")}
 _CHANGES = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
-"""The requests that are about more than files."""
+"""Requests that change configuration, and are audited as changes."""
 
 _OF_PROXIES = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
-"""Headers by which a proxy on this machine tells that its client may be on another one."""
+"""Headers showing that a local connection comes from a proxy, whose client may be remote."""
 
 
 def _described(*errors: type[PositionExpired] | Refused) -> RouteDescription:
@@ -41,7 +41,7 @@ def _described(*errors: type[PositionExpired] | Refused) -> RouteDescription:
 
 @attrs.define(eq=False)
 class BackupApi:
-    """The routes for backups and restores. Each request may be repeated, on any node."""
+    """Backup and restore routes. Every request can be retried on any node."""
 
     catalog: ClusterCatalog
 
@@ -50,7 +50,7 @@ class BackupApi:
     @app.route("/v1/backup/catalog", methods=["GET"])
     @describe("Backups", answers=_ANSWERS)
     async def read_catalog(self, request: Request) -> Answer:
-        """Read all buckets, settings, keys and rights, with their secrets."""
+        """Export all buckets, settings, access keys and permissions, including secrets."""
         read_query(request, NO_PARAMETERS)
         request.audit_note = AuditNote(is_change=True)
         catalog = await self.catalog.read()
@@ -66,7 +66,7 @@ class BackupApi:
     @app.route("/v1/backup/changes", methods=["POST"])
     @_described(PositionExpired)
     async def list_changed_files(self, request: Request) -> Answer:
-        """Name the files that have changed in any way."""
+        """List the files whose content or metadata has changed."""
         wanted = await _read(request, protocol.ChangesWanted)
         bucket = await self.catalog.find(wanted)
         page = await self.catalog.feed.read(bucket.name, wanted.position or None, with_minor=True)
@@ -84,7 +84,7 @@ class BackupApi:
     @app.route("/v1/backup/records", methods=["POST"])
     @_described()
     async def read_records(self, request: Request) -> Answer:
-        """Read small files, and the names of the chunks of large ones."""
+        """Read the content of small files, and the chunk digests of large ones."""
         wanted = await _read(request, protocol.RecordsWanted)
         for name in wanted.names:
             _check_name(*name)
@@ -96,7 +96,7 @@ class BackupApi:
         Refused("replaced", "The version no longer exists."), Refused("missing", CONTENT_MISSING)
     )
     async def read_content(self, request: Request) -> None:
-        """Read bytes of a large file as they are stored."""
+        """Read a byte range of a large file as stored, without decrypting it."""
         wanted = await _read(request, protocol.ContentWanted)
         _check_name(wanted.key, wanted.version_id)
         source = await self._source(wanted)
@@ -115,7 +115,7 @@ class BackupApi:
     @app.route("/v1/backup/verify", methods=["POST"])
     @_described(Refused("replaced", "The version no longer exists."))
     async def verify_content(self, request: Request) -> Answer:
-        """Tell whether a range of a large file can be read, without sending it."""
+        """Check that a byte range of a large file is readable, without sending it."""
         wanted = await _read(request, protocol.ContentWanted)
         _check_name(wanted.key, wanted.version_id)
         if wanted.stop - wanted.start > protocol.SEGMENT_BYTES:
@@ -134,7 +134,7 @@ class BackupApi:
     @app.route("/v1/backup/buckets", methods=["POST"])
     @_described(Refused("other_bucket", "The cluster has another bucket of this name."))
     async def begin_bucket(self, request: Request) -> Answer:
-        """Make a bucket as a backup has it."""
+        """Create a bucket from a backup."""
         wanted = await _read(request, protocol.BucketToRestore)
         self.catalog.require_restores()
         return _answer(await self.catalog.begin_bucket(wanted))
@@ -142,7 +142,7 @@ class BackupApi:
     @app.route("/v1/backup/files", methods=["POST"])
     @_described()
     async def restore_records(self, request: Request) -> Answer:
-        """Store files under their old times and version ids."""
+        """Restore files with their original timestamps and version ids."""
         wanted = await _read(request, protocol.RecordsToRestore)
         for record in wanted.records:
             _check_name(record.key, record.version_id)
@@ -152,7 +152,7 @@ class BackupApi:
     @app.route("/v1/backup/uploads", methods=["POST"])
     @_described()
     async def find_upload(self, request: Request) -> Answer:
-        """Begin to restore a very large file, or find out how far that is."""
+        """Start or resume the segmented restore of a very large file."""
         wanted = await _read(request, protocol.UploadWanted)
         check_key(wanted.key)
         target = await self._target(wanted)
@@ -171,7 +171,7 @@ class BackupApi:
     @app.route("/v1/backup/finish", methods=["POST"])
     @_described()
     async def finish_bucket(self, request: Request) -> Answer:
-        """Give a restored bucket its lifecycle rules, webhooks and mirrors."""
+        """Enable a restored bucket's lifecycle rules, webhooks and mirrors."""
         await self.catalog.finish_bucket(await _read(request, protocol.BucketToFinish))
         return _answer(None)
 
@@ -184,7 +184,7 @@ class BackupApi:
 
 
 async def _read(request: Request, kind: type[T]) -> T:
-    """Return the struct at the beginning of a body."""
+    """Decode the length-prefixed struct at the start of a request body."""
     read_query(request, NO_PARAMETERS)
     request.audit_note = AuditNote(is_change=kind in _CHANGES)
     size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))

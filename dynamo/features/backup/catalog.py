@@ -1,7 +1,7 @@
-"""Reads buckets, keys and permissions for a backup, and stores them for a restore.
+"""Exports and restores buckets, access keys and permissions.
 
-Documents and entries are copied verbatim, so those of a new feature need no code here. Only bucket
-ids and feed positions are replaced.
+Configuration is copied verbatim, except for bucket ids and feed positions, so new features need no
+code here.
 """
 
 from __future__ import annotations
@@ -56,13 +56,13 @@ from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 
 LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, SECRET_CHANGE)
-"""The beginnings of the names of entries that belong to one cluster. No backup has them."""
+"""Name prefixes of cluster-specific entries in the bucket table, which are not backed up."""
 
 _TARGETS: dict[str, type[Remote | StoredWebhook]] = {
     REMOTE_MARK: Remote,
     WEBHOOK_MARK: StoredWebhook,
 }
-"""The kinds of entries whose content has a `bucket_id`, by the beginnings of their names."""
+"""The entry types that contain a `bucket_id`, by name prefix."""
 
 _LOCAL_DOCUMENTS = (CLOSING, DELETION, LISTENED, RESTORED)
 _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
@@ -70,8 +70,6 @@ _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents"
 
 @attrs.frozen
 class ClusterCatalog:
-    """Reads the table of buckets for a backup, and adds to it for a restore."""
-
     coordinator: Coordinator
     sealing: SealingKeys
     feed: Feed
@@ -93,7 +91,7 @@ class ClusterCatalog:
                 versions = total.versions if isinstance(total, VersionedTotal) else total.objects
                 each = replace(each, versions=versions, size=total.bytes)
             saved.append(each)
-        for state in states:  # A later bucket in another cluster could get one of these ids.
+        for state in states:  # Skip deleted buckets' entries: another cluster may reuse their ids.
             for generation in range(1, 0 if state.is_entry else state.generations_gone + 1):
                 entries.pop(Bucket(state.name, generation).bucket_id, None)
         contents = {state.name: state.properties.entry for state in live}
@@ -111,7 +109,7 @@ class ClusterCatalog:
         )
 
     async def find(self, wanted: OfBucket) -> Bucket:
-        """Return a bucket. Raise `NoSuchBucket` also if its name has another one by now."""
+        """Return a bucket. Raise `NoSuchBucket` if it was deleted, even if it was recreated."""
         bucket = await self.coordinator.find_bucket(check_bucket(wanted.bucket))
         if bucket.bucket_id != wanted.bucket_id:
             raise NoSuchBucket(wanted.bucket)
@@ -121,12 +119,12 @@ class ClusterCatalog:
         return self.coordinator.clock.seconds() + self.coordinator.buckets.defaults.timeout
 
     def require_restores(self) -> None:
-        """Raise an error unless this node has joined, and all members can keep what is restored."""
+        """Raise unless this node has joined and all members' releases support restores."""
         self.coordinator.replicas.require_joined()
         self.coordinator.buckets.require_version(TWIN_TRIES, "A restore needs release 0.4")
 
     async def restore_entries(self, wanted: EntriesToRestore) -> list[Outcome]:
-        """Add sealing keys and missing entries, and apply changes of permissions."""
+        """Add cluster encryption keys and missing entries, and apply permission changes."""
         for key in wanted.sealing_keys:
             if len(key) != SEALING_KEY_BYTES:
                 raise BadRequest("bad_body", "A cluster encryption key has an invalid length.")
@@ -154,7 +152,7 @@ class ClusterCatalog:
         target = _decode_target(name, content)
         if (right := right_of(name)) is not None:
             if not (await buckets.latest(key_entry_name(right.key_id))).is_there:
-                return "differs"  # A key that gets this id later must not get the right with it.
+                return "differs"  # A future key with this id must not inherit the permission.
             if bucket is not None:
                 name = replace(right, bucket_id=bucket.bucket_id).entry_name
         elif target is not None and bucket is not None:
@@ -162,7 +160,7 @@ class ClusterCatalog:
         known = await buckets.latest(name)
         if known.is_there and known.properties.entry == content:
             return "same"
-        # The target of a bucket that was deleted serves nobody, and gives way.
+        # A webhook or remote restricted to a deleted bucket is unusable, so replace it.
         gives_way = target is not None and bucket is not None and not self._has_bucket(known)
         if known.generation and not gives_way:
             return "differs"
@@ -177,7 +175,7 @@ class ClusterCatalog:
         return entry.is_there and table.deleted_name(_bucket_id_of(entry)) is None
 
     async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
-        """Make a bucket as it was, unless it is there. Refuse if its name has another one."""
+        """Create a saved bucket if it is missing. Fail if an unrelated bucket has its name."""
         saved, buckets = wanted.saved, self.coordinator.buckets
         known = await buckets.latest(check_bucket(saved.name))
         if known.is_there and known.created_ms == saved.created_ms:
@@ -197,7 +195,7 @@ class ClusterCatalog:
         return _save_bucket(made.bucket)
 
     async def finish_bucket(self, wanted: BucketToFinish) -> None:
-        """End the restore of a bucket. Its webhooks and mirrors begin now, as new ones do."""
+        """Complete a bucket's restore, and start its webhooks and mirrors as if newly added."""
         bucket, now_ms = await self.find(wanted), self.coordinator.wall_ms()
         texts = {name: text for name, text in wanted.documents.items() if name in ACTIVE}
         try:
@@ -210,7 +208,7 @@ class ClusterCatalog:
             start = WebhookStart(self.coordinator.replicas.rng.randbytes(4).hex(), position, now_ms)
             texts[NOTIFICATION] = Notification().with_rules(rules, start).encode()
         if mirrors:
-            # A decision to overwrite copies was about the old cluster.
+            # Permission to overwrite a mirror's target applied only to the old cluster.
             reset = [replace(each, site="", decision=None, decided_ms=0) for each in mirrors]
             texts |= replace_mirrors(BucketProperties(), reset, now_ms)
 
@@ -233,7 +231,7 @@ def _save_bucket(bucket: Bucket) -> SavedBucket:
 
 
 def _sort_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
-    """Return the entries to save by the id of their bucket. Those without one come first."""
+    """Group the entries to back up by bucket id, with cluster-wide ones first."""
     found = defaultdict[bytes, list[SavedEntry]](list, {b"": []})
     for entry in entries:
         if not entry.name.startswith(LOCAL_ENTRIES):
@@ -248,7 +246,7 @@ def _bucket_id_of(entry: Bucket) -> bytes:
 
 
 def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
-    """Return the content of an entry that may be for one bucket alone, or None for others."""
+    """Decode a webhook or remote entry. Return None for other entries."""
     for mark, kind in _TARGETS.items():
         if name.startswith(mark):
             try:

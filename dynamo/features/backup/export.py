@@ -1,4 +1,4 @@
-"""The records of a bucket and their contents, as a backup reads them."""
+"""Reads a bucket's records and content for a backup."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.runtime.outcomes import results_in_batches
 
 LISTED_MAX = 1000
-"""Records and siblings that one listing looks at, also deleted ones."""
+"""Maximum versions and tombstones scanned per listing request."""
 
 VERIFIED_AT_ONCE = 4
 
@@ -37,7 +37,7 @@ CONTENT_MISSING = "Some of the file's content is not on any reachable node."
 
 
 def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
-    """Return options by which only owners count: as many as the bucket asks for, or a majority."""
+    """Return strict quorum options with the bucket's R and W, raised to at least a majority."""
     quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
     most = majority(quorum.n)
     return RequestOptions(
@@ -49,13 +49,11 @@ def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
 
 @attrs.frozen
 class BackupSource:
-    """Reads one bucket for a backup."""
-
     coordinator: Coordinator
     bucket: Bucket
 
     async def list_records(self, after: str, until: str | None) -> ListedRecords:
-        """Return the next records of files. Unfinished uploads are none. Raises `QuorumNotMet`."""
+        """List the next records, excluding incomplete multipart uploads. Raises `QuorumNotMet`."""
 
         async def collect(merge: MergedScan) -> ListedRecords:
             records, seen = list[SavedRecord](), 0
@@ -83,7 +81,7 @@ class BackupSource:
             return await replicas.scanner.scan(quorum, first, collect)
 
     async def read_records(self, names: list[tuple[str, str]]) -> list[SavedRecord]:
-        """Return the present state of records, with small contents and the names of chunks."""
+        """Read records with their inline content or chunk digests."""
         options = safe_options(self.coordinator, self.bucket)
         return await results_in_batches(self._read(*name, options) for name in names)
 
@@ -108,14 +106,14 @@ class BackupSource:
         return replace(saved, body=encode_parts(parts)[0])
 
     async def stream(self, wanted: ContentWanted) -> AsyncIterator[bytes]:
-        """Return bytes of a version as they are stored. Raise `Refused` if it is gone."""
+        """Stream a version's stored bytes. Raise `Refused` if it no longer exists."""
         found, stored = await self._find_stored(wanted)
         return self.coordinator.contents.stream(found, stored, wanted.start, wanted.stop)
 
     async def is_readable(self, wanted: ContentWanted) -> bool:
-        """Return True if a range of a version can be read. Raise `Refused` if the version is gone.
+        """Return True if a byte range is readable. Raise `Refused` if the version no longer exists.
 
-        This goes on after an error, so that the nodes learn of every chunk that needs repair.
+        Reading continues after an error, so that every damaged chunk is queued for repair.
         """
         found, stored = await self._find_stored(wanted)
 
@@ -132,7 +130,7 @@ class BackupSource:
         return all(await results_in_batches(map(read, starts), VERIFIED_AT_ONCE))
 
     async def _find_stored(self, wanted: ContentWanted) -> tuple[ReadResult, Version]:
-        """Return a version without its key, so that reading it does not decrypt it."""
+        """Return a version without its encryption key, so that it is read as ciphertext."""
         options = safe_options(self.coordinator, self.bucket)
         read = self.coordinator.replicas.read
         found = await read(self.bucket, wanted.key, options, wanted.version_id)

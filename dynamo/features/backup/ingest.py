@@ -1,8 +1,7 @@
-"""The records of a backup, as a restore stores them.
+"""Writes restored records into the cluster.
 
-A version keeps its stamp, its id and its stored bytes, and gets a new dot. With its old stamp it
-loses to whatever a client writes meanwhile. A version that is listed but unreadable is replaced
-by its saved copy in the same way.
+A version keeps its timestamp, id and stored bytes, and gets a new dot. The old timestamp lets
+concurrent client writes win. Unreadable versions are replaced in the same way.
 """
 
 from __future__ import annotations
@@ -65,7 +64,6 @@ class BodySection:
         self.length: int | None = length
 
     async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes, fewer at the end."""
         size = min(size, self._left)
         data = await self._body.read(size) if size else b""
         if len(data) < size:
@@ -74,7 +72,7 @@ class BodySection:
         return data
 
     async def skip(self) -> None:
-        """Read what is left, so that the next section can begin."""
+        """Discard the rest of this section."""
         while await self.read(LARGE_READ):
             pass
 
@@ -91,7 +89,7 @@ class RestoreTarget:
         self._options = safe_options(self.coordinator, self.bucket)
 
     async def restore(self, asked: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
-        """Store records. `body` has their large contents. Raises `StorageFull`."""
+        """Restore records, reading large content from `body`. Raises `StorageFull`."""
         records = asked.records
         is_streamed = any(_is_large(version) for each in records for version in each.versions)
         work = (self._try(record, body, asked) for record in records)
@@ -106,7 +104,7 @@ class RestoreTarget:
     ) -> RecordOutcome:
         sections = [BodySection(body, _streamed_bytes(version)) for version in saved.versions]
         try:
-            # No tombstone is purged between the read and the write.
+            # Prevent tombstone purging between the read and the write.
             with self.coordinator.replicas.in_flight.work():
                 outcome = await self._restore(saved, sections, asked)
             for version in saved.versions:
@@ -148,7 +146,7 @@ class RestoreTarget:
         elif unreadable := asked.repairs.get(saved.name):
             damaged, context = _plan_repair(saved, held, unreadable)
             wanted += damaged
-        # Where the highest stamp wins, the version has to beat the delete that it undoes.
+        # Under last-write-wins, the restored version must be newer than the delete it undoes.
         stamps = [max(v.stamp, v.place[0]) for v in held.versions if keeps_latest]
         least = max(stamps, default=0) + 1
         for number, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
@@ -216,7 +214,7 @@ class RestoreTarget:
             await target.commit(finish_draft(draft, saved, stamp), seen)
 
     def _check_lock(self, damaged: Version, draft: Version) -> None:
-        """Refuse to repair a locked version unless digests prove that the content is the same."""
+        """Reject the repair of a locked version unless its digests match the backup's."""
         why = why_locked(damaged, self.coordinator.wall_ms(), bypass=False)
         if why and (draft.chunks, draft.body) != (damaged.chunks, damaged.body):
             raise Refused("locked", f"{why} {_RESTORE_BESIDE}")
@@ -225,12 +223,11 @@ class RestoreTarget:
         return ImportParts(self.coordinator, self.bucket, key, self._options)
 
     async def find_upload(self, wanted: UploadWanted) -> SegmentUpload:
-        """Return the upload for the segments of a content. Begin one if there is none."""
+        """Start or resume the multipart upload for a large file's segments."""
         parts = self._parts_of(wanted.key)
         return SegmentUpload(*await parts.resume(wanted.content_name, checks_quota=False))
 
     async def store_segment(self, wanted: SegmentToStore, body: ByteSource) -> None:
-        """Store a segment as a part of its upload."""
         key = part_key(wanted.key, wanted.upload_id, wanted.number)
         body = BodySection(body, SEGMENT_BYTES)
         upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
@@ -240,9 +237,9 @@ class RestoreTarget:
 def _plan_repair(
     saved: SavedRecord, held: Record, unreadable: list[int]
 ) -> tuple[dict[int, Version], Context]:
-    """Return the versions to write again, by their number in `saved`, and the context for that.
+    """Return the versions to rewrite, by index in `saved`, and the causal context to use.
 
-    Raises `Refused` if that would also replace a sibling which the backup does not have.
+    Raise `Refused` if the write would also replace a sibling that the backup lacks.
     """
     others, matched = list(held.siblings()), dict[int, Version]()
     for number, version in enumerate(saved.versions):
@@ -260,7 +257,7 @@ def _plan_repair(
 
 
 def _is_large(version: SavedVersion) -> bool:
-    """Return True if the content of a version is not its `body`."""
+    """Return True if a version's content is streamed rather than inline."""
     return PARTS_META in version.meta or len(version.body) != version.size
 
 

@@ -1,11 +1,11 @@
-"""Conditional writes, such as those with `If-Match`, decided by Paxos among a file's owners.
+"""Linearizable conditional writes, such as `If-Match`, using Paxos among a file's owners.
 
-`writer.ConditionalWriter` is the coordinator's `ConditionalWrites`. The condition itself is the
-kernel's (`dynamo.kernel.model.conditions`), and so is the format of a proposal.
+`writer.ConditionalWriter` implements the coordinator's `ConditionalWrites`. The kernel defines
+conditions (`dynamo.kernel.model.conditions`) and the proposal format.
 
-    rules/         ballots and proposals
-    writer         the node that has the client's request, in `rounds`, one at a time (`key_locks`)
-    acceptor       an owner that votes, asked by `messages`
-    take_over      the votes that a new or emptied owner has to copy
-    stale_proposals  the background task that ends proposals for which nobody waits
+    rules/            ballots and proposals
+    writer, rounds    the proposer; `key_locks` serializes rounds per file
+    acceptor          the acceptor, which handles `messages`
+    take_over         transfers Paxos state to a new or recovering owner
+    stale_proposals   resolves abandoned proposals in the background
 """

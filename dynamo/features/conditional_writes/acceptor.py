@@ -1,11 +1,10 @@
-"""This node's votes on conditional writes: the acceptor of Paxos, for all files that it owns.
+"""The Paxos acceptor for conditional writes to the files that this node owns.
 
-Proposals are on disk before they are acknowledged. Promises are only in memory, below a stored
-bound that runs ten seconds ahead. After a start, all up to this bound counts as promised. So hardly
-any promise waits for the disk, and none is ever broken.
+Proposals are durable before they are acknowledged. Promises are kept in memory, under a durable
+upper bound that runs ten seconds ahead. After a restart, that bound counts as promised for all
+keys, so promises rarely wait for the disk and are never broken.
 
-An owner that may have lost a vote or a record does not vote
-(`dynamo.features.conditional_writes.take_over`).
+An owner that may have lost Paxos state or records does not vote (see `take_over`).
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
 BALLOTS = b"ballots"
-"""The row of `meta` with a ballot that no promise of this node exceeds."""
+"""The `meta` row that stores an upper bound on this node's promised ballots."""
 
 
 @attrs.define(eq=False)
@@ -56,15 +55,15 @@ class Acceptor:
     read_dependencies: ReadDependencies
     promises: Promises = attrs.field(factory=Promises)
     has_forgotten: bool = False
-    """True if the stored bound is corrupt. The node then does not vote until it has asked the
-    others (`dynamo.features.conditional_writes.stale_proposals`)."""
+    """True if the stored ballot bound is corrupt. Voting stops until `stale_proposals` recovers
+    it."""
 
     _bound: int = 0
     _wanted: int = 0
-    """The bound that is stored, or on its way to the disk."""
+    """The highest ballot bound that is stored or being written."""
 
     _locks: KeyLocks = attrs.field(factory=KeyLocks)
-    """Lets a request about a file begin only when the one before is on disk."""
+    """Serializes requests per file, including their disk commits."""
 
     def __attrs_post_init__(self) -> None:
         try:
@@ -75,8 +74,6 @@ class Acceptor:
         self.promises.promise_all(self._bound)
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        """Return the handler of each request, for
-        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {
             Prepare: lambda op: Deferred.fromCoroutine(self._prepare(op)),
             Accept: lambda op: Deferred.fromCoroutine(self._accept(op.proposal)),
@@ -110,7 +107,7 @@ class Acceptor:
                 return Outbid(later) if later else Accepted()
 
     async def _get_ready(self, record_id: RecordId, ballot: int) -> None:
-        """Do all that a vote has to wait for. Raises `NotReady` if this node must not vote."""
+        """Wait until this node can vote on a ballot. Raise `NotReady` if it must not vote."""
         await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         await self._cover(ballot)
         await self.records.wait_until_loaded(*record_id)
@@ -133,7 +130,7 @@ class Acceptor:
         self._bound = max(self._bound, bound)
 
     async def store(self, proposal: Proposal) -> int:
-        """Store a proposal, unless this node knows a higher ballot for the file. Return that, or 0.
+        """Store a proposal and return 0, or return the ballot that supersedes it.
 
         Raises `MissingChunks`, `Corrupt`, `NoSuchBucket` and `StorageFull`.
         """
@@ -158,14 +155,13 @@ class Acceptor:
         return await records.submit_versions((bucket_id, key), proposal.record.versions, [], job)
 
     async def promise_all(self, ballot: int) -> None:
-        """Refuse lower ballots for all files. Return when no such vote is on its way to the
-        disk."""
+        """Promise a ballot for all files, and wait for in-flight votes to commit."""
         await self._cover(ballot)
         self.promises.promise_all(ballot)
         await self._locks.wait_for_all()
 
     async def drop_damage(self) -> None:
-        """Delete the corrupt votes. Call this when the node has begun to recover its data."""
+        """Delete corrupt Paxos state. Call this only after data recovery has started."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             proposal_rows.delete_corrupt(txn)

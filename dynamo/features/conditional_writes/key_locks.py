@@ -1,4 +1,4 @@
-"""A lock for each file, which exists only while somebody holds it."""
+"""Per-file locks, allocated only while they are held."""
 
 from __future__ import annotations
 
@@ -10,27 +10,24 @@ from dynamo.errors import Overloaded
 from dynamo.kernel.model.record import RecordId
 
 WAITING_MAX = 10_000
-"""Requests that may wait for one file."""
+"""Maximum requests queued for one file."""
 
 
 class KeyLocks:
-    """The locks of files, by bucket id and key. Waiting coroutines get a lock in order."""
+    """FIFO locks by bucket id and key."""
 
     def __init__(self) -> None:
         self._waiting: dict[RecordId, deque[Deferred[None]]] = {}
-        """The waiting requests, for each file whose lock somebody holds."""
+        """The queue of waiters for each held lock."""
         self._free: deque[RecordId] = deque()
-        """The files whose locks are to be passed on, while another one is being passed on."""
+        """Released locks awaiting handover to their next waiter."""
 
     def of(self, record_id: RecordId) -> _Lock:
-        """Return what holds the lock of a file in `async with`.
-
-        That raises `Overloaded` if too many wait for the lock.
-        """
+        """Return a file's lock for `async with`, which raises `Overloaded` if its queue is full."""
         return _Lock(self, record_id)
 
     async def wait_for_all(self) -> None:
-        """Return when all who hold a lock now, or wait for one, have released it."""
+        """Wait until all current holders and waiters have released their locks."""
         for record_id in list(self._waiting):
             async with self.of(record_id):
                 pass
@@ -47,8 +44,8 @@ class KeyLocks:
         return waiting[-1]
 
     def _release(self, record_id: RecordId) -> None:
-        # The next holder runs inside `callback`. Without this loop, hundreds of holders that end at
-        # once would exhaust the stack.
+        # The next holder runs inside `callback`. Iterate instead of recursing, so that a long queue
+        # cannot overflow the stack.
         self._free.append(record_id)
         if len(self._free) > 1:
             return
@@ -71,6 +68,6 @@ class _Lock:
             await taken
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        # The garbage collector closes the coroutines of a stopped node, also those that wait.
+        # Do not wake waiters while a stopped node's coroutines are being garbage collected.
         if kind is not GeneratorExit:
             self._locks._release(self._record_id)

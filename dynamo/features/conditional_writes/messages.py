@@ -1,7 +1,4 @@
-"""The messages by which the owners of a file decide a conditional write.
-
-`dynamo.features.conditional_writes.acceptor` answers them.
-"""
+"""The Paxos messages for conditional writes, handled by `acceptor`."""
 
 from __future__ import annotations
 
@@ -18,20 +15,20 @@ class Promised(PeerReply, frozen=True, tag=60):
     """The reply to `Prepare`."""
 
     record: Record
-    """The file's own record, without content."""
+    """The file's main record, without content."""
 
     proposal: Proposal | None = None
     """The last proposal that the owner has accepted, if it still has it."""
 
     awaiting: tuple[str, ...] = ()
-    """Members that keep hints for the owner. The record counts only together with theirs."""
+    """Members that hold hints for this owner. Their records must be merged with `record`."""
 
     def payload_bytes(self) -> int:
         return 0 if self.proposal is None else size_of(self.proposal.record)
 
 
 class Outbid(PeerReply, frozen=True, tag=63):
-    """The reply to `Prepare` or `Accept` if the owner has promised this ballot to somebody else."""
+    """Rejects a `Prepare` or `Accept`, because the owner has already promised `ballot`."""
 
     ballot: int
 
@@ -73,7 +70,7 @@ class ProposalsReply(PeerReply, frozen=True, tag=62):
 
     proposals: tuple[Proposal, ...] = ()
     last: bytes = b""
-    """The row up to which the proposals are complete, b"" if there are no more."""
+    """The pagination cursor for further proposals, or b"" on the last page."""
 
 
 class TakeOver(PeerRequest[ProposalsReply], frozen=True, tag=62):
@@ -86,7 +83,7 @@ class TakeOver(PeerRequest[ProposalsReply], frozen=True, tag=62):
     """0 asks only for the highest ballot that the member has promised."""
 
     after: bytes = b""
-    """`ProposalsReply.last` of the reply before."""
+    """`ProposalsReply.last` from the previous page."""
 
 
 MESSAGES = (Prepare, Accept, TakeOver, Promised, Accepted, Outbid, ProposalsReply)

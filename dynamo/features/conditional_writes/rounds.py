@@ -1,4 +1,4 @@
-"""One round of Paxos for a file: get promises, have a proposal accepted, and store the decision."""
+"""One Paxos round for a file: prepare, accept and commit."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
 
 HOLDER_RETRY_S = 0.5
-"""Seconds that the other owners get to make a majority after a hint holder has failed."""
+"""How long to wait for a majority of other owners after a hint holder fails."""
 
 
 class RoundLost(Exception):
@@ -38,7 +38,7 @@ class RoundLost(Exception):
 
 
 class _Vote(MajorityInquiry):
-    """A question to a majority, which also ends if an owner is `Outbid`."""
+    """A majority request that ends early if any owner replies `Outbid`."""
 
     outbid: Outbid | None = None
 
@@ -52,11 +52,10 @@ class _Vote(MajorityInquiry):
 
 
 class Round:
-    """An attempt to decide the next conditional write of a file.
+    """One Paxos round. Methods raise `RoundLost`, `QuorumNotMet` and `StorageFull`.
 
-    `blank` has the file and the ballot. `since` is the moment of `WorkInFlight` at which the round
-    began, and `until` its deadline. The methods raise `RoundLost`, `QuorumNotMet` and
-    `StorageFull`.
+    `blank` is an empty proposal with the key and ballot. `since` is the round's `WorkInFlight`
+    marker, and `until` its deadline.
     """
 
     def __init__(
@@ -74,12 +73,12 @@ class Round:
         self._layout = replication.view.layout
         self._owners = self._preferences.preference_list(*self.record_id, quorum.copies, True)
         self._voters: dict[str, PeerReply] = {}
-        """The last replies of the owners. Those that have answered are asked first again."""
+        """The owners' latest replies. The next phase contacts these owners first."""
         self.copies: dict[str, Record] = {}
-        """The file's own record on each node that was asked, without content."""
+        """Each queried node's replica of the file's main record, without content."""
         self._hinted: dict[str, Record] = {}
         self.known = EMPTY
-        """The merge of these records."""
+        """The merge of `copies`."""
 
     async def prepare(self) -> Proposal | None:
         """Get the promises of a majority. Return the proposal that must be completed first, if
@@ -103,10 +102,10 @@ class Round:
         return found and msgspec.structs.replace(found, ballot=self.blank.ballot)
 
     def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
-        """Return a promise when the members that keep hints for its owner have answered too.
+        """Delay a promise until the members holding hints for its owner have been read.
 
-        If one of them is unreachable, the round is lost, unless other owners make a majority first.
-        A later round succeeds once the owner has learned that the member is down.
+        If one is unreachable, the round is lost unless other owners form a majority first. A later
+        round succeeds once the owner learns that the member is down.
         """
         clock = self._replication.clock
 
@@ -138,10 +137,8 @@ class Round:
         return poll.answers[name].record
 
     async def decide(self, proposal: Proposal) -> dict[str, Context]:
-        """Have a majority accept a proposal, and then store it.
-
-        Return the nodes that have stored its record, each with its context.
-        """
+        """Run the accept and commit phases. Return the causal context of each acknowledging
+        node."""
         view, op = self._replication.view, Accept(proposal)
 
         def accept(name: str) -> Deferred[PeerReply]:
@@ -171,7 +168,7 @@ class Round:
         self._voters = dict(votes.answers)
 
     def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
-        """Send a record to its present owners, of which a majority must store it."""
+        """Write a record to its current owners, requiring a majority."""
         record_id, quorum = (self.blank.bucket_id, key), self.quorum
         preference = self._preferences.preference_list(*record_id, quorum.copies, True)
         most = max(needed for _, needed in preference.majorities.groups)

@@ -1,7 +1,7 @@
-"""Ends the proposals that stay on this disk, because their node died or their client left.
+"""Resolves Paxos proposals abandoned by a crashed coordinator or a disconnected client.
 
-Each is completed or closed by a round that writes nothing of its own. So a write whose client got
-no answer does not take effect hours later, and no proposal keeps chunks or tombstones for ever.
+An empty round completes or supersedes each one, so that it cannot take effect hours later or pin
+chunks and tombstones forever.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
 ROWS = 1000
-"""Proposals that one look finds. The others have their turn when these are gone."""
+"""Maximum proposals per scan."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class OldProposals(Task):
-    """The background task that ends a proposal if it finds it twice in a row."""
+    """A background task that resolves proposals found in two consecutive scans."""
 
     name = "proposals"
     idle_s = 10.0
@@ -38,12 +38,12 @@ class OldProposals(Task):
     node_state: NodeState
     rng: Random
     _seen: set[tuple[bytes, int]] = attrs.field(factory=set)
-    """The rows and ballots that the last look found."""
+    """The rows and ballots found by the previous scan."""
 
     _due: list[bytes] = attrs.field(factory=list)
 
     async def step(self) -> bool:
-        """End one proposal, or look for old ones. Return True if there is more to do now."""
+        """Resolve one proposal, or scan for stale ones. Return True if more work is pending."""
         if not self._due:
             await self._look()
             return bool(self._due)

@@ -1,12 +1,10 @@
-"""Copies the votes on conditional writes to a node that has lost its own, or that is a new owner.
+"""Transfers Paxos state to a new owner, or to one that has lost its disk.
 
-A proposal is decided when a majority of the owners has accepted it. If one of them loses its disk,
-or the ring changes, a later majority could miss it. So before a node compares its records with a
-member, it copies that member's proposals. In this order it misses no decision: one that is no
-proposal any more is a record by then.
+Otherwise a later majority could miss a chosen proposal. A node copies a member's proposals before
+its records, so a proposal committed in between is found as a record.
 
-All sources promise one ballot for all files, above any that one of them has promised before. So
-what was not decided yet can no longer be decided with a lost vote.
+All sources first promise one ballot for all files, above any earlier promise. A lost vote can then
+no longer help to choose a proposal.
 """
 
 from __future__ import annotations
@@ -37,10 +35,10 @@ from dynamo.kernel.replica.transfer import with_chunks
 from dynamo.log import make_logger
 
 PATIENCE_S = 2.0
-"""Seconds for which a member may be silent about its highest ballot. The others go on then."""
+"""Timeout for querying a member's highest ballot. The transfer then continues without it."""
 
 NO_BALLOTS = -1
-"""Stands for the highest ballot of a member whose release has no conditional writes."""
+"""Placeholder ballot for a member whose release has no conditional writes."""
 
 T = TypeVar("T")
 log = make_logger()
@@ -56,11 +54,11 @@ class ProposalTakeOver:
     agreed_clock: AgreedClock
 
     async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:
-        """Copy the votes of these members. Return the error of each one that failed."""
+        """Copy these members' Paxos state. Return the errors by member."""
         highest, failed = await _ask_each(members, self._highest_of)
         ballot = max(highest.values(), default=0)
         if ballot > 0:
-            # Ballots rise with the time, and one may still be on its way to the sources.
+            # Ballots follow the clock, and a higher one may still be in flight.
             ballot = max(ballot, self.agreed_clock.wall_ms() << LOGICAL_BITS) + AHEAD
             await self.acceptor.promise_all(ballot)
             using = [name for name, number in highest.items() if number != NO_BALLOTS]
@@ -106,7 +104,7 @@ class ProposalTakeOver:
 async def _ask_each(
     names: Sequence[str], ask: Callable[[str], Coroutine[Any, Any, T]]
 ) -> tuple[dict[str, T], dict[str, DynamoError]]:
-    """Ask all members at once. Return the results and the errors, each by name."""
+    """Run `ask` for all members concurrently. Return the results and errors by member."""
     calls = [Deferred.fromCoroutine(ask(name)) for name in names]
     outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
     results, errors = {}, {}

@@ -1,9 +1,9 @@
-"""Writes that happen only if a condition holds for the current version of their file.
+"""The Paxos proposer for conditional writes.
 
-A request runs rounds (`dynamo.features.conditional_writes.rounds`) until its fate is certain. Each
-round first completes what an earlier one may have decided. Then it finds the request stored or
-refused already, or it tests the condition and proposes the outcome. A node runs one round at a time
-for each file. docs/internals/features/conditional-writes.md says why the answers are exact.
+A request runs rounds until its outcome is certain. Each round first completes any proposal that may
+have been chosen. Unless the request is already decided, it then evaluates the condition and
+proposes the result. A node runs one round at a time per file. See
+docs/internals/features/conditional-writes.md for why this is linearizable.
 """
 
 from __future__ import annotations
@@ -51,35 +51,35 @@ from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
 
 PAUSE_S = (0.002, 0.1)
-"""Shortest and longest pause after a lost round. The pause is random, and doubles each time."""
+"""Bounds of the randomized exponential backoff after a lost round."""
 
 EARLIER_TRY_MS = 60_000
-"""Time before a client's retry in which its first try is taken to have run, in milliseconds."""
+"""Assumed maximum time between a client's first attempt and its retry."""
 
 T = TypeVar("T")
 
 
 @attrs.define
 class _Request:
-    """An order in progress."""
+    """A conditional write in progress."""
 
     order: ConditionalOrder
     draft: Version | None
     """None for a delete."""
 
     began: int
-    """A stamp that is lower than that of any version which a try of the request has made."""
+    """A timestamp below that of any version written by an attempt of this request."""
 
     has_proposed: bool = False
 
     @property
     def write(self) -> bytes:
-        """Return the id that all tries of the request share."""
+        """The write id shared by all attempts of the request."""
         return self.order.attempt.write
 
     @property
     def may_have_proposal(self) -> bool:
-        """Return True if this or another try of the request may have made a proposal."""
+        """True if any attempt of the request may have sent a proposal."""
         return self.has_proposed or not self.order.attempt.first
 
 
@@ -97,7 +97,7 @@ class ConditionalWriter:
         return quorum.is_exact and self.replicas.view.protocol.all_speak(CONDITIONAL_WRITES)
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
-        """Refuse an order before its body is read, if that is possible and saves much.
+        """Reject a request before its body is read. The condition is tested only if `is_large`.
 
         Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
         """
@@ -118,10 +118,10 @@ class ConditionalWriter:
             await self._refuse_by_read(order, bucket, quorum)
 
     async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
-        """Store `draft`, or delete the file, if the condition holds.
+        """Store `draft`, or delete the file if it is None, provided that the condition holds.
 
-        Raises `PreconditionFailed` or `NoSuchFile` if it is certain that the request never takes
-        effect. After other errors, it may.
+        `PreconditionFailed` and `NoSuchFile` guarantee that the write never takes effect. After
+        other errors the outcome is unknown.
         """
         replicas, (bucket, quorum) = self.replicas, self._settings(order)
         earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
@@ -136,7 +136,7 @@ class ConditionalWriter:
             return await self._run(record_id, quorum, until, lambda one: self._go_on(request, one))
 
     async def close(self, proposal: Proposal) -> int:
-        """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
+        """Complete or supersede an abandoned proposal. Return the ballot that resolves it."""
         replicas, table = self.replicas, self.replicas.buckets.table
         bucket = table.live.get(proposal.bucket_id)
         if bucket is None and proposal.bucket_id not in table.gone:
@@ -165,8 +165,7 @@ class ConditionalWriter:
         until: float,
         go_on: Callable[[Round], Awaitable[T]],
     ) -> T:
-        """Return the result of `go_on` for the first round that finds no proposal open and is not
-        lost."""
+        """Run rounds, completing unfinished proposals, until `go_on` succeeds in one."""
         replicas, in_flight, losses = self.replicas, self.replicas.in_flight, 0
         while replicas.clock.seconds() < until:
             blank = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
@@ -188,17 +187,17 @@ class ConditionalWriter:
         raise NotReady("Too many concurrent writes to this file. Try again.")
 
     def _settings(self, order: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
-        """Return the present state of the bucket, and the options of a write to it."""
+        """Return the bucket's current configuration and the write's quorum options."""
         bucket = self.replicas.latest_of(order.bucket)
         return bucket, self.replicas.quorum_for(bucket, order.options, "write")
 
     def _remembered(self) -> int:
-        """Return how many replaced conditional writes of a file all members remember."""
+        """Return how many overwritten write ids per file all members retain for deduplication."""
         is_new = self.replicas.view.protocol.all_speak(HOSTS_AND_FEEDS)
         return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
 
     async def _go_on(self, request: _Request, one: Round) -> WriteResult:
-        """End a request in a round that a majority has promised."""
+        """Evaluate the condition and finish the request, after a successful prepare phase."""
         order, known = request.order, one.known
         bucket, quorum = self._settings(order)
         if not quorum.is_exact or quorum.copies != one.quorum.copies:
@@ -217,7 +216,7 @@ class ConditionalWriter:
             )
         newest = None
         if versioning_of(bucket.properties):
-            # The new version has a record of its own, and so it does not carry this one along.
+            # The new version gets a separate record, so the main record needs its own write-back.
             await self._confirm(one)
             newest = await self._newest(bucket, order.key, quorum)
             current = _current(newest)
@@ -264,7 +263,7 @@ class ConditionalWriter:
         return self._result(request, proposal.record, acks, proposal.version_id)
 
     async def _earlier_answer(self, request: _Request, bucket: Bucket, one: Round) -> WriteResult:
-        """Return the answer to a request that another round has stored."""
+        """Return the result of a request that an earlier round has committed."""
         await self._confirm(one)
         record, version_id = one.known, ""
         if versioning_of(bucket.properties):
@@ -279,7 +278,7 @@ class ConditionalWriter:
     def _result(
         self, request: _Request, record: Record, acks: Mapping[str, Context], version_id: str
     ) -> WriteResult:
-        """Return the answer for the client, even if its version was replaced since."""
+        """Build the client's result, even if its version has since been overwritten."""
         made = record.version_of(request.write)
         if request.draft is None:
             made = None
@@ -296,17 +295,17 @@ class ConditionalWriter:
         )
 
     async def _confirm(self, one: Round) -> None:
-        """Return when a majority has the record that the round has found."""
+        """Ensure that a majority stores the record that the round has read."""
         await self.replicas.write_back.confirm(
             one.record_id, one.known, one.copies, one.quorum, one.since
         )
 
-    # Refusing by a read. That disturbs no round of another node.
+    # Rejection by a quorum read, which does not preempt other nodes' rounds.
 
     def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
-        """Return True if the condition does not hold for this node's copy of the file."""
+        """Return True if the local replica suggests that the condition will fail."""
         if versioning_of(bucket.properties):
-            return True  # The file's own record does not tell, so a read has to.
+            return True  # Only a quorum read can find the current version.
         records = self.replicas.replication.records
         try:
             mine = records.read_if_loaded(bucket.bucket_id, order.key.encode())
@@ -317,9 +316,9 @@ class ConditionalWriter:
     async def _refuse_by_read(
         self, order: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
     ) -> None:
-        """Raise the error for an order if a read shows that its condition does not hold."""
+        """Raise if a quorum read shows that the condition fails."""
         if not order.attempt.first:
-            return  # Another try may have made a proposal.
+            return  # An earlier attempt may have sent a proposal.
         if versioning_of(bucket.properties):
             refusal = order.condition(_current(await self._newest(bucket, order.key, quorum)))
         else:
@@ -338,7 +337,7 @@ class ConditionalWriter:
         return (await find_newest(self.replicas, bucket, self._for_reads(quorum), key))[0]
 
     def _for_reads(self, quorum: QuorumOptions) -> QuorumOptions:
-        """Return the options of a write as those for a read of a majority."""
+        """Convert write quorum options to those for a majority read."""
         n = min(quorum.copies, len(self.replicas.view.ring.hosts))
         return attrs.evolve(quorum, n=n, kept=n, r=majority(n))
 

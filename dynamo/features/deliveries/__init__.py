@@ -1,13 +1,12 @@
-"""Deliveries send the change feed of a bucket to a target outside the cluster, at least once.
+"""At-least-once delivery of a bucket's change feed to webhooks and mirrors.
 
-Webhooks and mirrors plug in as a `TargetKind` (`interfaces`). Deliveries themselves hand in a peer
-message, routes, problems and metrics.
+Both plug in as a `TargetKind` (`interfaces`).
 
-    service         which member runs which delivery, and the state of all (`messages`)
-    worker          runs one: reads the feed, sends, and stores its `progress`
-    rules/backlog   when a change is tried again
-    rules/problems  the problems that all kinds of targets can have
-    http_client/    treq with limits, TLS and proxies. It never calls a port of the cluster
-    api             the routes and the metrics
-    status_table    the table of `dynamo status`
+    service          assigns deliveries to members, and collects their status (`messages`)
+    worker           reads the feed, sends changes, and checkpoints its `progress`
+    rules/backlog    retry queues and backoff
+    rules/problems   health checks common to all targets
+    http_client/     outbound HTTP with limits, TLS and proxies
+    api              REST routes and metrics
+    status_table     the table in `dynamo status`
 """

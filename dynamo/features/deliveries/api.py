@@ -1,4 +1,4 @@
-"""The state of webhooks and copies: what is sent where, how far behind, and what has failed."""
+"""REST routes and metrics for the status, lag and failures of webhooks and mirrors."""
 
 from __future__ import annotations
 
@@ -28,8 +28,6 @@ class _Deliveries(msgspec.Struct):
 
 @attrs.define(eq=False)
 class DeliveriesApi:
-    """The routes that end in `/deliveries`."""
-
     coordinator: Coordinator
     deliveries: DeliveryService
 
@@ -39,7 +37,7 @@ class DeliveriesApi:
     @describe("Changes", answers={200: _Deliveries})
     async def list_all_deliveries(self, request: Request) -> Answer:
         """Get the state of the webhooks and mirrors of all buckets."""
-        await self.coordinator.list_buckets()  # A node that has not joined would tell of none.
+        await self.coordinator.list_buckets()  # Fails if this node has not joined yet.
         return json_answer(_Deliveries(await self.deliveries.describe()))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])

@@ -1,4 +1,4 @@
-"""Coroutines that nobody awaits, and that can be cancelled together."""
+"""Background coroutines that can be cancelled together."""
 
 from __future__ import annotations
 
@@ -15,16 +15,15 @@ log = make_logger()
 
 
 class CoroutineGroup(dict[Deferred[Any], None]):
-    """The Deferreds that have not fired yet, in the order of their beginnings."""
+    """The running Deferreds, in start order."""
 
     def begin(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine whose `DynamoError` does no harm. Log any other error."""
+        """Start a coroutine. Ignore `DynamoError` and cancellation, and log other errors."""
         running = Deferred.fromCoroutine(work)
         self[running] = None
         running.addBoth(self._ended, running)
 
     def cancel(self) -> None:
-        """Cancel all that is still running."""
         for running in list(self):
             running.cancel()
 

@@ -1,4 +1,4 @@
-"""The interfaces through which a worker reaches a webhook or another store."""
+"""The interfaces that webhooks and mirrors implement for delivery workers."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from dynamo.ops.problems.rules.snapshot import Problem
 
 
 class DeliveryFailed(Unavailable):
-    """A try that a target has not accepted. The text is a sentence for people, without secrets.
+    """A failed delivery attempt. The message is shown to users, and must not contain secrets.
 
-    `is_down` is True if other files would fail as well. The worker then makes longer pauses.
+    `is_down` means that the whole target is affected, so the worker backs off longer.
     """
 
     code = "delivery_failed"
@@ -26,16 +26,16 @@ class DeliveryFailed(Unavailable):
 
 
 class FileFailure(NamedTuple):
-    """The reason why one file of several has not arrived."""
+    """Why one file of a batch failed."""
 
     why: str
 
     refused_bytes: int | None
-    """The size of what the target has not taken. None if the fault lies with this cluster."""
+    """Size of the file that the target rejected, or None if the failure was local."""
 
 
 class FilesFailed(DeliveryFailed):
-    """A try in which these files have failed, and all others have arrived."""
+    """A partial failure: these files failed, and the rest of the batch was delivered."""
 
     def __init__(self, files: Mapping[str, FileFailure]) -> None:
         super().__init__(next(iter(files.values())).why)
@@ -46,84 +46,80 @@ class Audited(NamedTuple):
     """The result of one step of an audit."""
 
     missed: Sequence[Change]
-    """Stand for the files that the target lacks, although no change of them waits."""
+    """Synthetic changes for files that the target lacks and that are not queued."""
 
     ends_round: bool
 
     trouble: str = ""
-    """A sentence about a failure that has not stopped the step."""
+    """A description of any non-fatal failure."""
 
 
 class ChangeSender(Protocol):
-    """Sends the changes of one delivery."""
+    """Sends one bucket's changes to one target."""
 
     @property
     def address(self) -> str:
-        """Return where the changes go, without secrets."""
+        """The target's address, without secrets."""
 
     @property
     def batch_max(self) -> int:
-        """Return the most changes that `send` takes."""
+        """Maximum changes per call of `send`."""
 
     @property
     def alone_above(self) -> float:
-        """Return the size in bytes above which a file takes so long that it is sent alone."""
+        """Files larger than this many bytes are not batched."""
 
     def is_wanted(self, change: Change) -> bool:
-        """Return False for a change that the rules of the delivery leave out."""
+        """Return False for a change that the target's filters exclude."""
 
     async def send(self, changes: Sequence[Change]) -> None:
-        """Return when the target has the changes. Else raise `DeliveryFailed` or `DynamoError`.
+        """Deliver changes, or raise `DeliveryFailed` or another `DynamoError`.
 
-        Several calls run at once, but never two for one file. A change may be outdated or come
-        twice. The call is cancelled when this member stops sending.
+        Calls run concurrently, but never for the same file, and are cancelled when the worker
+        stops. Changes may be outdated or duplicated.
         """
 
     async def check(self) -> None:
-        """Raise as `send` would if the target is lost. This is called while nothing waits."""
+        """Probe the target while the worker is idle. Raise if it is unreachable."""
 
 
 @runtime_checkable
 class AuditingSender(ChangeSender, Protocol):
-    """A sender that can find out what its target lacks. So its worker may forget a change."""
+    """A sender that can rediscover undelivered files, so its worker may drop them from the
+    queue."""
 
     @property
     def audit_at(self) -> float:
-        """Return the time of the clock from which on the next step of the audit is due."""
+        """The reactor time at which the next audit step is due."""
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
-        """Do one step, or raise as `send` would. `is_waiting` tells if a file will be sent."""
+        """Run one audit step, raising like `send`. `is_waiting(key)` tells if a file is queued."""
 
     def hurry(self) -> None:
-        """Begin a round of the audit at full speed, unless a quick one is under way."""
+        """Start a full-speed audit round, unless a fast one is running."""
 
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
-        """Return the state of the delivery with what only the sender knows."""
+        """Add the audit's findings to a delivery status."""
 
 
 class TargetKind(Protocol):
-    """The targets of one kind that a node knows.
-
-    Implemented by `dynamo.features.webhooks.service.Webhooks` and
-    `dynamo.features.mirrors.service.Mirrors`.
-    """
+    """A type of delivery target, implemented by `Webhooks` and `Mirrors`."""
 
     @property
     def kind(self) -> Kind: ...
 
     @property
     def at_once(self) -> Mapping[str, int]:
-        """Return the targets that this node knows by name, each with the number of calls of
-        `ChangeSender.send` that may run at once for all buckets together."""
+        """The concurrency limit of each known target, by name, shared by all buckets."""
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
-        """Return the deliveries that a bucket's documents order, also those to unknown targets.
+        """Return a bucket's configured deliveries, including those to unknown targets.
 
-        This is asked again whenever the bucket or an entry of the table of buckets has changed.
+        Called again whenever the bucket or an entry of the bucket table changes.
         """
 
     def find_problems(self, deliveries: Sequence[DeliveryStatus], now: float) -> Iterable[Problem]:
-        """Return the problems of the deliveries of this kind among all that are troubled."""
+        """Return the health problems of the deliveries that belong to this target type."""
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> ChangeSender:
         """Return the sender of a delivery whose target is in `at_once`."""

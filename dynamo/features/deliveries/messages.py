@@ -1,7 +1,4 @@
-"""The message by which a member asks another about the deliveries that it runs.
-
-`dynamo.features.deliveries.service` sends and answers it.
-"""
+"""Peer messages that query the status of a member's webhook and mirror workers."""
 
 from __future__ import annotations
 
@@ -11,12 +8,10 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 
 
 class DeliveriesReply(PeerReply, frozen=True, tag=90):
-    """The reply to `DeliveriesRead`."""
-
     deliveries: tuple[DeliveryStatus, ...]
 
     lacking: tuple[tuple[str, str], ...]
-    """The kind and the name of each target that a bucket names and the member cannot serve."""
+    """The (kind, name) of each configured target that the member cannot serve."""
 
 
 class DeliveriesRead(PeerRequest[DeliveriesReply], frozen=True, tag=90):
@@ -26,7 +21,7 @@ class DeliveriesRead(PeerRequest[DeliveriesReply], frozen=True, tag=90):
     since = HOSTS_AND_FEEDS
 
     is_troubled: bool
-    """True if only those are wanted that somebody may have to look after."""
+    """True to return only failing or lagging deliveries."""
 
     bucket: str = ""
     """The bucket whose deliveries are wanted, "" for all."""

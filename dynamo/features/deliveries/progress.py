@@ -1,10 +1,8 @@
-"""The stored progress of deliveries, from which any member can go on.
+"""Delivery checkpoints, from which any member can resume.
 
-It is a companion record in the bucket, so it has as many copies as the files, and goes with them.
-Feeds, listings and sizes leave it out. The position is in its metadata. Its body has the changes
-that are set aside, and is empty nearly always.
-
-An outdated progress only causes repeats. So the last write wins, and no worker needs a lock.
+A checkpoint is a hidden record in the bucket, replicated and deleted with it. Its metadata holds
+the feed position, and its body any failed changes. A stale checkpoint only causes duplicates, so
+last-write-wins suffices and workers need no lock.
 """
 
 from __future__ import annotations
@@ -26,14 +24,14 @@ _OPTIONS = RequestOptions(r="quorum", w="quorum", quorum="strict")
 
 
 class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """The position of a delivery, and the fields of `DeliveryStatus` that outlive a worker."""
+    """A delivery's feed position, and the persistent fields of its `DeliveryStatus`."""
 
     position: str
     since_ms: int
     """The `ChangePage.since_ms` of the position."""
 
     skips_before_ms: int = 0
-    """Older changes are left out. This is set while a webhook has to read all files."""
+    """Changes before this time are skipped. Set while a webhook rescans the whole bucket."""
 
     sent: int = 0
     failed: int = 0
@@ -45,12 +43,12 @@ class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
     has_more_refused: bool = False
 
     refused: int = 0
-    """So many of the changes that are set aside count as refused. They come first."""
+    """Number of repeatedly rejected changes at the start of the stored retry list."""
 
 
 @attrs.frozen
 class ProgressRecord:
-    """The record with one delivery's progress. All methods raise the errors of `Coordinator`."""
+    """Stores one delivery's checkpoint. Methods propagate `Coordinator` errors."""
 
     coordinator: Coordinator
     bucket: str
@@ -61,7 +59,7 @@ class ProgressRecord:
         return f"{PROGRESS_MARK}{self.delivery.kind}/{self.delivery.id}"
 
     async def load(self) -> tuple[DeliveryProgress, list[Change]]:
-        """Return the progress and the changes that are set aside, or else the delivery's start."""
+        """Return the checkpoint, or the initial position, and the changes awaiting retry."""
         found = await self.coordinator.get(self.bucket, self._key, options=_OPTIONS)
         if not found.record.siblings():
             delivery = self.delivery
@@ -74,15 +72,13 @@ class ProgressRecord:
         return progress, msgspec.msgpack.decode(b"".join(pieces), type=list[Change])
 
     async def save(self, progress: DeliveryProgress, set_aside: Sequence[Change]) -> None:
-        """Store both as they are at the moment of the call."""
         upload = Upload(
             body=BufferedBody(msgspec.msgpack.encode(set_aside) if set_aside else b""),
             meta={_META: msgspec.json.encode(progress).decode()},
-            is_counted=True,  # A full bucket still reports its deletes.
+            is_counted=True,  # Bypass the quota, so that a full bucket still reports deletes.
             is_plain=True,
         )
         await self.coordinator.put(self.bucket, self._key, upload, options=_OPTIONS)
 
     async def delete(self) -> None:
-        """Delete the progress of a delivery that has ended."""
         await self.coordinator.delete(self.bucket, self._key, options=_OPTIONS)

@@ -1,9 +1,8 @@
-"""Decides which deliveries this member runs, and tells the state of all.
+"""Assigns webhook and mirror deliveries to members, and reports their status.
 
-There is no leader. Each delivery puts the members into an order, and the first one runs it that is
-up and knows the target. Members that disagree for a moment run it twice, which only causes repeats.
-Every few seconds a member asks those that it leaves deliveries to. So it learns which targets they
-lack, and what fails. Without a delivery in the cluster, nothing runs here.
+There is no leader. Each delivery ranks the members, and the first live one that knows the target
+runs it. A brief disagreement only causes duplicates. Members poll those ranked above them for
+missing targets and failures. No timer runs while the cluster has no deliveries.
 """
 
 from __future__ import annotations
@@ -41,21 +40,19 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.ops.problems.rules.snapshot import Problem
 
 LOOK_S = 0.5
-"""Seconds between two looks at the health of the members."""
+"""Interval between checks of member health."""
 
 ASK_S = 2.0
-"""Seconds between two questions to a member, and for its answer. With more than eight members to
-ask, the time between grows."""
+"""Interval and timeout for polling a member. The interval grows beyond eight members."""
 
 SILENCES_MAX = 4
-"""Questions in a row that a member may leave unanswered before others take its deliveries."""
+"""Consecutive missed polls after which a member's deliveries are reassigned."""
 
 CHANGES_MAX, SHARE_MIN = 20_000, 32
-"""All workers of a member share the first number (`WorkerContext.share`). Each gets at least the
-second."""
+"""Total feed page size divided among a member's workers, and the minimum per worker."""
 
 SAVE_LAST_S = 1.0
-"""Seconds that a node that stops waits for its last saves."""
+"""How long shutdown waits for the final checkpoints."""
 
 
 class _Order(NamedTuple):
@@ -75,8 +72,6 @@ class _Order(NamedTuple):
 
 
 class DeliveryService:
-    """The deliveries of all buckets, as one member sees them."""
-
     def __init__(
         self,
         coordinator: Coordinator,
@@ -85,10 +80,10 @@ class DeliveryService:
         kinds: Iterable[TargetKind],
         keep_s: float,
     ) -> None:
-        """`kinds` make their clients with `http`. `keep_s` is that of the feed."""
+        """`http` is closed on shutdown. `keep_s` is the change feed's retention."""
         self.kinds = {each.kind: each for each in kinds}
         self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
-        """The targets to which this member has sent, by kind and name."""
+        """The scheduler of each target that this member has used, by (kind, name)."""
         self._wall_ms, self._http = coordinator.wall_ms, http
         self._coordinator, self._view = coordinator, coordinator.view
         self._buckets = coordinator.buckets.table
@@ -104,25 +99,23 @@ class DeliveryService:
         self._heard: dict[str, DeliveriesReply] = {}
         self._silences: Counter[str] = Counter()
         self._assigned_at: object = None
-        """The state of the members at the last assignment, None if a new one is needed."""
+        """The membership revision of the last assignment, or None to force a new one."""
         self._ask_at = 0.0
         self._timer: IDelayedCall | None = None
         self._work = CoroutineGroup()
         self._is_running = False
 
     def handlers(self) -> dict[Any, Any]:
-        """Return the answers to other members, for `LocalReplica.handlers`."""
         return {DeliveriesRead: lambda op: succeed(self._answer(op))}
 
     def start(self) -> None:
-        """Run the deliveries that fall to this member, now and later."""
         self._is_running = True
         self._buckets.watchers.append(self._bucket_changed)
         for bucket in self._buckets.live.values():
             self._read_orders(bucket)
 
     async def stop(self) -> None:
-        """Stop all workers, and store their progress if that is quick."""
+        """Stop all workers, and wait briefly for their checkpoints."""
         self._is_running = False
         if self._timer is not None:
             self._timer.cancel()
@@ -135,7 +128,7 @@ class DeliveryService:
             )
         self._http.close()
 
-    # The state of deliveries.
+    # Status.
 
     async def describe(self, bucket: str = "") -> list[DeliveryStatus]:
         """Return the present state of the deliveries of a bucket, or of all buckets."""
@@ -157,10 +150,7 @@ class DeliveryService:
         return by_matter(each for kind in kinds for each in kind.find_problems(troubled, now))
 
     def troubled(self) -> list[DeliveryStatus]:
-        """Return the deliveries of the cluster that somebody may have to look after.
-
-        The news of other members is a few seconds old.
-        """
+        """Return the cluster's failing or lagging deliveries, as of the last poll."""
         told = _by_sender([*self._heard.values(), self._answer(DeliveriesRead(True))])
         found = (
             told.get((member, *order.key)) if member else _describe_unheard(order, "")
@@ -186,12 +176,11 @@ class DeliveryService:
         return tuple(sorted(named))
 
     async def _ask(self, members: list[str], op: DeliveriesRead) -> dict[str, DeliveriesReply]:
-        """Return the replies of those members that answer in time."""
         replies, _ = await ask_members(self._view, self._clock, members, op, ASK_S)
         return {name: replies[name] for name in members if name in replies}
 
     async def _hear(self) -> None:
-        """Ask the members on which this one relies."""
+        """Poll the members that rank above this one for some delivery."""
         members = self._relied_on
         replies = await self._ask(members, DeliveriesRead(True))
         before = self._blockers()
@@ -202,15 +191,15 @@ class DeliveryService:
             self._assigned_at = None
 
     def _blockers(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
-        """Return the targets that other members lack. None stands for a silent member."""
+        """Return the targets that each member cannot serve, or None if it is unresponsive."""
         lacking = {name: reply.lacking for name, reply in self._heard.items() if reply.lacking}
         silent = [name for name, count in self._silences.items() if count >= SILENCES_MAX]
         return {**lacking, **dict.fromkeys(silent)}
 
-    # The choice of members.
+    # Assignment.
 
     def _bucket_changed(self, changed: Bucket) -> None:
-        # An entry may be a target, or the key of one.
+        # A bucket table entry may define a target or its encryption key.
         for name in list(self._orders) if changed.is_entry else [changed.name]:
             self._read_orders(self._buckets.get(name))
         if changed.is_entry and self._orders:
@@ -226,7 +215,7 @@ class DeliveryService:
         if not orders:
             del self._orders[bucket.name]
         self._assigned_at = None
-        # The next write must find the new rules in force.
+        # Apply the new rules before the next write.
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._clock.callLater(0, self._look)
@@ -239,7 +228,7 @@ class DeliveryService:
             self._work.begin(self._hear())
 
     def _assign(self) -> None:
-        """Choose the member of each delivery if anything has changed, and run this one's."""
+        """Reassign deliveries if anything has changed, and start or stop local workers."""
         view = self._view
         if self._assigned_at == (view.revision, view.joined) or not self._is_running:
             return
@@ -278,7 +267,7 @@ class DeliveryService:
         worker.start()
 
     def _end(self, order: _Order) -> None:
-        """Stop a worker. Store its progress for the next one, or delete it if none will come."""
+        """Stop a worker. Save its checkpoint, or delete it if the delivery was removed."""
         worker = self._workers.pop(order)
         worker.stop()
         if order.bucket_id in self._buckets.live:
@@ -287,12 +276,12 @@ class DeliveryService:
 
 
 def _by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...], DeliveryStatus]:
-    """Return the deliveries in replies, by the member that runs them and by `_Order.key`."""
+    """Index delivery statuses by (member, bucket, kind, id)."""
     told = (each for reply in replies for each in reply.deliveries)
     return {(each.member, each.bucket, each.kind, each.id): each for each in told}
 
 
 def _describe_unheard(order: _Order, member: str) -> DeliveryStatus:
-    """Return the state of a delivery whose member has not answered, or that has no member."""
+    """Return the status of a delivery that is unassigned or whose member did not respond."""
     named = name_delivery(order.bucket, order.delivery)
     return DeliveryStatus(**named, state="unknown" if member else "unserved", member=member)

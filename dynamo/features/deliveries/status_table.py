@@ -1,4 +1,4 @@
-"""The table of what is sent where, from the answer of `GET /v1/deliveries`."""
+"""Prints the response of `GET /v1/deliveries` as a table."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dynamo.text.phrases import MISSING, names, number, span, spoken_count
 Json = Mapping[str, Any]
 
 ROWS_MAX = 10
-"""Deliveries that are listed unless all are wanted."""
+"""Maximum rows shown without --all."""
 
 HEAD = ("BUCKET", "TARGET", "STATE", "WAITING", "BEHIND", "SENT")
 NOUNS = {"webhook": "webhook", "copy": "mirror"}
@@ -23,11 +23,11 @@ _STATES = {
     "sending": "sending",
     "current": "up to date",
 }
-"""The words for each state, those that need somebody first."""
+"""The label of each delivery state, most urgent first."""
 
 
 def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool = False) -> None:
-    """Print a table of deliveries, and below it what fails. `now` is the time of the node."""
+    """Print the delivery table, followed by any errors. `now` is the node's time."""
     ordered = sorted(deliveries, key=_need)
     shown = ordered if everything else ordered[:ROWS_MAX]
     if shown:
@@ -70,12 +70,12 @@ def _row(delivery: Json, now: float) -> tuple[str, ...]:
 
 
 def has_only_refused(delivery: Json) -> bool:
-    """Return True if some files wait, and all of them are refused."""
+    """Return True if the backlog consists only of rejected files."""
     return 0 < delivery["waiting"] <= delivery["refused"] and not delivery["has_more"]
 
 
 def name_refused(delivery: Json) -> tuple[str, str]:
-    """Return the number of the refused files in words, and some of their names."""
+    """Return the formatted count of rejected files, and some example keys."""
     count = "more than " * delivery.get("has_more_refused", False)
     count += spoken_count(delivery["refused"], "file")
     keys = delivery["refused_keys"]
@@ -85,7 +85,7 @@ def name_refused(delivery: Json) -> tuple[str, str]:
 
 def _failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
-        # Unless something else fails, the node's sentence has the files and both ways out.
+        # Without another failure, `last_error` lists the conflicts and how to resolve them.
         short = (
             f"It skips {spoken_count(delivery['held'], 'file')} in conflict. Run `dynamo doctor` "
             "for advice."

@@ -1,4 +1,4 @@
-"""Reads the feed of a bucket, hands its changes to a target, and stores how far it has come."""
+"""Reads a bucket's change feed, sends the changes to a target, and checkpoints its progress."""
 
 from __future__ import annotations
 
@@ -31,46 +31,46 @@ from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed, Positio
 from dynamo.log import make_logger
 
 WAIT_S = 60.0
-"""Longest time for which one read of the feed waits."""
+"""Long-poll timeout for reading the feed."""
 
 GATHER_S = 0.1
-"""Seconds from a page to the next read. Under load, one read then serves many changes."""
+"""Delay between feed reads, which batches changes under load."""
 
 RETRY_S = 0.5
-"""Seconds until a worker asks the cluster again after a first failure. Further ones double it."""
+"""Initial backoff after a failed feed read."""
 
 SAVE_S = 1.0
-"""Shortest time between two saves. Each hundred changes that are set aside add as much."""
+"""Minimum checkpoint interval. It grows by this much per 100 changes awaiting retry."""
 
 CHECK_S, CHECK_AGAIN_S = 60.0, 10.0
-"""Seconds between two checks of a target while nothing waits, and the same after a failure."""
+"""Interval between probes of an idle target, normally and after a failure."""
 
 RECORDS_AT_ONCE, CHECKS_AT_ONCE = 16, 4
-"""Loads and saves of progress that a member runs at once, and its checks of one target."""
+"""Concurrency limits: checkpoint operations per member, and probes per target."""
 
 LATE_MS = 600_000
-"""The time by which the clocks of two changes may disagree with their order in the feed."""
+"""Tolerance for change timestamps that are out of order in the feed."""
 
 REFUSED_SHARES = 50
-"""If its sender audits, a worker sets aside so many times its share. It forgets further files."""
+"""Size of a mirror's retry list, in feed pages. The audit rediscovers any overflow."""
 
 AUDIT_LOOK_S, AUDIT_DUE_LOOK_S = 1.0, 0.25
-"""Seconds between two looks whether a step of an audit is due, and whether a due one can begin."""
+"""Polling intervals while the next audit step is not yet due, and while it is due but blocked."""
 
 log = make_logger()
 
 
 @attrs.define(kw_only=True)
 class WorkerContext:
-    """The things that all workers of a node share."""
+    """State shared by all delivery workers of a member."""
 
     feed: Feed
     clock: IReactorTime
     keep_s: float
-    """The time for which a position is good."""
+    """The change feed's retention, after which a position expires."""
 
     share: int = 0
-    """The number of changes that one worker may read at once, and may set aside."""
+    """Each worker's feed page size, which also bounds its retry list."""
 
     records: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(RECORDS_AT_ONCE))
 
@@ -81,7 +81,7 @@ class TargetScheduler:
     def __init__(self, at_once: int) -> None:
         self.at_once = at_once
         self.sent = self.failed = 0
-        """Changes that the target has accepted from this process, and tries that have failed."""
+        """Counts of delivered changes and failed attempts in this process."""
         self.checks = DeferredSemaphore(CHECKS_AT_ONCE)
         self._ready: OrderedDict[DeliveryWorker, None] = OrderedDict()
         self._running = 0
@@ -106,7 +106,7 @@ class TargetScheduler:
             self._is_starting = False
 
     def end_try(self, worker: DeliveryWorker) -> None:
-        """Note that a try has ended, and start the next one."""
+        """Release the slot of a finished attempt, and start the next one."""
         self._running -= 1
         self.wake(worker)
 
@@ -127,38 +127,38 @@ class DeliveryWorker:
         self._progress = DeliveryProgress(position="", since_ms=self.delivery.created_ms)
         self._backlog = Backlog("", self.delivery.created_ms)
         self._unread_ms: int | None = None
-        """The time from which on the feed may have more changes, None if all are read."""
+        """Time since which the feed may have unread changes, or None when caught up."""
         self._unreadable = (0, "")
-        """The time since which the cluster does not answer, and its last error."""
+        """Start time and last error of the current failure to read the feed."""
         self._lost = (0, "")
-        """The same for the checks of the target."""
+        """Start time and last error of the current failure to probe the target."""
         self._unaudited = (0, "")
-        """The same for the audit."""
+        """Start time and last error of the current audit failure."""
         self._auditor = sender if isinstance(sender, AuditingSender) else None
         self._has_forgotten = False
-        """False if no refused file was forgotten since the last round of the audit."""
+        """True if a rejected file was dropped from the backlog during this audit round."""
         self._work = CoroutineGroup()
         self._room: Deferred[None] | None = None
-        """Fires when the backlog has room for the next page."""
+        """Fires when the backlog has capacity for the next page."""
         self._pause: IDelayedCall | None = None
         self._is_stopped = self._is_saving = self._is_changed = False
 
     def start(self) -> None:
-        """Go on from the stored progress."""
+        """Resume from the stored checkpoint."""
         self._work.begin(self._follow())
         self._work.begin(self._check())
         if self._auditor is not None:
             self._work.begin(self._audit(self._auditor))
 
     def stop(self) -> None:
-        """Cancel all that is under way. The next worker repeats it."""
+        """Cancel all work in flight. The next worker repeats it."""
         self._is_stopped = True
         if self._pause is not None and self._pause.active():
             self._pause.cancel()
         self._work.cancel()
 
     async def save(self) -> None:
-        """Store the progress if it has changed. A failure only causes repeats."""
+        """Save the checkpoint if it has changed. A failure only causes duplicates."""
         if not self._is_changed:
             return
         async with self._holding(self._context.records):
@@ -173,7 +173,6 @@ class DeliveryWorker:
                     raise
 
     def describe(self) -> DeliveryStatus:
-        """Return the state of the delivery."""
         backlog, delivery, refused = self._backlog, self.delivery, self._backlog.refused
         told = msgspec.structs.asdict(self._progress)
         del told["position"], told["since_ms"], told["skips_before_ms"], told["refused"]
@@ -220,7 +219,7 @@ class DeliveryWorker:
                 retries += 1
 
     async def _load(self) -> str:
-        """Take up the stored progress, and return its position."""
+        """Load the checkpoint, and return its feed position."""
         async with self._holding(self._context.records):
             progress, set_aside = await self.record.load()
         wanted = filter(self._sender.is_wanted, set_aside)
@@ -231,7 +230,7 @@ class DeliveryWorker:
         return progress.position
 
     async def _read(self, position: str) -> str:
-        """Put the next page into the backlog, and return the position behind it."""
+        """Add the next feed page to the backlog, and return the following position."""
         context, delivery, backlog = self._context, self.delivery, self._backlog
         while backlog.keeping_back >= context.share:
             self._unread_ms = self._unread_ms or self._wall_ms()
@@ -255,13 +254,13 @@ class DeliveryWorker:
         if page.changes or backlog.since_ms - self._progress.since_ms > context.keep_s * 1000 / 8:
             self._note_change()
         if not backlog:
-            self._progress.failing_since_ms = 0  # The rules may have dropped what has failed.
+            self._progress.failing_since_ms = 0  # A rule change may have dropped the failed events.
         self._scheduler.wake(self)
         await deferLater(self._clock, 0.0 if page.has_more else GATHER_S)
         return page.next
 
     def _begin_anew(self) -> str:
-        """Return the position from which to go on if the feed no longer has the present one."""
+        """Fall back to a full scan after the feed position has expired. Return the new position."""
         progress, since_ms = self._progress, self._backlog.since_ms
         progress.gap_ms, self._unread_ms = self._wall_ms(), since_ms
         if self.delivery.start != EVERYTHING:
@@ -277,7 +276,7 @@ class DeliveryWorker:
     # Sending.
 
     def send_next(self) -> bool:
-        """Begin a try, which ends with `TargetScheduler.end_try`. Return False if none is due."""
+        """Start sending the next batch, if any is due. `TargetScheduler.end_try` follows."""
         if self._is_stopped:
             return False
         now = self._clock.seconds()
@@ -335,7 +334,7 @@ class DeliveryWorker:
             self._note_change()
 
     def _room_aside(self) -> int:
-        """Return the number of changes that may be set aside."""
+        """Return the capacity of the retry list."""
         return self._context.share * (1 if self._auditor is None else REFUSED_SHARES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
@@ -350,7 +349,7 @@ class DeliveryWorker:
             self._note_change()
 
     async def _check(self) -> None:
-        """Notice a lost target although the bucket does not change."""
+        """Probe the target while idle, so that an outage is noticed without traffic."""
         while not self._is_stopped:
             try:
                 if not self._backlog:
@@ -364,7 +363,7 @@ class DeliveryWorker:
             await deferLater(self._clock, CHECK_AGAIN_S if self._lost[0] else CHECK_S)
 
     async def _audit(self, sender: AuditingSender) -> None:
-        """Let the sender look for what its target lacks, whenever the worker has caught up."""
+        """Run audit steps whenever they are due and the worker has caught up."""
         while not self._is_stopped:
             backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
@@ -384,7 +383,7 @@ class DeliveryWorker:
             await deferLater(self._clock, pause_s)
 
     async def _audit_step(self, sender: AuditingSender) -> str:
-        """Do one step, and return its trouble."""
+        """Run one audit step, and return any non-fatal error message."""
         backlog, progress = self._backlog, self._progress
         is_full = len(backlog) >= self._room_aside()
         async with self._holding(self._scheduler.checks):
@@ -403,18 +402,18 @@ class DeliveryWorker:
     async def _holding(self, limit: DeferredSemaphore) -> AsyncIterator[None]:
         await limit.acquire()
         try:
-            # If a thousand waiting calls failed at once, each would start the next, ever deeper.
+            # Yield to the reactor, or many immediate failures would overflow the stack.
             await deferLater(self._clock, 0.0)
             yield
         except BaseException as error:
-            # If the node is collected as garbage, those that wait are closed too.
+            # During garbage collection, the waiting coroutines are closed too.
             if not isinstance(error, GeneratorExit):
                 limit.release()
             raise
         limit.release()
 
     def _explain(self, error: BaseException | None) -> str:
-        """Return a sentence about an error. Log one that nobody has foreseen."""
+        """Return a user-facing message for an error, and log it if it is unexpected."""
         if isinstance(error, DynamoError):
             return str(error)[:500]
         why = "This node had an unexpected error. Its log has the details."
@@ -442,6 +441,5 @@ class DeliveryWorker:
 
 
 def name_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
-    """Return the fields that name a delivery in its status."""
     names = ("kind", "target", "title", "id")
     return {"bucket": bucket, **{name: getattr(delivery, name) for name in names}}

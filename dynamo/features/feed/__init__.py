@@ -1,12 +1,12 @@
-"""The change feed: which files of a bucket have changed since a reader last asked.
+"""The change feed: reports which files of a bucket have changed since a consumer's position.
 
-It plugs in as a `CommitHook`, a `Task`, a `TombstoneKeeper`, with peer messages, and with a route.
+It uses the `CommitHook`, `Task` and `TombstoneKeeper` extension points.
 
-    service    builds the parts
-    api        the route
-    reader     reads a page from the logs of all members; `file_lookup` finds the state of its files
-    long_polling  the readers that wait for a change
-    responder  keeps this member's logs (`storage/`), and answers the `messages` of readers
-    retention  how long entries and tombstones stay
-    rules/     entries, pages and positions, without I/O
+    service        constructs the components
+    api            the REST route
+    reader         merges all members' logs into a page; `file_lookup` reads the files' state
+    long_polling   wakes waiting consumers
+    responder      writes this member's logs (`storage/`), and handles peer `messages`
+    retention      expires log entries, and retains tombstones
+    rules/         log entries, pages and positions, without I/O
 """

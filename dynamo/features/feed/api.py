@@ -1,4 +1,4 @@
-"""The feed of a bucket's changes."""
+"""The REST route for a bucket's change feed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from dynamo.rest.permissions import rights_of
 from dynamo.text.timestamps import timestamp
 
 WAIT_S_MAX = 60.0
-"""Seconds after which a reader gets an empty page, even if it would wait longer."""
+"""Maximum long-poll duration."""
 
 _PARAMETERS: Named = {
     "after": about(
@@ -42,7 +42,7 @@ class _Change(msgspec.Struct):
     version: str | None
     time: Moment
     order: int
-    """Of two changes of a file, the newer one has the higher number."""
+    """A sequence number that increases with each change to the same file."""
 
     size: int | UnsetType = UNSET
     etag: str | UnsetType = UNSET
@@ -51,20 +51,18 @@ class _Change(msgspec.Struct):
 
 
 class _ChangePage(msgspec.Struct):
-    """Changes of files. One may come more than once."""
+    """A page of changes. A change may be reported more than once."""
 
     changes: list[_Change]
     next: str
     """The `after` for the next request."""
 
     more: bool
-    """True if more changes are there already."""
+    """True if more changes are available immediately."""
 
 
 @attrs.define(eq=False)
 class ChangesApi:
-    """The route of the feed."""
-
     feed: Feed
 
     app = ApiRoutes()
@@ -78,12 +76,12 @@ class ChangesApi:
         errors=(PositionExpired,),
     )
     async def list_changes(self, request: Request, bucket: str) -> Answer:
-        """Read the changes of a bucket, or wait for the next one.
+        """Read a bucket's changes, or wait for the next one.
 
-        This needs an access key with the right to list these files, also in a public bucket.
+        Requires an access key with list permission, even in a public bucket.
         """
         if request.access.kind == "nobody":
-            # A reader makes the nodes keep a log and tombstones.
+            # Anonymous clients must not make nodes retain logs and tombstones.
             raise AccessDenied("access_denied", "Reading the change feed requires an access key.")
         name, given = bucket_name(bucket), read_query(request, _PARAMETERS)
         wait, prefix = given.get("wait", "0"), check_prefix(given.get("prefix", ""))
@@ -96,7 +94,7 @@ class ChangesApi:
             limit=min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX),
             prefix=prefix,
         )
-        # The client may have lost its key or its right while it waited.
+        # The key or permission may have been revoked during the long poll.
         request.access.confirm()
         rights_of(request).require("list", name, prefix)
         changes = [_change_json(change) for change in page.changes]

@@ -1,9 +1,8 @@
-"""Finds the present state of the files that the members' logs name.
+"""Reads the current state of the files listed in the members' change logs.
 
-A state is reported only when a majority of the file's owners has it. So the loss of a disk does not
-take back what a reader was told, and each later look finds that state or a newer one. Mostly all
-copies are equal, and one message to each member settles many files. Otherwise the copies are
-written back, and the file is read as in a strict bucket (`dynamo.features.conditional_writes`).
+A state is reported only once a majority of owners has it, so it survives a disk loss and later
+reads never go back in time. If replicas agree, one request per member covers many files. Otherwise
+the file gets a read repair and a linearizable read.
 """
 
 from __future__ import annotations
@@ -34,14 +33,14 @@ from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 PATIENCE_S = 1.0
-"""Seconds after which a page goes on without a member that is silent."""
+"""Timeout after which a page continues without an unresponsive member."""
 
 MAJORITY = RequestOptions(r="quorum", w="quorum", quorum="strict", timeout=3.0)
 
 
 @attrs.define(eq=False)
 class Looker:
-    """The looks at the files of one page."""
+    """Looks up the current state of the files on one feed page."""
 
     coordinator: Coordinator
     bucket: Bucket
@@ -49,19 +48,19 @@ class Looker:
     page: PageWork
 
     members: set[str]
-    """The members that have answered all questions about this page so far."""
+    """The members that have responded to every request for this page."""
 
     order: int
-    """The order that the members are to remember."""
+    """The highest sequence number of this page, for members to remember."""
 
     is_late: bool
-    """True if the reader was away so long that members may have forgotten deleted files."""
+    """True if the consumer's position is so old that tombstones may have been purged."""
 
     why_held: str = ""
-    """The reason why the state of a file could not be found, or ""."""
+    """Why a file's state could not be read, or ""."""
 
     async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
-        """Return what is found of some files. Those that too few owners can tell are missing."""
+        """Return each file's state, omitting files for which no quorum is available."""
         coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
         quorum = attrs.evolve(
             coordinator.replicas.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True
@@ -87,7 +86,7 @@ class Looker:
     async def _fetch_copies(
         self, owners: Mapping[bytes, PreferenceList]
     ) -> dict[bytes, dict[str, FileCopy]]:
-        """Ask the owners of each file, and all other members that have named it."""
+        """Fetch each file's replicas from its owners and from any member that logged it."""
         wanted = defaultdict[str, list[bytes]](list)
         for file, preference in owners.items():
             for name in self.page.holders[file].union(preference.all_owners):
@@ -110,7 +109,7 @@ class Looker:
     def _find_in_copies(
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
     ) -> FileFinding | None:
-        """Return the finding if all that any copy knows is no news, or on most owners."""
+        """Return a result if the merged state is already reported, or on a majority of owners."""
         sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
         merged = next(iter(sound.values()), FileRecords())
         equal = [name for name, records in sound.items() if records == merged]
@@ -132,10 +131,10 @@ class Looker:
     def _is_no_news(
         self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
     ) -> bool:
-        """Return True if the reader has been told a state, or if the state is older than it."""
+        """Return True if a state was already reported, or predates the consumer."""
 
         def suffice(names: Set[str]) -> bool:
-            # The owners by a new ring cannot have had the state before.
+            # A majority in either ring suffices, since new owners did not have the state before.
             return any(len(group & names) >= needed for group, needed in owners.majorities.groups)
 
         page = self.page
@@ -150,7 +149,7 @@ class Looker:
         quorum: QuorumOptions,
         since: int,
     ) -> FileFinding | None:
-        """Bring the copies to a majority of the owners, and read the file. None if that fails."""
+        """Repair the file on a majority of owners, and read it. Return None on failure."""
         if not owners.majorities.is_met(copies.keys()):
             self.why_held = _explain_hold(copies, owners)
             return None
@@ -168,7 +167,7 @@ class Looker:
         except DynamoError as error:
             corrupt = copies.keys() - sound.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt):
-                return FileFinding(None, copies)  # The repair or the next write makes new entries.
+                return FileFinding(None, copies)  # A repair or later write logs the file again.
             self.why_held = _explain_hold(copies, owners) or str(error)
             return None
         if newest is None:
@@ -177,7 +176,7 @@ class Looker:
 
 
 def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:
-    """Return a sentence on the owners that are missing for a majority, or "" if none are."""
+    """Describe the owners that are missing for a majority, or return ""."""
     counting = {name for name, copy in copies.items() if copy.counts}
     if owners.majorities.is_met(counting):
         return ""

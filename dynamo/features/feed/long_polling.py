@@ -1,4 +1,4 @@
-"""The readers on this node that wait for the next change of a bucket."""
+"""Wakes long-polling consumers when a bucket changes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from dynamo.features.feed.messages import FeedWake, FeedWakeReply
 
 @attrs.define(eq=False)
 class Watch:
-    """Notes if a member wakes the readers of a bucket, also before `wait` is called."""
+    """A wake-up flag for one consumer, which may be set before `wait` is called."""
 
     _clock: IReactorTime
     _is_woken: bool
     _done: Deferred[None] | None = None
 
     async def wait(self, seconds: float) -> bool:
-        """Wait until the watch is woken, but at most so long. Return True if it was."""
+        """Wait up to `seconds` for a wake-up. Return False on timeout."""
         if not self._is_woken:
             self._done = Deferred()
             await self._done.addTimeout(seconds, self._clock, lambda result, seconds: None)
@@ -35,7 +35,7 @@ class Watch:
 
 @attrs.define(eq=False)
 class Waiters:
-    """The watches of all readers, by bucket id."""
+    """The long-polling consumers on this node, by bucket id."""
 
     clock: IReactorTime
     is_stopped: bool = False
@@ -43,7 +43,7 @@ class Waiters:
 
     @contextmanager
     def watch(self, bucket_id: bytes) -> Iterator[Watch]:
-        """Watch a bucket. Begin before the members are asked, so that no wake-up is missed."""
+        """Watch a bucket. Enter before querying the members, so that no wake-up is missed."""
         watch, watches = Watch(self.clock, self.is_stopped), self._watches.setdefault(bucket_id, {})
         watches[watch] = None
         try:
@@ -60,7 +60,7 @@ class Waiters:
         return FeedWakeReply()
 
     def stop(self) -> None:
-        """End all waits, because the node stops."""
+        """End all long polls at shutdown."""
         self.is_stopped = True
         for bucket_id in list(self._watches):
             self.wake(FeedWake(bucket_id))

@@ -1,7 +1,4 @@
-"""The messages by which a node reads the feed of a bucket from the members.
-
-`dynamo.features.feed.responder` answers them.
-"""
+"""Peer messages for reading the change feed, handled by `responder`."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ class FeedReadReply(PeerReply, frozen=True, tag=70):
 
 
 class FeedRead(PeerRequest[FeedReadReply], frozen=True, tag=70):
-    """Ask a member for the next entries of its log of a bucket. It begins one if it has none."""
+    """Read the next entries of a member's change log, creating the log if necessary."""
 
     lane = FEEDS
     since = HOSTS_AND_FEEDS
@@ -27,14 +24,14 @@ class FeedRead(PeerRequest[FeedReadReply], frozen=True, tag=70):
     bucket_id: bytes
     scope: Scope
     after: int
-    """The number up to which the reader has read the log, 0 if it does not know the log."""
+    """The consumer's offset in the log, or 0 if it has none."""
 
     limit: int
     passed: bytes | None = None
-    """If the member is in a pass, the file after which it names its next ones."""
+    """During a full scan of this member, the key after which to continue."""
 
     waiter: str = ""
-    """A member that gets `FeedWake` at the next entry, if there is none now."""
+    """The member to notify with `FeedWake` of the next entry, if none is available now."""
 
 
 class FeedLookReply(PeerReply, frozen=True, tag=71):
@@ -43,7 +40,7 @@ class FeedLookReply(PeerReply, frozen=True, tag=71):
 
 
 class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
-    """Ask a member for its copies of some files."""
+    """Read a member's replicas of some files, without content."""
 
     lane = FEEDS
     since = HOSTS_AND_FEEDS
@@ -53,10 +50,10 @@ class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
     scope: Scope
     files: tuple[bytes, ...]
     after: int
-    """The number for `FileCopy.is_unchanged`, 0 if that is not needed."""
+    """The log offset that `FileCopy.is_unchanged` refers to, or 0 if not needed."""
 
     order: int
-    """The highest order of this page, so that later pages get higher ones from any node."""
+    """The page's highest sequence number, so that any node gives later pages higher ones."""
 
 
 class FeedWakeReply(PeerReply, frozen=True, tag=72):
@@ -64,7 +61,7 @@ class FeedWakeReply(PeerReply, frozen=True, tag=72):
 
 
 class FeedWake(PeerRequest[FeedWakeReply], frozen=True, tag=72):
-    """Tell a member that waits for it that the sender's log of a bucket has a new entry."""
+    """Notify a long-polling member that the sender's change log has a new entry."""
 
     lane = FEEDS
     since = HOSTS_AND_FEEDS

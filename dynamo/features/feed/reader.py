@@ -1,9 +1,8 @@
-"""Reads the feed of a bucket for a client, from the logs of all members.
+"""Builds pages of a bucket's change feed from the logs of all members.
 
-A page takes two rounds. The members first name the files that have changed behind the reader's
-position. Then their owners tell the state of these files (`dynamo.features.feed.file_lookup`). No
-node remembers anything of a reader. docs/internals/features/feed.md explains why no change is
-missed.
+A page takes two rounds: members list the keys changed after the consumer's position, and then their
+owners return the current state (`file_lookup`). Nodes keep no per-consumer state. See
+docs/internals/features/feed.md for the correctness argument.
 """
 
 from __future__ import annotations
@@ -46,50 +45,45 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.text.phrases import spoken_time
 
 SETTLE_S = 0.1
-"""Seconds that a change gets to reach all its owners before it is looked at."""
+"""Delay that lets a write reach all owners before the file is read."""
 
 BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
-"""The same for a reader that waits, if more files than these have changed. Its next page is then
-fuller, and so costs less for each change."""
+"""Above this many changed files, a long poll uses this longer delay to get fuller pages."""
 
 LOOKED_MAX = 128
-"""Files that are looked at in one exchange, so that the members serve their clients in between."""
+"""Maximum files per lookup request, so that members can serve clients in between."""
 
 LOOKS_MAX = 16
-"""Such exchanges at the same time, for all readers on this node."""
+"""Maximum concurrent lookup rounds on this node."""
 
 WORK_S = 5.0
-"""Seconds after which a page ends, and after which a reader gets an empty one if all entries so far
-were repeats."""
+"""Time budget for one page, and for skipping duplicates before an empty page is returned."""
 
 ASK_AGAIN_S = 10.0
-"""Seconds after which a reader that waits asks the members, although none has woken it."""
+"""Fallback polling interval during a long poll, in case a wake-up is lost."""
 
 RETRY_S = 1.0
-"""The same while a member or a file could not be read."""
+"""Polling interval while a member or file is unreadable."""
 
 
 @attrs.frozen
 class _Outcome:
-    """The outcome of the two rounds."""
-
     changes: tuple[Change, ...]
     position: Position
     has_more: bool
     pause_s: float
-    """The time after which a reader that waits asks again, unless a member wakes it before."""
+    """Delay before a long poll queries the members again, unless woken earlier."""
 
     is_complete: bool = False
 
 
 @attrs.define(eq=False)
 class FeedReader:
-    """The part of a node that reads feeds. It implements
-    `dynamo.features.feed.rules.changes.Feed`."""
+    """The implementation of `Feed`."""
 
     coordinator: Coordinator
     keep_ms: int
-    """Time for which a reader may stay away."""
+    """The feed's retention: how long a position stays valid."""
 
     waiters: Waiters
     _look_slots: DeferredSemaphore = attrs.field(
@@ -110,7 +104,6 @@ class FeedReader:
         prefix: str = "",
         with_minor: bool = False,
     ) -> ChangePage:
-        """Return the next page, as `Feed.read` describes it."""
         scope, began = Scope(prefix.encode(), with_minor), self._clock.seconds()
         given = None if after is None or after == EVERYTHING else decode_position(after, scope)
         found = await self._listen(bucket)
@@ -136,7 +129,7 @@ class FeedReader:
         return ChangePage(outcome.changes, text, outcome.has_more, since_ms, outcome.is_complete)
 
     async def _listen(self, name: str) -> Bucket:
-        """Return a bucket, when its members know that a reader may come back within `keep_ms`."""
+        """Return a bucket, after ensuring that its change logs are kept for another `keep_ms`."""
         coordinator = self.coordinator
         bucket, now_ms = await coordinator.find_bucket(name), coordinator.wall_ms()
         until_ms = listened_until_ms(bucket.properties)
@@ -146,17 +139,17 @@ class FeedReader:
         if not until_ms and not protocol.all_speak(HOSTS_AND_FEEDS):
             older = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
             raise NotOffered(f"A feed needs release 0.3 or later on all nodes. Upgrade {older}.")
-        # With the spare time, the bucket changes about once a day.
+        # The margin limits configuration updates to about one a day.
         text = str(now_ms + self.keep_ms + self.keep_ms // 7)
 
         def prolong(known: BucketProperties) -> dict[str, str]:
-            # Another reader may have been faster.
+            # A concurrent consumer may have extended the subscription already.
             return {} if listened_until_ms(known) >= now_ms + self.keep_ms else {LISTENED: text}
 
         return await coordinator.change_documents(name, prolong)
 
     async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
-        """Return the position at the present ends of the logs, before or behind all files."""
+        """Return a position at the end of all logs. `with_all` adds a scan of existing files."""
         position = Position(bucket.bucket_id, 0, self.coordinator.wall_ms())
         news = await self._fetch_news(position, scope, 1, is_waiting=False)
         read = {tag_of(name): each.log.last for name, each in news.items()}
@@ -171,7 +164,7 @@ class FeedReader:
         )
 
     def _members(self) -> list[str]:
-        """Return the members of both rings."""
+        """Return the ring's members, including those of a ring change in progress."""
         view = self.coordinator.view
         rings = [view.ring] if view.second_ring is None else [view.ring, view.second_ring]
         return sorted({member.name for ring in rings for member in ring.members})
@@ -179,9 +172,9 @@ class FeedReader:
     async def _fetch_news(
         self, position: Position, scope: Scope, limit: int, *, is_waiting: bool
     ) -> dict[str, MemberNews]:
-        """Ask all members that may be up. Raises `NotReady` if most nodes do not answer."""
+        """Read all live members' logs. Raise `NotReady` if fewer than half the nodes respond."""
         view, members = self.coordinator.view, self._members()
-        # Each file is named by a few members, so a large cluster needs fewer names from each.
+        # Only a few members log each file, so larger clusters need fewer entries from each.
         share = min(limit, max(LOOKED_MAX, 4 * limit // len(members)))
         calls = {}
         for name in members:
@@ -219,7 +212,7 @@ class FeedReader:
         looker = Looker(coordinator, bucket, scope, page, set(news), remembered, is_late)
         await self._look(looker)
         behind, has_more = page.finish(first + limit, asked_ms)
-        # A member that has named entries will not wake the reader, so it is asked once more.
+        # A member that returned entries sends no wake-up, so poll it again soon.
         pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
         if page.is_held_up or any(n not in news and is_there(coordinator.view, n) for n in members):
             pause_s = RETRY_S
@@ -235,14 +228,14 @@ class FeedReader:
         return outcome
 
     async def _look(self, looker: Looker) -> None:
-        """Look at the files of a page, until it is complete or its time is over."""
+        """Look up a page's files until the page is complete or its time budget is spent."""
         page, until = looker.page, self._clock.seconds() + WORK_S
         while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
             page.take(await self._look_slots.run(looker.look, files))
-            await self._sleep(0)  # A node that is alone has not waited for anybody.
+            await self._sleep(0)  # Yield to the reactor, since local lookups may be synchronous.
 
     async def _read_ahead(self, held: Looker, before: _Outcome, limit: int) -> _Outcome:
-        """Add to the outcome of a page the changes behind the files at which its logs wait."""
+        """Add the changes that follow unreadable files in blocked logs."""
         start, scope = held.page.place_ahead(before.position), held.scope
         if not start.read:
             return before
@@ -258,11 +251,11 @@ class FeedReader:
         found = _changes_of(page, held.bucket, first, self.coordinator.wall_ms())
         newer = {change.key for change in found}
         changes = (*(each for each in before.changes if each.key not in newer), *found)
-        # A reader that gets changes from here must not believe that it has all.
+        # Set `has_more` after reading ahead, since the consumer is not caught up.
         return _Outcome(changes, position, before.has_more or has_more or bool(found), RETRY_S)
 
     async def _settle(self, page: PageWork, is_waiting: bool) -> None:
-        """Wait until the youngest entry of a page is old enough."""
+        """Wait until the page's newest write has had time to reach all owners."""
         age_ms = page.youngest_ms
         settle_s = BUSY_SETTLE_S if is_waiting and len(page.holders) > BUSY_FILES else SETTLE_S
         if age_ms is not None and age_ms < settle_s * 1000:

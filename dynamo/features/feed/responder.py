@@ -1,4 +1,4 @@
-"""Keeps this member's logs, and answers what the readers of feeds ask about them."""
+"""Writes this member's change logs, and serves them to peers."""
 
 from __future__ import annotations
 
@@ -31,8 +31,7 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 @attrs.define(eq=False)
 class FeedResponder:
-    """The logs of this member. As a `CommitHook` it writes them, and wakes the members that
-    wait."""
+    """A `CommitHook` that logs changes and wakes long polls, plus the feed's peer handlers."""
 
     view: ClusterView
     records: RecordStore
@@ -40,10 +39,10 @@ class FeedResponder:
     hybrid: HybridClock
     clock: AgreedClock
     _order: int = 0
-    """The highest order that a look has named."""
+    """The highest sequence number seen in a `FeedLook`."""
 
     _marked: tuple[int, int] = (0, 0)
-    """A moment of `WorkInFlight`, and its time."""
+    """A `WorkInFlight` marker, and the time at which it was taken."""
 
     _resolved_ms: int = 0
 
@@ -51,15 +50,12 @@ class FeedResponder:
     """The members that wait for the next entry, by bucket id."""
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        """Return the handler of each request, for
-        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
         logs.append_changes(txn, changes, self.clock.peek_ms())
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
-        """Wake the members that wait for a change of these buckets."""
         if self._waiters:
             for bucket_id, _, _, _ in changes:
                 self._wake(bucket_id)
@@ -89,7 +85,7 @@ class FeedResponder:
         )
 
     def _resolve(self, now_ms: int) -> int:
-        """Return `MemberNews.resolved_ms`: a time from which no work and no hint is left."""
+        """Return this member's watermark: no in-flight work or hint predates it."""
         in_flight = self.records.in_flight
         if in_flight.has_passed(self._marked[0]) and not self.records.hints.has_any():
             self._resolved_ms, self._marked = self._marked[1], (in_flight.mark_moment(), now_ms)
@@ -104,7 +100,7 @@ class FeedResponder:
         )
 
     def _wake(self, bucket_id: bytes) -> None:
-        """Tell the members that wait. If that fails, they ask again in a few seconds."""
+        """Notify long-polling members. This is best effort, since they also poll."""
         for name in self._waiters.pop(bucket_id, ()):
             if self.view.is_healthy(name):
                 told = self.view.replica(name).call(FeedWake(bucket_id))
@@ -118,7 +114,7 @@ class FeedResponder:
         return self.records.when_loaded(wanted, partial(self._copies, op))
 
     def _copies(self, op: FeedLook) -> PeerReply:
-        """Return the copies, and what the log says of them at the very same moment."""
+        """Return the requested replicas and their log status from one consistent view."""
         view, bucket_id = self.records.engine.view(), op.bucket_id
         later = logs.read_log(view, bucket_id, op.after, op.scope, logs.SCANNED_MAX)
         changed = {file for _, file, _ in later.entries} if later and later.is_at_end else None

@@ -1,4 +1,4 @@
-"""Decides how long entries and tombstones stay for the readers of feeds."""
+"""Retention of change log entries, and of the tombstones that feed consumers need."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 IDLE_MAX_S = 60.0
-"""Longest time in seconds between two looks for entries that are too old."""
+"""Maximum interval between checks for expired log entries."""
 
 
 @attrs.define(eq=False)
 class LogTrimming(Task):
-    """The task that deletes old entries and unread logs. It is the feed's `TombstoneKeeper` too."""
+    """Deletes expired entries and unused logs. Also the feed's `TombstoneKeeper`."""
 
     name = "feeds"
 
@@ -31,14 +31,14 @@ class LogTrimming(Task):
         self.idle_s = min(IDLE_MAX_S, self.keep_ms / 4000)
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
-        """Return True if a reader may still have to learn of a delete from a member that is new."""
+        """Return True if a consumer's full scan of a new member may still need this tombstone."""
         bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None or not is_listened(bucket.properties, now_ms):
             return False
         return is_deleted_since(key, tombstone, now_ms - self.keep_ms)
 
     async def step(self) -> bool:
-        """Delete some rows. Return True if there were any, because then there may be more."""
+        """Delete a batch of expired rows. Return True if there may be more."""
         rows = self._unwanted(self.records.engine.view())
         if rows:
             await self.records.submit(lambda txn, _: logs.drop_rows(txn, rows), frees_space=True)
@@ -59,6 +59,6 @@ class LogTrimming(Task):
         bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None:
             return bucket_id in self.records.buckets.gone
-        # A reader may have come before the news that somebody listens.
+        # The first read may arrive before the subscription in the bucket configuration.
         had_reader = listened_until_ms(bucket.properties) > 0
         return had_reader and not is_listened(bucket.properties, now_ms)

@@ -1,4 +1,4 @@
-"""Builds the feed of one node."""
+"""Constructs a node's change feed components."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 
 
 class FeedParts:
-    """The parts of the feed. `keep_seconds` is the time for which a reader may stay away."""
+    """The change feed's components. `keep_seconds` is its retention."""
 
     def __init__(self, kernel: Kernel, keep_seconds: float) -> None:
         storage, cluster, keep_ms = kernel.storage, kernel.cluster, round(keep_seconds * 1000)

@@ -1,12 +1,12 @@
-"""All that only a cluster with members of the first release needs (`FORWARDED_WRITES`).
+"""Compatibility with members that run the first release (protocol `FORWARDED_WRITES`).
 
-It plugs in as the coordinator's `OlderMembers`, and at the table of messages. The kernel itself
-only recognizes such a member (`dynamo.kernel.membership.protocol_versions`).
+It implements the coordinator's `OlderMembers`. The kernel only detects such members
+(`dynamo.kernel.membership.protocol_versions`).
 
-    service       hands writes over to such members, and keeps from them what they would drop
-    responder     takes over their writes and their changes of buckets
-    messages      the requests for both
-    substitutes   older requests in place of those that they do not know
+    service       forwards writes to them, and rejects data that they would drop
+    responder     handles the writes and bucket changes that they forward
+    messages      the peer messages for both directions
+    substitutes   emulates newer requests with ones that they support
     tokens        their unsigned context tokens
-    members       tells which members they are
+    members       lists these members
 """

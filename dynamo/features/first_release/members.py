@@ -1,4 +1,4 @@
-"""Tells which members run the first release."""
+"""Identifies the ring members that run the first release."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
 
 
 def first_release_members(protocol: SpokenVersions) -> list[str]:
-    """Return the names of the members of the ring that run the first release."""
     if protocol.all_speak(RESERVED_DOTS):
         return []
     older = protocol.members_before(RESERVED_DOTS)

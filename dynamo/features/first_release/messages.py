@@ -1,7 +1,7 @@
-"""The messages of protocol version 1 (`FORWARDED_WRITES`) that later versions do not have.
+"""Messages that exist only in protocol version 1 (`FORWARDED_WRITES`).
 
-Version 2 gave the tags 3 and 8 another meaning. The fields of both meanings have different types,
-so a decoder never takes one for the other. Both messages travel in batches of their own.
+Version 2 reuses tags 3 and 8 with different field types, so decoders cannot confuse them. These
+requests are batched separately from all others.
 """
 
 from __future__ import annotations
@@ -32,11 +32,9 @@ class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, draft: Version) -> FirstDraft:
-        """Return these fields of a draft."""
         return cls(*(getattr(draft, name) for name in cls.__struct_fields__))
 
     def draft(self) -> Version:
-        """Return the draft with these fields."""
         return make_draft(**msgspec.structs.asdict(self))
 
 
@@ -54,11 +52,11 @@ class CoordinateReply(PeerReply, frozen=True, tag=3):
 
 
 class Coordinate(PeerRequest[CoordinateReply], frozen=True, tag=3):
-    """Ask a replica to give a write its dot, to store it, and to send it to the other replicas."""
+    """Ask a replica to coordinate a write: assign its dot, store it and replicate it."""
 
     lane = FORWARDED
     needs_same_ring = is_fenced = is_retired = True
-    is_idempotent = False  # To repeat it would make a second version.
+    is_idempotent = False  # A retry would create a second version.
 
     bucket_id: bytes
     key: bytes
@@ -72,7 +70,7 @@ class Coordinate(PeerRequest[CoordinateReply], frozen=True, tag=3):
     latest: bool
     timeout: float
     stamp: int = 0
-    """Hybrid clock of the entry node when it took the request."""
+    """The forwarding node's hybrid timestamp when it received the request."""
 
     def payload_bytes(self) -> int:
         if self.draft is None:

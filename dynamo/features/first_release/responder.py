@@ -1,4 +1,4 @@
-"""The answers to members of the first release, which hand over whole writes and bucket changes."""
+"""Handles writes and bucket changes forwarded by members that run the first release."""
 
 from __future__ import annotations
 
@@ -23,13 +23,12 @@ from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
 @attrs.frozen
 class FirstReleaseRequests:
-    """The part of a node that carries out these requests as if they came from its own clients."""
+    """Executes forwarded requests as if they came from this node's own clients."""
 
     writer: WriteCoordinator
     buckets: BucketCoordinator
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Any]]:
-        """Return the functions that answer peers, for `LocalReplica.handlers`."""
         return {
             Coordinate: lambda op: Deferred.fromCoroutine(self._write(op)),
             BucketMake: lambda op: Deferred.fromCoroutine(self._change_bucket(op)),
@@ -39,7 +38,7 @@ class FirstReleaseRequests:
         self._require_joined()
         age_s = (self.writer.replication.stamps.wall_ms() - wall_ms_of(op.stamp)) / 1000
         if age_s > FORWARD_S and self.buckets.view.was_away():
-            # The sender has asked another node since. This try could replace a newer write.
+            # The sender has since failed over, so this attempt could overwrite a newer write.
             raise NotReady("This node stalled while the write was queued.")
         kept = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)
         quorum = QuorumOptions(

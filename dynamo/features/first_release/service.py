@@ -1,8 +1,8 @@
-"""Writes and changes of buckets in a ring with members of the first release (`FORWARDED_WRITES`).
+"""Coordinates writes and bucket changes while some members run the first release.
 
-Such a member reserves no dots. It takes over a whole write instead, and expects the same of others.
-It also drops every field of a file or a bucket that came later. So while it is in the ring, writes
-that need such a field are refused. After the first of them, such members are refused.
+Those members cannot reserve dots, so whole writes are forwarded to them. They also drop newer
+fields, so writes that need such fields are rejected while they are in the ring. After the first
+such write, the cluster no longer admits them.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ from dynamo.kernel.wire.protocol import RESERVED_DOTS
 from dynamo.text.phrases import spoken_names
 
 FORWARD_S = 2.0
-"""Seconds after which a write goes to the next node. The first release waits just as long."""
+"""Timeout before a forwarded write fails over to the next node, as in the first release."""
 
 T = TypeVar("T")
 
 
 @attrs.frozen
 class FirstRelease:
-    """The `OlderMembers` of a node, where the methods are documented."""
+    """Implements `OlderMembers`, which documents the methods."""
 
     view: ClusterView
     clock: IReactorTime
@@ -105,7 +105,7 @@ class FirstRelease:
         if wanted.is_there and _later_properties(wanted) not in (_later_properties(known), _NONE):
             await self.shut_out("access keys" if wanted.is_entry else "this setting of a bucket")
         if first_release_members(self.view.protocol):
-            # Their copies lack this stamp. If it grew, their later changes would lose against it.
+            # Old members drop this timestamp. Raising it would make their later changes lose.
             made = known.made if wanted.generation == known.generation else 0
             return replace(wanted, made=made)
         return wanted

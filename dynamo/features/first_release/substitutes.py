@@ -1,4 +1,4 @@
-"""Requests of the first release that give the same answer as later ones, which it does not know."""
+"""Emulates newer peer requests with ones that the first release supports."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The context tokens of the first release, which have a hash of 8 bytes without a key.
+"""The first release's context tokens, which have an unkeyed 8-byte hash.
 
-A node gives them out while such a member is in the ring. Clients may keep them for ever, so a
-cluster that has run this release goes on to accept them.
+They are issued while any member runs that release. Clients may keep tokens indefinitely, so a
+cluster that has ever run it continues to accept them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dynamo.kernel.wire.context_token import ContextTokens, Seal
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
 
 UNSIGNED_FORMAT = 1
-"""First byte of such a token."""
+"""The first byte of an unsigned token."""
 
 _UNSIGNED = Seal(UNSIGNED_FORMAT, b"", 8)
 
@@ -34,7 +34,8 @@ class CompatibleTokens(ContextTokens):
         return [*seals, _UNSIGNED] if self._view.protocol.has_had_first_release else seals
 
     def layout_keys(self) -> list[bytes]:
-        """Return the keys of the layout. Members that ran the first release lack its random one."""
+        """Return the layout's signing keys. Members upgraded from the first release lack the random
+        one."""
         layout, protocol = self._view.layout, self._view.protocol
         if not layout.key or not protocol.has_had_first_release:
             return [layout.shared_key]

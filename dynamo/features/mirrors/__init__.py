@@ -1,20 +1,19 @@
-"""Mirrors: continuous copies of buckets in other S3 stores (docs/internals/features/mirrors.md).
+"""Mirrors: asynchronous bucket replication to other S3 stores (docs/internals/features/mirrors.md).
 
-They are a `TargetKind` of `dynamo.features.deliveries`.
+Mirrors are a `TargetKind` of `dynamo.features.deliveries`.
 
-    service, remotes       the mirrors of a node; the stores that an operator has allowed
-    sender                 one mirror at work: sends changes, and audits the copies
-    replicator             finds out what the other bucket can do, and chooses one of two ways:
-    sync_to_s3               to any S3 store, with the requests of `s3_client/`
-    sync_to_cluster          to a cluster of this store, by offers (`receive_from_cluster`)
-    s3_client/             requests to the other store; `remote_bucket` limits their bandwidth
-    source_bucket          reads the originals; `read_copies` reads the copies
-    paired_listing         both listings side by side, for the audit and for `verify`
-    mismatches             the ways in which a copy can differ
-    fetch                  brings copies back whose originals are lost
-    stored_state           what a mirror has sent and found
-    tombstones             the `TombstoneKeeper` for deletes that have come by offers
-    rules/                 the configuration, offers, and when a copy may be the last one
-    api, remotes_api       the routes; `s3_operations` has `?replication`
-    commands/              `dynamo mirror` and `dynamo remote`
+    service, remotes   a node's mirrors, and the configured remote stores
+    sender             replicates changes and audits the target, for one mirror
+    replicator         detects the target's capabilities, and selects a protocol:
+    sync_to_s3           plain S3, using `s3_client/`, which also limits bandwidth
+    sync_to_cluster      the native protocol, served by `receive_from_cluster`
+    source_bucket      reads the source; `read_copies` reads the target
+    paired_listing     merges both listings, for the audit and `verify`
+    mismatches         classifies differences between source and target
+    fetch              imports files that the source has lost
+    stored_state       persists the replication watermark and audit findings
+    tombstones         retains the tombstones of replicated deletes
+    rules/             configuration, conflict resolution, last-copy protection
+    api, remotes_api   REST routes; `s3_operations` has `?replication`
+    commands/          `dynamo mirror` and `dynamo remote`
 """

@@ -1,4 +1,4 @@
-"""The API for mirrors. `/v1/deliveries` tells how far behind a mirror is."""
+"""REST routes for mirrors. Replication lag is reported by `/v1/deliveries`."""
 
 from __future__ import annotations
 
@@ -43,35 +43,36 @@ _NO_MIRROR = Refused("no_such_mirror", "The bucket has no such mirror.")
 
 
 class _NewMirror(msgspec.Struct, forbid_unknown_fields=True):
-    """A mirror. If one has this remote, bucket and prefix, what is left out stays as it is."""
+    """A mirror to create. If remote, bucket and prefix match an existing mirror, omitted fields are
+    unchanged."""
 
     remote: str
     bucket: str = ""
-    """The name of the bucket there, by default the same."""
+    """The target bucket. Defaults to the name of the source bucket."""
 
     prefix: str = ""
     deletes: bool | Literal["markers"] | UnsetType = UNSET
-    """A new mirror copies all deletes. With "markers", deleted versions stay there."""
+    """Whether to replicate deletes (default: true). "markers" replicates only delete markers."""
 
 
 class _Verification(msgspec.Struct, forbid_unknown_fields=True):
     after: str = ""
-    """`next` of the page before."""
+    """`next` from the previous page."""
 
     repair: bool = False
-    """True to make the copies like their originals. This overwrites and deletes without asking."""
+    """Update the target to match the source. This overwrites and deletes without confirmation."""
 
     depth: Depth = "headers"
-    """With "listing", only copies that look wrong there are compared. "content" reads all."""
+    """"listing" compares only files whose listing entries differ. "content" compares every byte."""
 
 
 class _Resumption(msgspec.Struct, forbid_unknown_fields=True):
     decision: Decision | None = None
-    """The fate of the copies that may be the last ones, and are there now. "fetch" brings them
-    here, and "overwrite" gives them up. With null they stay."""
+    """How to resolve the current conflicts: "fetch" imports the target's copies, "overwrite"
+    discards them, and null leaves them unresolved."""
 
     verified: bool = False
-    """True after a verification without differences. The mirror forgets what copies have lacked."""
+    """Set after a clean verification, to clear the warning about omitted metadata."""
 
 
 class _Mirror(msgspec.Struct):
@@ -93,17 +94,17 @@ class _Mirror(msgspec.Struct):
     bytes_per_second: int | None
 
     delivery: str
-    """The id of the delivery that tells its state."""
+    """The id of this mirror's entry in `/v1/deliveries`."""
 
 
 class _AddedMirror(_Mirror):
-    """The mirror as it is now."""
+    """The created or updated mirror."""
 
     loses_versions: bool
-    """True if only the bucket here keeps versions."""
+    """True if the source bucket is versioned and the target is not."""
 
     limits: list[str]
-    """A sentence for each thing that the copies will lack."""
+    """One sentence for each feature that the target cannot replicate."""
 
 
 class _Mirrors(msgspec.Struct):
@@ -119,26 +120,26 @@ class _Difference(msgspec.Struct):
     reason: str | None
 
     risk: Literal["lost", "foreign"] | None
-    """Set if the copy may be the last: this side has lost its original, or has never had it."""
+    """Set if the target may have the last copy: the source has lost it, or never had it."""
 
     held: bool
-    """True if the mirror leaves the file until somebody decides."""
+    """True if the mirror skips this file until an operator resolves the conflict."""
 
     due: bool
-    """True if the mirror would mend it by itself."""
+    """True if the mirror would repair this difference automatically."""
 
 
 class _VerifiedPage(msgspec.Struct):
-    """The result for some files."""
+    """One page of verification results."""
 
     files: int
     differences: list[_Difference]
 
     kept: int
-    """Files that are there although they are gone here, because such deletes are not copied."""
+    """Number of deleted files that the target retains because deletes are not replicated."""
 
     unread: int
-    """Versions whose contents cannot be compared, because they are under keys of clients."""
+    """Number of SSE-C versions, whose content cannot be compared."""
 
     next: str | None
     """`after` for the next page, null after the last."""
@@ -146,8 +147,6 @@ class _VerifiedPage(msgspec.Struct):
 
 @attrs.define(eq=False)
 class MirrorsApi:
-    """The routes for mirrors."""
-
     mirrors: Mirrors
 
     app = ApiRoutes()
@@ -175,7 +174,7 @@ class MirrorsApi:
         errors=(REMOTE_FAILED, SettingsFull),
     )
     async def add_mirror(self, request: Request, bucket: str) -> Answer:
-        """Add a mirror, or change one. It looks at all files again."""
+        """Create or update a mirror, and rescan all files."""
         wanted, mirrors = await read_json(request, _NewMirror, BODY_BYTES_MAX), self.mirrors
         source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
         there = check_bucket_there(wanted.bucket or source.name)
@@ -198,7 +197,7 @@ class MirrorsApi:
                 prefix=wanted.prefix,
                 site=capabilities.site,
             )
-            # The mirror may be there under another id, which a rule of S3 has given it.
+            # An existing mirror keeps its id, which an S3 replication rule may have set.
             new = new if known is None else replace(known.resumed(now_ms), is_enabled=True)
             return new if wanted.deletes is UNSET else new.with_deletes(_DELETES[wanted.deletes])
 
@@ -218,7 +217,7 @@ class MirrorsApi:
         errors=(_NO_MIRROR,),
     )
     async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
-        """End a mirror. The copies stay."""
+        """Remove a mirror. Files on the target are kept."""
         read_query(request, NO_PARAMETERS)
         source, ended = await self._find(bucket, mirror_id)
         coordinator, remotes = self.mirrors.coordinator, self.mirrors.remotes
@@ -244,7 +243,7 @@ class MirrorsApi:
         errors=(_NO_MIRROR,),
     )
     async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
-        """Let a mirror look at all files now, and decide on the copies that it holds."""
+        """Rescan all files of a mirror, and optionally resolve its conflicts."""
         wanted = await read_json(request, _Resumption)
         decision = wanted.decision
         source, mirror = await self._find(bucket, mirror_id)
@@ -281,7 +280,7 @@ class MirrorsApi:
         errors=(_NO_MIRROR, REMOTE_FAILED),
     )
     async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
-        """Compare a page of files with their copies, and mend these if asked."""
+        """Compare one page of files with the target, and optionally repair differences."""
         wanted = await read_json(request, _Verification, BODY_BYTES_MAX)
         source, mirror = await self._find(bucket, mirror_id)
         _require_right(request, "GetObject", source, mirror.prefix)
@@ -310,7 +309,6 @@ class MirrorsApi:
         return json_answer(_VerifiedPage(page.files, differences, kept, page.unread, page.next))
 
     async def _find(self, bucket: str, mirror_id: str) -> tuple[Bucket, MirrorRule]:
-        """Return the bucket and the mirror that a path names."""
         source = await self.mirrors.coordinator.find_bucket(decode_bucket(bucket))
         wanted = decode_path(mirror_id.encode())
         for mirror in mirrors_of(source.properties):
@@ -324,7 +322,7 @@ class MirrorsApi:
         route: tuple[str, str, str],
         edit: Callable[[MirrorRule | None, int], MirrorRule],
     ) -> dict[str, Any]:
-        """Store what `edit` makes of the mirror with a route, at the present time. Describe it."""
+        """Apply `edit(mirror, now_ms)` to the mirror with this route, store it, and describe it."""
         coordinator = self.mirrors.coordinator
 
         def edit_all(properties: BucketProperties) -> dict[str, str]:
@@ -362,6 +360,6 @@ _DELETES: dict[bool | str, Deletes] = {True: "all", "markers": "markers", False:
 
 
 def _require_right(request: Request, action: str, bucket: Bucket, prefix: str) -> None:
-    """Raise `AccessDenied` unless the client may do itself what a mirror does for it."""
+    """Raise `AccessDenied` unless the client has the permission that the mirror would use."""
     if request.access.kind != "admin":
         access_of(request).require_all(action, bucket.name, prefix)

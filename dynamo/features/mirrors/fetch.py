@@ -1,4 +1,4 @@
-"""Brings copies back from the other bucket, if this side lacks their originals."""
+"""Imports files from a mirror's target that the source has lost or never had."""
 
 from __future__ import annotations
 
@@ -39,31 +39,31 @@ _ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
 
 @attrs.frozen
 class Fetcher:
-    """Stores copies here with the time and the id that their originals had."""
+    """Imports target copies with their original timestamps and version ids."""
 
     source: SourceBucket
     uploader: Uploader
     guard: OverwriteGuard
 
     async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
-        """Bring these copies of a file here. Raise `DynamoError` unless all have arrived."""
+        """Import these versions of a file. Raise `DynamoError` if any fails."""
         has_versions = bool(versioning_of(self.source.bucket.properties))
         planned, stamp = [], 0
         for copy in copies:
-            # Each try must choose the same place, so the offset of the clocks is left out.
+            # Ignore the clock offset, so that every retry picks the same timestamp.
             stamp = copy.stamp or max(stamp + 1, copy.arrived_ms << LOGICAL_BITS)
             version_id = copy.id if has_versions else NULL
             if has_versions and copy.id == NULL and not copy.is_ours:
                 salt = blake2b(copy.id_there.encode(), digest_size=4).digest()
                 version_id = make_id(stamp, int.from_bytes(salt))
             planned.append((stamp, version_id, copy))
-        # The newest comes first, so that no older version is ever the current one here.
+        # Import newest first, so that an older version never becomes current.
         for stamp, version_id, copy in sorted(planned, reverse=True):
             await self._fetch_one(key, copy, version_id, stamp)
 
     async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
         held = await self.source.read_one(WantedFile(key), version_id)
-        # The clocks of two sites cannot tell which of two writes at about one time is the later.
+        # Clock skew between sites makes the order of near-simultaneous writes uncertain.
         doubt = 0 if copy.is_ours else (ROUGH_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
         is_same = not held.version.deleted and held.version.etag == copy.etag
         if version_id == NULL and _is_taken(held, stamp - doubt) and not is_same:
@@ -99,7 +99,7 @@ class Fetcher:
     async def _store(self, held: Original, upload: Upload, stamp: int, etag: str | None) -> None:
         assert held.found is not None
         coordinator, bucket = self.source.coordinator, self.source.bucket
-        # What a client has written since the read stays.
+        # Preserve any client write made since the read.
         context = None if bucket.properties.conflicts == "latest" else held.found.record.context
         key = record_key(held.key, held.id)
         with VersionImport(coordinator, bucket, key.encode(), STRICT) as target:

@@ -1,4 +1,4 @@
-"""The ways in which a copy differs from its original, or fails."""
+"""Classifies the differences between a source file and its copy on the target."""
 
 from __future__ import annotations
 
@@ -11,36 +11,33 @@ from dynamo.features.mirrors.rules.last_copies import Copy, Risk, Ruling
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 
 Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
-"""The ways in which a copy can differ.
-
-`partial`: it has the content, but not all else. `kept`: its original is gone, and such deletes are
-not copied. `failed`: it could not be made or compared.
-"""
+"""`partial`: only metadata differs. `kept`: the source file is deleted, but such deletes are not
+replicated. `failed`: copying or comparing failed."""
 
 
 class Mismatch(NamedTuple):
-    """A file whose copy was not like the original."""
+    """A difference between a source file and its copy on the target."""
 
     difference: Difference
     is_mended: bool = False
     reason: str = ""
 
     is_due: bool = False
-    """True if the mirror would mend it by itself."""
+    """True if the mirror would repair the difference automatically."""
 
     is_held: bool = False
-    """True if the mirror leaves it because of `risk`, until somebody decides."""
+    """True if the mirror skips the file because of `risk`, until an operator decides."""
 
     risk: Risk = ""
     at_risk: tuple[Copy, ...] = ()
-    """The copies that this side does not know, the oldest first."""
+    """Target versions unknown to the source, oldest first."""
 
     refused_bytes: int | None = None
-    """The size of what the other store has not taken. None if it failed for another reason."""
+    """Size of the version that the target rejected, or None for other failures."""
 
 
 def join_mismatches(one: Mismatch | None, other: Mismatch) -> Mismatch:
-    """Return what two versions say about their file. What is still wrong with it counts most."""
+    """Merge the mismatches of two versions of a file. Unresolved ones take precedence."""
     if one is None:
         return other
 
@@ -58,7 +55,7 @@ def join_mismatches(one: Mismatch | None, other: Mismatch) -> Mismatch:
 def explain_ruling(
     ruling: Ruling, risk: Risk, copy: Copy, difference: Difference = "different"
 ) -> Mismatch:
-    """Return the mismatch of a file whose copy has got a ruling."""
+    """Convert a decision of `OverwriteGuard` to a `Mismatch`."""
     difference = "newer" if risk == "lost" and difference != "extra" else difference
     return Mismatch(
         "kept" if ruling == "kept" else difference,
@@ -70,9 +67,9 @@ def explain_ruling(
 
 
 def is_outage(error: DynamoError, size: int) -> bool:
-    """Return True if the failure of a file of this size is one of the whole store.
+    """Return True if an error affects the whole target rather than one file.
 
-    A store that has no room for a large file may still take small ones, and deletes.
+    A target too full for a large file may still accept small files and deletes.
     """
     is_full = isinstance(error, StoreRefused) and (
         error.status == 507 or "QuotaExceeded" in error.store_code
@@ -82,6 +79,5 @@ def is_outage(error: DynamoError, size: int) -> bool:
 
 
 def explain_failure(error: DynamoError, size: int) -> Mismatch:
-    """Return the mismatch of a file of this size that has failed."""
     is_refusal = isinstance(error, DeliveryFailed)
     return Mismatch("failed", reason=str(error), refused_bytes=size if is_refusal else None)

@@ -1,4 +1,4 @@
-"""The listings of a bucket and of its mirror, side by side, one page at a time."""
+"""Merges the listings of a mirror's source and target, page by page."""
 
 from __future__ import annotations
 
@@ -24,20 +24,19 @@ from dynamo.kernel.model.names import check_key
 
 @attrs.define
 class ListedPair:
-    """The entries of both listings for one name."""
+    """The source (`here`) and target (`there`) listing entries for one key."""
 
     here: list[FileVersion] = attrs.field(factory=list)
-    """The newest first."""
+    """Source versions, newest first."""
 
     there: list[Listed] = attrs.field(factory=list)
 
     def wanted(self, key: str, *, is_missed: bool = False) -> WantedFile:
-        """Return the order to look at the file."""
         ids = frozenset(each.id or NULL for each in self.there)
         return WantedFile(key, ids_there=ids, is_missed=is_missed)
 
     def is_doubtful(self, guard: OverwriteGuard, now_ms: int) -> bool:
-        """Return True unless the listings show that an audit would find nothing to do."""
+        """Return True if the listings suggest a difference that the audit must examine."""
         own = [each.version for each in self.here if not each.is_delete_marker]
         current = own[0] if own and not self.here[0].is_delete_marker else None
         top = max(self.there, key=lambda each: (each.is_latest, each.modified), default=None)
@@ -61,7 +60,7 @@ class ListedPair:
         return is_older or (is_in_spot and top.etag != current.etag)
 
     def _lacks_versions(self, guard: OverwriteGuard, now_ms: int) -> bool:
-        """Return True if versions are missing there that no lifecycle rule can have ended."""
+        """Return True if the target lacks versions that its lifecycle rules cannot have expired."""
         if self.there and not self.there[0].id:
             return False
         times = (modified_ms(each) - guard.offset_ms for each in self.there)
@@ -71,19 +70,18 @@ class ListedPair:
 
 
 class PairedPage(NamedTuple):
-    """The files that either side has in a range of names."""
+    """The files in one key range that exist on the source or the target."""
 
     files: dict[str, ListedPair]
 
     unnamable: list[str]
-    """Names there that no file of this store can have."""
+    """Target keys that are invalid on the source."""
 
     next: str | None
-    """The name behind which the next page begins, None if this is the last."""
+    """The key after which the next page starts, or None on the last page."""
 
 
 async def read_page(replicator: Replicator, after: str) -> PairedPage:
-    """Return the next files behind the name `after`."""
     capabilities, prefix = await replicator.find_capabilities(), replicator.mirror.prefix
     with_versions, target = replicator.copies_versions(capabilities), replicator.target
     there, has_more = await target.list_page(prefix, (after, ""), with_versions=with_versions)

@@ -1,4 +1,4 @@
-"""Reads the copies in the other bucket: what they are copies of, and their contents."""
+"""Reads the metadata and content of files on a mirror's target."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.model.formats.versions import NULL, is_id, stamp_of
 
 PIECE_BYTES = 4 * 1024 * 1024
-"""Bytes of a copy that are read in one request."""
+"""Size of each ranged GET to the target."""
 
 _NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
 
 
 def describe_head(head: TargetAnswer, sender: str) -> Copy:
-    """Return what the answer to a HEAD says of a copy. `sender` names this bucket in labels."""
+    """Build a `Copy` from a HEAD response. `sender` is the source bucket's id in labels."""
     copy = Copy(etag_in(head), 0, time_in(head, b"last-modified"), is_ours=False)
     return _with_label(copy, (label_in(head), sender_in(head)), sender)
 
 
 def describe_listed(listed: Listed, label: tuple[str, str], sender: str) -> Copy:
-    """Return what is known of a version there, which has this label and sender."""
+    """Build a `Copy` from a target listing entry and its (label, sender) metadata."""
     copy = Copy(listed.etag, 0, modified_ms(listed), False, NULL, listed.id, listed.is_marker)
     return _with_label(copy, label, sender)
 
@@ -49,7 +49,7 @@ def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
 
 
 def time_in(answer: TargetAnswer, header: bytes) -> int:
-    """Return the time in a header in milliseconds since the epoch, or 0."""
+    """Parse an HTTP date header to Unix milliseconds, or return 0."""
     with suppress(ValueError, OverflowError):
         text = answer.headers.get(header, b"").decode("latin-1")
         return int(parsedate_to_datetime(text).timestamp() * 1000)
@@ -57,14 +57,14 @@ def time_in(answer: TargetAnswer, header: bytes) -> int:
 
 
 def modified_ms(listed: Listed) -> int:
-    """Return the time of an entry of a listing in milliseconds since the epoch, or 0."""
+    """Return a listing entry's LastModified in Unix milliseconds, or 0."""
     with suppress(ValueError, OverflowError):
         return round(datetime.fromisoformat(listed.modified).timestamp() * 1000)
     return 0
 
 
 def size_in(head: TargetAnswer) -> int:
-    """Return the size in the answer to a HEAD. Raise `DeliveryFailed` if the copy is gone."""
+    """Return a HEAD response's Content-Length. Raise `DeliveryFailed` if the file is missing."""
     text = head.headers.get(b"content-length", b"")
     if head.status != 200 or not text.isdigit():
         raise DeliveryFailed("The copy no longer exists, or the target did not report its size.")
@@ -89,16 +89,16 @@ async def read_copy(
 
 @attrs.define(eq=False)
 class ContentCheck:
-    """Compares the contents of copies with those of their originals."""
+    """Compares source and target content byte by byte."""
 
     source: SourceBucket
     target: RemoteBucket
 
     unread: int = 0
-    """Versions that were left out, because only their owners have their keys."""
+    """Number of versions skipped because they use SSE-C."""
 
     async def explain(self, original: Original, id_there: str) -> str:
-        """Return a sentence if the copy of a version has another content, else ""."""
+        """Describe how the target's content differs from the source's, or return ""."""
         if key_kind(original.version) == "customer":
             self.unread += 1
             return ""

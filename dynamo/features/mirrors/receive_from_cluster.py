@@ -1,4 +1,4 @@
-"""Receives the offers of a mirror in another cluster (`dynamo.features.mirrors.rules.offers`)."""
+"""The receiving side of native cluster-to-cluster replication (see `rules.offers`)."""
 
 from __future__ import annotations
 
@@ -57,12 +57,12 @@ _Content = ByteSource | list[Version]
 
 
 def site_of(coordinator: Coordinator, bucket: Bucket) -> str:
-    """Return a name for this life of a bucket, which no bucket of any other cluster has."""
+    """Return a globally unique id for this generation of a bucket."""
     return _digest(f"{coordinator.view.layout.birth} {bucket.created_ms}", bucket.bucket_id.hex())
 
 
 def make_greeting(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeting:
-    """Return what a bucket tells a mirror."""
+    """Return the bucket's capabilities for the replication handshake."""
     properties = bucket.properties
     return Greeting(
         site=site_of(coordinator, bucket),
@@ -81,19 +81,16 @@ def _has_mirrors(bucket: Bucket) -> bool:
 
 @attrs.frozen
 class OfferReceiver:
-    """Carries out one request with offers."""
+    """Applies one batch of replicated versions and deletes to the local bucket."""
 
     coordinator: Coordinator
     encryption: Encryption
     bucket: Bucket
     request: Offers
     access: RequestAccess
-    """The rights of the sender."""
     deleting: Callable[[str, str, str], Deletion]
-    """`Request.deleting` of the sender's request."""
 
     async def take_all(self) -> list[Reply]:
-        """Return the reply to each offer."""
         if self.bucket.properties.conflicts != "latest":
             raise bad_offer(
                 "The target bucket keeps siblings, so it does not support native replication."
@@ -103,7 +100,7 @@ class OfferReceiver:
         return replies
 
     async def _reply(self, offer: Offer) -> Reply:
-        # No tombstone is purged between the read and the write.
+        # Prevent tombstone purging between the read and the write.
         in_flight = self.coordinator.replicas.in_flight
         since = in_flight.enter()
         try:
@@ -165,7 +162,7 @@ class OfferReceiver:
         return replace(state, verdict="stored")
 
     def _require_unlocked(self, held: Version, offer: Offer, *, is_kept: bool) -> None:
-        """Refuse an offer that would end a version, or its retention, while that protects it."""
+        """Reject an offer that would delete a locked version or shorten its retention."""
         now_ms = self.coordinator.wall_ms()
         if is_kept:
             old, new = retention_of(held), retention_of(held.change(b"", offer.notes))
@@ -182,9 +179,11 @@ class OfferReceiver:
 
     async def _replace(self, held: Version | None, offer: Offer, body: _Content) -> None:
         stamp, meta = stamp_for(held, offer), dict(offer.meta)
-        meta.pop(RESTORED, None)  # These bytes have come anew, so they count for the size limit.
+        meta.pop(RESTORED, None)  # The content is stored again, so it counts towards the quota.
         sender = decode_author(self.access.author()) or Author(MIRROR)
-        meta[AUTHOR_META] = encode_author(MIRROR, sender.key, sender.name)  # Whatever it claims.
+        meta[AUTHOR_META] = encode_author(
+            MIRROR, sender.key, sender.name
+        )  # Ignore the claimed author.
         notes = notes_for(offer, self.request.site, stamp, self._now())
         if not offer.is_deleted:
             await self._require_room(offer)
@@ -196,7 +195,7 @@ class OfferReceiver:
 
         def finish(draft: Version) -> Version:
             if offer.is_deleted and held is not None and stamp == held.stamp:
-                # Only a removal that names the locks of a version ends it.
+                # A removal takes effect only if it carries the version's object locks.
                 draft = held.removal(draft.write, self._now())
             return replace(
                 draft,
@@ -231,7 +230,7 @@ class OfferReceiver:
             raise BucketFull(self.bucket.name, limit)
 
     def _default_lock(self, offer: Offer) -> Documents:
-        """Return the retention that the bucket gives a copy whose original has none."""
+        """Return the bucket's default retention if the offered version has no retention."""
         default = default_retention(self.bucket.properties)
         has_own = any(note.name == RETENTION for note in offer.notes)
         if default is None or has_own or DELETE_MARKER in offer.meta:
@@ -242,14 +241,14 @@ class OfferReceiver:
         return ImportParts(self.coordinator, self.bucket, offer.key, STRICT)
 
     async def _end_uploads(self, offer: Offer, sparing: str = "") -> None:
-        """Remove the sender's uploads for a record, except those whose id ends in `sparing`."""
+        """Abort the sender's multipart uploads for a record, except ids ending in `sparing`."""
         own = _digest(self.request.site, offer.version_id)
         for upload_id in await self._parts_of(offer).list_uploads():
             if own in upload_id and not (sparing and upload_id.endswith(sparing)):
                 await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
 
     async def _find_upload(self, offer: Offer) -> tuple[str, tuple[int, ...]]:
-        """Return the id of the upload for a content, and the numbers of the missing pieces."""
+        """Start or resume the offer's multipart upload. Return its id and missing part numbers."""
         name = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
         await self._end_uploads(offer, sparing=name)
         upload_id, stored = await self._parts_of(offer).resume(name, checks_quota=True)

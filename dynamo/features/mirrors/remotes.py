@@ -1,4 +1,4 @@
-"""The remotes of a cluster. All members replicate them, as they do access keys."""
+"""Stores remotes (replication endpoints) in the bucket table, which all members replicate."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
 from dynamo.text.keys import StoreKey
 
 _BEFORE_TOKEN = "\0"
-"""Parts the secret of a temporary key from its session token, which are sealed together."""
+"""Separates a temporary key's secret from its session token. Both are encrypted together."""
 
 _remote = msgspec.msgpack.Decoder(Remote)
 
@@ -35,22 +35,19 @@ def read_remotes(table: BucketTable) -> dict[str, Remote]:
 
 @attrs.define(eq=False)
 class Remotes:
-    """The part of a node that stores and finds remotes."""
-
     buckets: BucketCoordinator
     sealing: SealingKeys
     _all: tuple[str, dict[str, Remote]] = ("", {})
-    """The digest of the table of buckets, and the remotes that it had then."""
+    """Cache of the remotes, with the bucket table digest for which it is valid."""
 
     def all(self) -> dict[str, Remote]:
-        """Return the remotes by name."""
         table = self.buckets.table
         if self._all[0] != table.digest():
             self._all = table.digest(), read_remotes(table)
         return self._all[1]
 
     async def with_secret(self, remote: Remote, secret: str, session_token: str = "") -> Remote:
-        """Return a remote with the secret of its key, which no other address can use."""
+        """Return the remote with its secret encrypted and bound to its URL."""
         if not secret:
             return remote
         if session_token:
@@ -75,6 +72,6 @@ class Remotes:
         await self.buckets.make(REMOTE_MARK + name, content, change=True)
 
     async def remove(self, name: str) -> None:
-        """Forget a remote, if there is one with this name. Raises `QuorumNotMet`."""
+        """Delete a remote if it exists. Raises `QuorumNotMet`."""
         with suppress(NoSuchBucket):
             await self.buckets.delete(REMOTE_MARK + name)

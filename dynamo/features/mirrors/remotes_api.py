@@ -1,4 +1,4 @@
-"""The API for remotes, the stores to which mirrors may copy. Only the admin names an address."""
+"""Admin-only REST routes for remotes, the S3 endpoints that mirrors may replicate to."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from dynamo.text.values import RATE
 
 BODY_BYTES_MAX = 32 * 1024
 RATE_MIN = 10_000
-"""The lowest limit of a bandwidth, in bytes per second. Slower requests would time out."""
+"""Lowest bandwidth limit, in bytes per second. Slower requests would time out."""
 
 REMOTE_FAILED = Refused("remote_failed", "The remote store is unreachable or rejected the request.")
 
@@ -43,32 +43,33 @@ T = TypeVar("T")
 
 
 class _NewRemote(msgspec.Struct, forbid_unknown_fields=True):
-    """Another S3 store. If the remote exists, a field that is left out stays as it is."""
+    """A remote S3 store. When updating a remote, omitted fields are unchanged."""
 
     url: Annotated[str, Meta(max_length=1000)]
-    """The address of its S3 API, without a path."""
+    """The S3 endpoint URL, without a path."""
 
     key_id: Annotated[str, Meta(max_length=255)] | UnsetType = UNSET
-    """The id of an access key of that store, "" if it needs none."""
+    """The access key id, or "" for anonymous access."""
 
     secret: str = ""
     session_token: str = ""
-    """The third part of a temporary key."""
+    """The session token, for temporary credentials."""
 
     region: str | UnsetType = UNSET
-    """A new remote has the region us-east-1."""
+    """The signing region. Defaults to us-east-1."""
 
     ca: str | UnsetType = UNSET
-    """The certificates to trust, in PEM. "" stands for those of the system."""
+    """CA certificates in PEM format, or "" for the system trust store."""
 
     bytes_per_second: Annotated[int, RATE, Meta(ge=RATE_MIN, le=10**15)] | UnsetType | None = UNSET
-    """The bandwidth of each mirror. null takes the limit away."""
+    """Bandwidth limit per mirror, or null for no limit."""
 
     only_for: str | None = None
-    """`BUCKET/BUCKET THERE` allows the remote for that mirror alone. The store is tried first."""
+    """Restricts the remote to one mirror, as `SOURCE_BUCKET/TARGET_BUCKET`. Access is tested
+    first."""
 
     prefix: str = ""
-    """The prefix with which the store is tried."""
+    """The key prefix used to test access."""
 
 
 class RemoteJson(msgspec.Struct):
@@ -90,8 +91,6 @@ class _Remotes(msgspec.Struct):
 
 @attrs.define(eq=False)
 class RemotesApi:
-    """The routes below `/v1/remotes`."""
-
     mirrors: Mirrors
 
     app = ApiRoutes()
@@ -99,7 +98,7 @@ class RemotesApi:
     @app.route("/v1/remotes", methods=["GET"])
     @describe("Mirrors", answers={200: _Remotes})
     def list_remotes(self, request: Request) -> Answer:
-        """List the stores to which mirrors may copy."""
+        """List the remotes that mirrors can replicate to."""
         read_query(request, NO_PARAMETERS)
         remotes = self.mirrors.remotes.all()
         return json_answer(_Remotes([_describe(*each) for each in remotes.items()]))
@@ -113,7 +112,7 @@ class RemotesApi:
         errors=(NoSuchBucket, REMOTE_FAILED),
     )
     async def put_remote(self, request: Request, name: str) -> Answer:
-        """Allow a store for mirrors, or change a remote."""
+        """Create or update a remote."""
         wanted = await read_json(request, _NewRemote, BODY_BYTES_MAX)
         return await self._store(check_remote_name(name), wanted)
 
@@ -122,7 +121,7 @@ class RemotesApi:
         "Mirrors", body=_NewRemote, answers={200: RemoteJson}, errors=(NoSuchBucket, REMOTE_FAILED)
     )
     async def post_remote(self, request: Request) -> Answer:
-        """Allow a store under a name that follows from `url` and `only_for`."""
+        """Create a remote with a name derived from `url` and `only_for`."""
         wanted = await read_json(request, _NewRemote, BODY_BYTES_MAX)
         return await self._store(name_target(wanted.url, wanted.only_for or ""), wanted)
 
@@ -142,13 +141,13 @@ class RemotesApi:
     @app.route("/v1/remotes/<name>", methods=["DELETE"])
     @describe("Mirrors", path=_NAME, answers={204: Returned(text="The remote was removed.")})
     async def delete_remote(self, request: Request, name: str) -> Answer:
-        """Forget a remote and its key. Its mirrors stop, and the copies stay."""
+        """Delete a remote and its credentials. Its mirrors stop, and replicated files are kept."""
         read_query(request, NO_PARAMETERS)
         await self.mirrors.remotes.remove(check_remote_name(name))
         return Answer(204, [])
 
     async def _make_remote(self, wanted: _NewRemote, known: Remote | None) -> Remote:
-        """Return a new remote, or `known` with the fields that the client has named."""
+        """Validate the request, and return a new remote or an updated copy of `known`."""
         try:
             url = parse_url(wanted.url)
         except ValueError as error:
@@ -187,7 +186,7 @@ class RemotesApi:
 
 
 def _check_key(key: StoreKey) -> None:
-    """Raise `BadRequest` unless a key is empty, or a request can be signed with it."""
+    """Raise `BadRequest` unless the credentials are empty or usable for signing."""
     if any(key) and not (key.id and key.secret):
         raise bad_mirror("An access key requires both key_id and secret.")
     if "," in key.id or not key.id.isprintable():

@@ -1,4 +1,4 @@
-"""One mirror at work: it finds out what the other bucket can do, and copies files accordingly."""
+"""Detects the capabilities of a mirror's target, and replicates natively or over plain S3."""
 
 from __future__ import annotations
 
@@ -38,39 +38,39 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 
 BATCH_MAX = 50
-"""Files that are offered together."""
+"""Maximum files per batch in the native protocol."""
 
 RECHECK_S = 30.0
-"""Seconds for which a mirror relies on what it has learned about the other bucket."""
+"""Seconds for which the target's capabilities are cached."""
 
 SENDER_CHARS = 6
-"""Characters of a bucket's site by which labels name it."""
+"""Length of the source bucket's site id in the metadata of target copies."""
 
 OTHER_STORE = "s3"
-"""Stands for the site of a bucket in a store of another kind, which tells none."""
+"""Placeholder site id for plain S3 targets, which report none."""
 
 _greeting = msgspec.json.Decoder(Greeting)
 
 
 @attrs.frozen(kw_only=True)
 class Capabilities:
-    """The things that the bucket at a remote can do for a mirror."""
+    """The features that a target bucket supports."""
 
     site: str
     has_versions: bool
 
     now_ms: int
     offset_ms: int
-    """The time there at the moment of the look, and by how much that clock is ahead."""
+    """How far the target's clock is ahead. `now_ms` is its reading when probed."""
 
     greeting: Greeting | None = None
-    """None unless the bucket takes the offers of this mirror."""
+    """The handshake response, or None if the native protocol cannot be used."""
 
 
 async def _look_at(target: RemoteBucket, source: Bucket) -> Capabilities | None:
-    """Return what a bucket can do, or None if it is missing. If need be, enable its versioning.
+    """Probe the target bucket, enabling versioning if needed. Return None if it is missing.
 
-    Raise `DeliveryFailed` if it cannot be used.
+    Raise `DeliveryFailed` if it is unusable.
     """
     answer = await greet(target, RESOURCE)
     if answer is None:
@@ -92,7 +92,7 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Capabilities | None:
     has_versions = greeting.has_versions
     if wants_versions and not has_versions and can_merge:
         has_versions = await offers_versions(target, source)
-    # An offer would pass by what only that bucket does: keeping versions, or encrypting.
+    # The native protocol would bypass versioning or encryption that only the target has enabled.
     does_more = has_versions > wants_versions or greeting.encrypts > (
         default_key(source) is not None
     )
@@ -118,9 +118,9 @@ def _explain_refusal(greeting: Greeting, name: str) -> str:
 async def prepare(
     coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucket
 ) -> Capabilities:
-    """Return what a bucket at the remote with this name can do. If it is missing, make it.
+    """Return the target bucket's capabilities, creating the bucket if necessary.
 
-    If it is not the one that the mirrors of `source` have filled, they begin again with all files.
+    If the bucket was lost or replaced, its mirrors restart with a full scan.
     """
 
     async def note(site: str) -> None:
@@ -131,7 +131,7 @@ async def prepare(
 
     found = await _look_at(target, source)
     if found is None:
-        # The loss is noted first, because a bucket that was made again may look like the old one.
+        # Record the loss first, because a recreated bucket may look like the old one.
         await note("")
         await make_bucket(target, source)
         found = await _look_at(target, source)
@@ -153,7 +153,7 @@ class Replicator:
     encryption: Encryption
 
     keep_s: float
-    """The time for which the bucket keeps its tombstones."""
+    """Tombstone retention of the source bucket, in seconds."""
 
     _uploader: Uploader = attrs.field(
         default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
@@ -165,12 +165,11 @@ class Replicator:
 
     @property
     def batch_max(self) -> int:
-        """Return the most files that are best copied together."""
         return BATCH_MAX if self._capabilities and self._capabilities.greeting else 1
 
     @property
     def omissions(self) -> set[str]:
-        """Return the things that this replicator had to leave out of some copies."""
+        """Kinds of metadata that were omitted because the target rejects them."""
         return self._uploader.workarounds.omissions
 
     def copies_versions(self, capabilities: Capabilities) -> bool:
@@ -178,10 +177,10 @@ class Replicator:
         return capabilities.has_versions and bool(versioning_of(self.bucket.properties))
 
     async def make_guard(self, findings: AuditFindings) -> OverwriteGuard:
-        """Return what decides whether a copy is replaced, apart from what `copy` adds."""
+        """Return the overwrite policy for these findings. `copy` adds the per-rule settings."""
         capabilities, now_ms = await self.find_capabilities(), self.coordinator.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
-        # In a mixed cluster, labels do not name their senders.
+        # In a mixed-release cluster, target copies do not identify their source bucket.
         is_sure = has_tombstones and findings.foreign_after_ms is not None
         return OverwriteGuard(
             spots=findings.spots,
@@ -201,7 +200,7 @@ class Replicator:
         contents: ContentCheck | None = None,
         note_sent: Callable[[str], Awaitable[None]] | None = None,
     ) -> dict[str, Mismatch]:
-        """Do a task for some files, and return those whose copies differed."""
+        """Replicate or compare files, depending on `task`. Return the mismatches by key."""
         try:
             return await self._copy(files, task, guard, contents, note_sent)
         except GreetingOutdated:
@@ -221,7 +220,7 @@ class Replicator:
             by_rule.setdefault(choose_rule(self.mirror, rules, wanted.key), []).append(wanted)
         found: dict[str, Mismatch] = {}
         for rule, some in by_rule.items():
-            # Without versioning, a delete is all that a marker would be.
+            # In an unversioned bucket, a plain delete takes the place of a delete marker.
             is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
             since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
             own = attrs.evolve(
@@ -255,7 +254,7 @@ class Replicator:
         return found
 
     async def fetch(self, key: str, copies: Sequence[Copy], guard: OverwriteGuard) -> None:
-        """Bring copies of a file here. Raise `DynamoError` unless all have arrived."""
+        """Import versions of a file from the target. Raise `DynamoError` if any fails."""
         fetcher = Fetcher(self._open_source(guard, sends=True), self._uploader, guard)
         await fetcher.fetch(key, copies)
 
@@ -266,13 +265,13 @@ class Replicator:
             self.coordinator,
             self.bucket,
             stored=self.stored if sends else None,
-            # Release 0.3 would not recognize such labels.
+            # Release 0.3 does not recognize labels that include a sender.
             sender=site[:SENDER_CHARS] if guard.foreign_after_ms is not None else "",
             reported_after_ms=guard.caught_up_ms if has_caught_up else None,
         )
 
     async def find_capabilities(self, *, is_fresh: bool = False) -> Capabilities:
-        """Return what the other bucket can do. Raise `DeliveryFailed` if it cannot be used."""
+        """Return the target's cached capabilities. Raise `DeliveryFailed` if it is unusable."""
         return await self._looking.run(self._look, is_fresh)
 
     async def _look(self, is_fresh: bool) -> Capabilities:

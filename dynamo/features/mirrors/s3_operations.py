@@ -1,7 +1,7 @@
-"""The S3 operations of mirrors: the rules of `?replication`, and the offers of other clusters.
+"""S3 `?replication` operations, and the endpoint of the native replication protocol.
 
-A rule names its bucket as `arn:dynamo:s3::REMOTE:BUCKET`. As on AWS, `arn:aws:s3:::BUCKET` is
-enough if the rule's `Account` names the remote, or if the bucket may use only one.
+A rule's destination is `arn:dynamo:s3::REMOTE:BUCKET`. AWS's `arn:aws:s3:::BUCKET` also works if
+`Account` names the remote, or if only one remote is available.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _ID_CHARS_MAX = 255
 _ARN = re.compile(r"arn:[\w-]+:s3:[\w-]*:([^:]*):([^:]+)")
 
 _OWNER = "PutBucketVersioning"
-"""An action that only owners have. An offer can change the past of a file, so it needs as much."""
+"""An owner-only action. Native replication requires it because it can rewrite version history."""
 
 _offers = msgspec.msgpack.Decoder(Offers)
 
@@ -63,7 +63,7 @@ operations = Operations()
 
 @operations.route("GET /bucket?replication", "GetReplicationConfiguration")
 async def get(store: S3Store, call: S3Call) -> Answer:
-    """Return the mirrors of a bucket as rules."""
+    """Return a bucket's mirrors as S3 replication rules."""
     if not read_configuration(call, REPLICATION):
         raise S3Error(404, "ReplicationConfigurationNotFoundError", "The bucket has no mirror.")
     mirrors = mirrors_of(call.known_bucket.properties)
@@ -72,7 +72,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?replication", "PutReplicationConfiguration")
 async def put(store: S3Store, call: S3Call) -> Answer:
-    """Give a bucket one mirror for each rule, in place of those that it has."""
+    """Replace a bucket's mirrors with one mirror per replication rule."""
     call.access.require("configure", call.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
     remotes, role = read_remotes(store.coordinator.buckets.table), child_text(root, "Role") or ""
@@ -80,7 +80,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     if not mirrors:
         raise malformed_xml("Send at least one Rule.")
     for mirror in mirrors:
-        # A mirror reads for its maker.
+        # A mirror reads files on behalf of its creator.
         call.access.require_all("GetObject", call.bucket, mirror.prefix)
     now_ms = store.coordinator.wall_ms()
     await change_configuration(store, call, lambda known: replace_mirrors(known, mirrors, now_ms))
@@ -89,7 +89,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket?replication", "PutReplicationConfiguration")
 async def delete(store: S3Store, call: S3Call) -> Answer:
-    """End all mirrors of a bucket. The copies stay."""
+    """Remove all mirrors of a bucket. Files on the targets are kept."""
     await change_configuration(store, call, {REPLICATION: ""})
     return Answer(204, [])
 
@@ -98,7 +98,7 @@ def _read_rule(
     rule: Element, role: str, bucket: Bucket, remotes: Mapping[str, Remote]
 ) -> MirrorRule:
     for criteria in rule.findall("SourceSelectionCriteria"):
-        # No version here counts as a replica, so either status of that switch is true.
+        # No version has replica status here, so ReplicaModifications is validated but ignored.
         _refuse_enabled(criteria, "SseKmsEncryptedObjects")
         _is_enabled(criteria.find("ReplicaModifications"))
     if not _is_enabled(rule.find("ExistingObjectReplication")):
@@ -122,7 +122,7 @@ def _read_rule(
 
 
 def _read_deletes(rule: Element) -> Deletes:
-    """Return the deletes that a rule asks for. `DeleteReplication` is an element of MinIO."""
+    """Return which deletes a rule replicates. `DeleteReplication` is a MinIO extension."""
     markers, versions = (
         (switch := rule.find(name)) is not None and _is_enabled(switch)
         for name in ("DeleteMarkerReplication", "DeleteReplication")
@@ -151,7 +151,7 @@ def _read_prefix(rule: Element) -> str:
 def _read_destination(
     destination: Element | None, bucket: Bucket, remotes: Mapping[str, Remote]
 ) -> tuple[str, str, str]:
-    """Return the remote, the bucket there, and the ARN of that as the client has written it."""
+    """Return the remote's name, the target bucket, and the ARN as the client wrote it."""
     if destination is None:
         raise malformed_xml("Each Rule needs a Destination.")
     for name in ("Metrics", "ReplicationTime"):
@@ -202,7 +202,7 @@ def _status(is_enabled: bool) -> str:
 
 @operations.route(f"GET /bucket?{RESOURCE}", "HeadBucket")
 async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
-    """Tell a mirror what the bucket can do."""
+    """Respond to the replication handshake with the bucket's capabilities."""
     access = call.access
     access.require("see", call.bucket)
     is_owner = access.is_allowed(_OWNER, call.bucket)
@@ -212,7 +212,7 @@ async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route(f"POST /bucket?{RESOURCE}", "PutObject")
 async def take_offers(store: S3Store, call: S3Call) -> Answer:
-    """Take the offers in the body, and reply to each."""
+    """Apply a batch of replicated versions and deletes, and return a result for each."""
     access = call.access
     access.require(_OWNER, call.bucket)
     data = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
@@ -230,6 +230,6 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
     receiver = OfferReceiver(
         store.coordinator, store.encryption, bucket, request, access, call.request.deleting
     )
-    # To join the pieces of a huge file may take longer than the sender waits.
+    # Finish even if the sender times out, since assembling a huge file can be slow.
     replies = await to_the_end(receiver.take_all())
     return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

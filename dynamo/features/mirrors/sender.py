@@ -1,4 +1,4 @@
-"""A mirror as its worker runs it. It sends changes, audits copies, and holds the last ones."""
+"""Replicates a mirror's changes, audits its target, and tracks unresolved conflicts."""
 
 from __future__ import annotations
 
@@ -35,29 +35,29 @@ from dynamo.log import make_logger
 from dynamo.runtime.outcomes import results_in_batches
 
 PAUSE_S, HURRIED_PAUSE_S = 60.0, 1.0
-"""Seconds between two pages of an audit, and the same in the round that follows a start."""
+"""Delay between audit pages, in a normal round and in a fast round (as after startup)."""
 
 AWAITED_PAGES = 8
-"""Pages of that round without a pause. Until they are done, the mirror is not up to date."""
+"""Audit pages checked without delay at startup, before the mirror reports being up to date."""
 
 HURRY_AGAIN_S = 3600.0
-"""Shortest time between two rounds that begin because the audit has found a difference."""
+"""Minimum interval between fast audit rounds triggered by a mismatch."""
 
 ON_THE_WAY_MS = 5000
-"""Time in which the copy of a new file may be missing although nothing is wrong."""
+"""Grace period in which a new file may be missing on the target."""
 
 SKEW_MS = 250
-"""The time by which the synchronized clocks of nodes may differ."""
+"""Assumed maximum clock skew between nodes."""
 
 _MISSED = -1
-"""The order of a change that an audit has made up."""
+"""`Change.order` of a synthetic change that the audit generates."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class MirrorSender:
-    """Runs one mirror on this member. This is an `AuditingSender`."""
+    """The `AuditingSender` for one mirror."""
 
     replicator: Replicator
     audit_at: float = -inf
@@ -68,14 +68,14 @@ class MirrorSender:
     _opening: DeferredLock = attrs.field(factory=DeferredLock)
 
     _awaited: float = AWAITED_PAGES
-    """Pages of the audit that follow each other without a pause."""
+    """Remaining audit pages to check without delay."""
 
     _hurried_ms: int | None = None
-    """The beginning of the round, if it is hurried."""
+    """Start time of the current fast audit round, or None in a normal round."""
 
     _wants_round: bool = False
     _is_clean: bool = True
-    """True if this round has met no copy that this side does not know."""
+    """True while this audit round has found no target copy unknown to the source."""
 
     _hurry_again_at: float = -inf
 
@@ -89,19 +89,17 @@ class MirrorSender:
 
     @property
     def alone_above(self) -> int:
-        """Return the size of the largest file that is sent together with others."""
         return BODY_BYTES_MAX
 
     def is_wanted(self, change: Change) -> bool:
-        """Return True, because even after a delete older versions may have to be copied."""
+        """Accept every change: even after a delete, older versions may need replicating."""
         return True
 
     async def check(self) -> None:
-        """Raise `DeliveryFailed` if the other bucket cannot be used. Notice if it was lost."""
+        """Probe the target bucket, recreating it if lost. Raise `DeliveryFailed` if unusable."""
         await self._opening.run(self._take_up)
 
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
-        """Return the state of the delivery with what the audit has found."""
         findings, replace = self._findings, msgspec.structs.replace
         status = replace(
             status,
@@ -124,20 +122,20 @@ class MirrorSender:
             return status
         return replace(status, last_error=f"{explain_holding(status)} {offer_ways_out(status)}")
 
-    # The start.
+    # Startup.
 
     async def _take_up(self) -> None:
-        """Take up the findings, and note the time in which this side has sent nothing."""
+        """Probe the target. On first use, load the audit state and record a new `BlindSpot`."""
         replicator = self.replicator
         if not self._is_open:
             self._findings = await replicator.stored.load_findings()
         capabilities = await replicator.find_capabilities()
         if not self._is_open:
             if capabilities.greeting is None:
-                # Such a store tells whole seconds. All old copies must lie in an earlier one.
+                # S3 times have one-second resolution, so wait until existing copies are older.
                 await deferLater(replicator.target.clock, 1.0)
                 capabilities = await replicator.find_capabilities(is_fresh=True)
-            # Whatever arrived there before `capabilities` was announced before these two reads.
+            # The watermark read here covers everything that arrived before the probe above.
             announced_ms = await replicator.stored.load_announced_ms()
             self._findings = await replicator.stored.load_findings()
             self._begin(capabilities, announced_ms)
@@ -150,7 +148,7 @@ class MirrorSender:
         findings, mirror = self._findings, self.replicator.mirror
         is_new = not announced_ms and bool(mirror.deletes_since_ms)
         if is_new and capabilities.greeting is not None and capabilities.greeting.has_mirrors:
-            # What clients have written there since the mirror was added is no longer foreign.
+            # Target writes made after the mirror was added do not count as conflicts.
             added = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
             findings.spots, announced_ms = add_spot(findings.spots, added), 1
         if findings.foreign_after_ms is not None or is_new:
@@ -166,7 +164,7 @@ class MirrorSender:
                 findings.held, findings.has_more_held = {}, False
 
     def _note_way(self, capabilities: Capabilities) -> bool:
-        """Note from when on our copies can be recognized. Return True if that is news."""
+        """Record since when this mirror's copies are identifiable. Return True on a change."""
         findings, makes_offers = self._findings, capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
         if is_known or not self.replicator.coordinator.view.protocol.all_speak(TWIN_TRIES):
@@ -183,7 +181,7 @@ class MirrorSender:
     # Sending.
 
     async def send(self, changes: Sequence[Change]) -> None:
-        """Return when the copies of these files are like their originals, or are held."""
+        """Replicate these files, skipping conflicts. Raise `FilesFailed` if any fail."""
         await self.check()
         files = [
             WantedFile(each.key, each.time_ms, each.version, is_missed=each.order == _MISSED)
@@ -198,7 +196,7 @@ class MirrorSender:
             raise FilesFailed(failed)
 
     async def _copy(self, files: Sequence[WantedFile], task: SyncTask) -> dict[str, Mismatch]:
-        """Do a task, carry out what somebody has decided, and note which files are held."""
+        """Replicate or compare files, apply the operator's decision, and record conflicts."""
         replicator, findings = self.replicator, self._findings
         guard = await replicator.make_guard(findings)
         found = await replicator.copy(files, task, guard, note_sent=self._read_back)
@@ -221,14 +219,14 @@ class MirrorSender:
                 bucket=replicator.bucket.name,
                 address=self.address,
             )
-        # After a stop, the audit finds the other lost files, or the changes that had to wait.
+        # After a stop or resume, the audit finds further lost files or deferred changes.
         is_counting = findings.is_stopped and task == "audit" and self._hurried_ms is not None
         if is_counting:
             self._awaited = self._awaited if was_stopped else inf
         elif findings.is_stopped != was_stopped or (had_held and not findings.held):
             self._wants_round, self.audit_at = True, -inf
         elif findings.held and not had_held:
-            self.audit_at = -inf  # It stores the findings.
+            self.audit_at = -inf  # The audit step saves the findings.
         return found
 
     def _is_decided(self, mismatch: Mismatch, guard: OverwriteGuard) -> bool:
@@ -238,13 +236,13 @@ class MirrorSender:
         return all(guard.time_of(copy) <= self._released_ms() for copy in mismatch.at_risk)
 
     def _released_ms(self) -> int:
-        # Other stores tell times in whole seconds.
+        # Plain S3 targets report times in whole seconds.
         return self.replicator.mirror.decided_ms + (0 if self._findings.makes_offers else 1000)
 
     async def _carry_out(
         self, wanted: WantedFile, held: Mismatch, guard: OverwriteGuard
     ) -> Mismatch | None:
-        """Fetch the unknown copies of a file, or give them up. Return how it differs then."""
+        """Import or discard a file's conflicting target copies. Return any remaining mismatch."""
         replicator = self.replicator
         if replicator.mirror.decision == "fetch":
             try:
@@ -258,7 +256,7 @@ class MirrorSender:
         return (await replicator.copy([again], "follow", released)).get(wanted.key)
 
     async def _read_back(self, key: str) -> None:
-        """Find out once whether the other store keeps the labels of copies."""
+        """Check once whether the target preserves the metadata that identifies source versions."""
         if self._findings.keeps_labels is None:
             head = await self.replicator.target.head(key)
             if head.status == 200 and self._findings.keeps_labels is None:
@@ -276,7 +274,7 @@ class MirrorSender:
         self._hurried_ms = self.replicator.coordinator.wall_ms()
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
-        """Look at the next page of both listings. Return the files that have to be sent."""
+        """Compare the next page of both listings, and return the files to replicate."""
         await self.check()
         replicator, findings = self.replicator, self._findings
         now_ms, self.audit_at = replicator.coordinator.wall_ms(), inf
@@ -294,7 +292,7 @@ class MirrorSender:
             raise
         failed = {key: each for key, each in found.items() if each.difference == "failed"}
         due = [key for key, each in found.items() if each.is_due and not is_waiting(key)]
-        # The worker tries again what the other store has refused, and shows it.
+        # Queue failed files too, so that the worker retries and reports them.
         due += [key for key, each in failed.items() if not each.is_held and not is_waiting(key)]
         risks: set[Risk] = {each.risk for each in found.values() if each.risk}
         has_missed = self._note_missed(page, {key: found[key] for key in due}, now_ms)
@@ -309,7 +307,7 @@ class MirrorSender:
     def _list_doubtful(
         self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
     ) -> list[WantedFile]:
-        """Return the files of a page at which the audit has to look closer."""
+        """Return the files on a listing page that need a full comparison."""
         held, after = self._findings.held, self._findings.cursor
         files = [
             pair.wanted(key, is_missed=True)
@@ -321,7 +319,7 @@ class MirrorSender:
         return files + [WantedFile(key) for key in gone if page.next is None or key <= page.next]
 
     def _note_missed(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
-        """Note it if the other store has lost copies. Return True if an old file is due."""
+        """Record whether the target has lost files. Return True if an old file needs sending."""
         old = [
             mismatch
             for key, mismatch in due.items()
@@ -342,7 +340,7 @@ class MirrorSender:
         if page.next is None:
             since_ms = findings.foreign_after_ms
             if self._hurried_ms is not None and self._is_clean and since_ms is not None:
-                # All that others had stored there before this round is here too.
+                # The source has everything that others wrote to the target before this round.
                 began_ms = self._hurried_ms + guard.offset_ms
                 began_ms -= 0 if findings.makes_offers else ROUGH_MS
                 findings.foreign_after_ms = max(since_ms, began_ms)

@@ -1,4 +1,4 @@
-"""The mirrors of all buckets, as the workers of the feed and the APIs see them."""
+"""Provides the mirrors of all buckets to the delivery workers and the APIs."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem
 
 AT_ONCE = 8
-"""Files, or batches of small ones, that a member sends to one remote at the same time."""
+"""Concurrent transfers (files or batches) from one member to one remote."""
 
 TIMEOUT_S = 30.0
-"""Seconds for which a remote may be silent."""
+"""Inactivity timeout for requests to a remote."""
 
 REPLICATORS_MAX = 64
-"""Replicators that are kept, so that the worker and a verification share one bandwidth."""
+"""Size of the replicator cache, which lets replication and verification share a rate limit."""
 
 
 @attrs.define(eq=False)
 class Mirrors:
-    """The part of a node that copies buckets to remotes. This is a `TargetKind`."""
+    """The `TargetKind` that replicates buckets to remote stores."""
 
     coordinator: Coordinator
     encryption: Encryption
@@ -61,21 +61,19 @@ class Mirrors:
         return dict.fromkeys(self.remotes.all(), AT_ONCE)
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
-        """Yield the delivery of each mirror of a bucket that is switched on."""
         for mirror in mirrors_of(bucket.properties):
             if mirror.is_enabled:
                 yield self.delivery_of(bucket, mirror)
 
     def delivery_of(self, bucket: Bucket, mirror: MirrorRule) -> Delivery:
-        """Return the delivery of a mirror."""
         remote = self.remotes.all().get(mirror.remote)
         is_allowed = remote is None or remote.is_for(bucket, mirror.bucket)
         own_url = remote.url if remote is not None and is_allowed and remote.only_for else ""
         return Delivery(
             kind="copy",
-            # A remote that is not for this mirror is no better than one that does not exist.
+            # Treat a remote that this mirror may not use as nonexistent.
             target=mirror.remote if is_allowed else f"{mirror.remote} (not allowed)",
-            # The name of a remote for one mirror is made up by `dynamo mirror add`.
+            # Show the host, because the name of a single-mirror remote is generated.
             title=own_url.partition("://")[2],
             id=mirror.delivery_id("" if remote is None else remote.url),
             start=EVERYTHING,
@@ -102,7 +100,7 @@ class Mirrors:
         if remote is None or not remote.is_for(bucket, mirror.bucket):
             why = f"The remote {mirror.remote!r} does not exist, or this mirror may not use it."
             raise DeliveryFailed(why, is_down=True)
-        # With a new key, a replicator goes on with its uploads. Temporary keys change every hour.
+        # Exclude credentials from the cache key, so that uploads survive hourly key rotation.
         keyless = msgspec.structs.replace(remote, key_id="", secret=b"")
         name = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless)
         if name not in self._replicators:
@@ -118,7 +116,7 @@ class Mirrors:
     async def try_route(
         self, source: Bucket, route: tuple[str, str, str], remote: Remote
     ) -> Capabilities:
-        """Return what the bucket of a `MirrorRule.route` can do. If it is missing, make it."""
+        """Probe a mirror's target bucket, creating it if necessary, and return its capabilities."""
         name, there, prefix = route
         target = self.open_bucket(remote, there, prefix)
         try:

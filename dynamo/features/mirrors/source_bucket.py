@@ -1,4 +1,4 @@
-"""The files that a mirror copies, as this cluster has them."""
+"""Reads the versions and content of files in a mirror's source bucket."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ from dynamo.kernel.model.formats.versions import NULL, stamp_of, version_id_of
 from dynamo.kernel.model.record import DECIDED, Record, Version
 
 VERSIONS_MAX = 100_000
-"""Versions of one file that a mirror holds in memory."""
+"""Maximum versions of one file that a mirror loads into memory."""
 
 CATCH_UP_MS = 600_000
-"""Time for which a mirror waits until the owners have a write that only fallbacks have taken."""
+"""How long a mirror waits for hinted handoff to deliver a write to its owners."""
 
 ABSENT = Version("", 0, 0, b"", 0, "", deleted=True)
-"""The state of a record that has no version. Its delete has no time, so it is older than all."""
+"""Placeholder for a record without versions: a tombstone older than every write."""
 
 NO_RECORD = KnownState(None)
 
 SyncTask = Literal["follow", "audit", "compare", "repair"]
-"""The reason to look at a file: it has changed, the mirror's audit doubts its copy, or somebody
-verifies the mirror. Only the first and the last change anything."""
+"""Why a file is synchronized: a feed event (`follow`), the background `audit`, or verification
+(`compare`, `repair`). Only `follow` and `repair` write to the target."""
 
 
 @attrs.frozen
 class WantedFile:
-    """A file to look at."""
+    """A file to replicate or compare."""
 
     key: str
     changed_ms: int = 0
     reported: Version | None = None
-    """The version that the feed has reported for that time."""
+    """The version that the change feed reported at `changed_ms`."""
 
     ids_there: frozenset[str] = frozenset()
-    """The ids of versions that a listing of the other bucket has shown."""
+    """Version ids found in the target's listing."""
 
     is_missed: bool = False
     """True if an audit has found that the copy differs."""
@@ -56,38 +56,36 @@ class WantedFile:
 
 @attrs.frozen
 class Original:
-    """A version of a file, or the fact that it is deleted."""
+    """A version or tombstone in the source bucket."""
 
     key: str
     id: str
     version: Version
     found: ReadResult | None = None
-    """The read that has shown the version with its content, None after a scan."""
+    """The read result that gives access to the content, or None if only scanned."""
 
     known: KnownState = NO_RECORD
-    """The state of the record, against which a copy is judged."""
+    """The record summary that `OverwriteGuard` compares with the target copy."""
 
     sender: str = ""
-    """Names the bucket in the labels of copies."""
+    """The source bucket's id in the metadata of target copies."""
 
 
 @attrs.frozen
 class SourceBucket:
-    """Reads the files of one bucket."""
-
     coordinator: Coordinator
     bucket: Bucket
 
     stored: StoredState | None = None
-    """Learns the stamp of each state that is read, before it can be sent. None if none is sent."""
+    """Persists the replication watermark before versions are sent. None when only comparing."""
 
     sender: str = ""
 
     reported_after_ms: int | None = None
-    """A delete without a stamp counts if the feed has reported it after this time."""
+    """A delete without a timestamp is replicated only if the feed reported it after this time."""
 
     async def read(self, wanted: WantedFile) -> list[Original]:
-        """Return the state of each record of a file, the oldest version first."""
+        """Return all versions and tombstones of a file, oldest first."""
         if not versioning_of(self.bucket.properties):
             return [await self.read_one(wanted, NULL)]
         quorum = self.coordinator.replicas.quorum_for(self.bucket, STRICT, "listing")
@@ -112,11 +110,11 @@ class SourceBucket:
             self._wait_for_owners(wanted)
         if found:
             await self.announce(max(each.known.stamp or 0 for each in found))
-        found.reverse()  # Ids sort newest first, and several may have the same stamp.
+        found.reverse()  # Ids sort newest first, and timestamps can tie.
         return sorted(found, key=_place)
 
     async def read_one(self, wanted: WantedFile, version_id: str) -> Original:
-        """Return the state of one record, with the content."""
+        """Read one version of a file, with access to its content."""
         found = await self.coordinator.get(
             self.bucket.name, wanted.key, options=STRICT, version_id=version_id
         )
@@ -131,7 +129,7 @@ class SourceBucket:
         return original
 
     async def announce(self, stamp: int) -> None:
-        """Return when it is stored that states up to this stamp may have been sent."""
+        """Durably raise the replication watermark to this timestamp."""
         if self.stored is not None:
             await self.stored.announce(stamp)
 
@@ -147,7 +145,7 @@ class SourceBucket:
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
             )
         elif record.context or (wanted.changed_ms and not keeps_latest):
-            # Such a tombstone has no stamp, and may be purged at once.
+            # Tombstones in sibling buckets have no timestamp, and may be purged immediately.
             after_ms = self.reported_after_ms
             is_reported = after_ms is not None and wanted.changed_ms >= after_ms
             known = KnownState(0, may_step_back=True, is_reported=is_reported)
@@ -162,7 +160,7 @@ class SourceBucket:
             raise NotReady("The owners of the file do not have its newest version yet.")
 
     async def load(self, original: Original) -> Original:
-        """Return the present state of the same record, with the content."""
+        """Reread a scanned version to get access to its content. It may have changed."""
         if original.found is not None:
             return original
         return await self.read_one(WantedFile(original.key), original.id)
@@ -170,7 +168,7 @@ class SourceBucket:
     async def stream(
         self, original: Original, start: int, stop: int, *, as_stored: bool = False
     ) -> AsyncGenerator[bytes, None]:
-        """Yield bytes of a version that was loaded. Unless `as_stored`, they are decrypted."""
+        """Yield a byte range of a loaded version, decrypted unless `as_stored`."""
         version = original.version
         assert original.found is not None
         if as_stored:
@@ -186,7 +184,7 @@ class SourceBucket:
 
 
 def _state_of(record: Record) -> Version:
-    """Return the version that S3 shows of a record, or else its tombstone."""
+    """Return the version that an S3 GET would see, or else the record's tombstone."""
     shown = record.siblings() or record.versions
     if shown and not shown[0].is_readable:
         raise DeliveryFailed(

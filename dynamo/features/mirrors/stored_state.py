@@ -1,8 +1,8 @@
-"""The state of a mirror that outlives its worker: what it has sent, and what its audit has found.
+"""Persists a mirror's replication watermark and audit findings.
 
-It lies in companion records of the bucket. They are named after the destination of the copies, and
-stay when the mirror ends. So a mirror that is added again knows its old copies. They are put back
-from snapshots with the files, and that is their purpose.
+They are hidden records in the source bucket, so a snapshot rollback reverts them with the files,
+which makes it detectable. They are keyed by target and outlive the mirror, so a re-added mirror
+recognizes its earlier copies.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 RENEW_MS = 1000
-"""A mirror that sends old states notes that this often, for stores that keep no labels."""
+"""The watermark is renewed this often while sending old versions, for targets that drop
+metadata."""
 
 _READ = RequestOptions(r="quorum", quorum="strict")
 _WRITE = RequestOptions(w="quorum", quorum="sloppy")
@@ -32,19 +33,19 @@ T = TypeVar("T")
 
 @attrs.define(eq=False)
 class StoredState:
-    """The records of one mirror. All methods raise the errors of `Coordinator`."""
+    """The persistent state of one mirror. Methods propagate `Coordinator` errors."""
 
     coordinator: Coordinator
     bucket: str
 
     destination: tuple[str, str, str]
-    """The URL, the bucket there, and the prefix."""
+    """Target URL, bucket and prefix."""
 
     _announced_ms: int = 0
     _announcing: DeferredLock = attrs.field(factory=DeferredLock)
 
     async def announce(self, stamp: int) -> None:
-        """Return when it is stored that states up to this stamp may have been sent."""
+        """Durably raise the watermark, an upper bound on the timestamps sent to the target."""
         needed_ms = max(wall_ms_of(stamp), self.coordinator.wall_ms() - RENEW_MS)
         if needed_ms > self._announced_ms:
             await self._announcing.run(self._save_announced, needed_ms)
@@ -56,15 +57,13 @@ class StoredState:
             self._announced_ms = until_ms
 
     async def load_announced_ms(self) -> int:
-        """Return the time of the youngest state that may have been sent, or 0."""
+        """Return the time of the newest version that may have been sent, or 0."""
         return await self._load("sent", int) or 0
 
     async def load_findings(self) -> AuditFindings:
-        """Return what the mirror's audits have found."""
         return await self._load("findings", AuditFindings) or AuditFindings()
 
     async def save_findings(self, findings: AuditFindings) -> None:
-        """Store the findings as they are at the moment of the call."""
         await self._save("findings", findings)
 
     def _key(self, name: str) -> str:

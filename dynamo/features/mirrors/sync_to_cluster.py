@@ -1,5 +1,11 @@
-"""Copies files to another cluster of this store, by offers
-(`dynamo.features.mirrors.rules.offers`)."""
+"""The sending side of native cluster-to-cluster replication (see `rules.offers`).
+
+1. Offer each version's metadata to the target, with the content if it is small.
+2. From each reply, decide whether the target is up to date, outdated, or in conflict.
+3. Offer the outdated versions again, with their content and the timestamp to overwrite.
+
+Audits and comparisons stop after step 2.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +65,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import results_in_batches
 
 UNASKED_BYTES_MAX = 16 * 1024
-"""Size of the largest content that is sent before the receiver has asked for it."""
+"""Content up to this size is included in the first request, which saves a round trip."""
 
 _replies = msgspec.msgpack.Decoder(list[Reply])
 
@@ -68,29 +74,29 @@ T = TypeVar("T")
 
 
 class GreetingOutdated(DeliveryFailed):
-    """The other bucket is no longer as its greeting has said, so other rules apply."""
+    """The target's mirror configuration has changed, so the handshake must be repeated."""
 
 
 class _Resend(NamedTuple):
-    """A state that is to be offered again, with its content."""
+    """A version to send again, this time with its content."""
 
     wanted: WantedFile
     state: Original
 
     over: int | None = None
     is_forced: bool = False
-    """This and `over` are those of `Offer`."""
+    """See `Offer.over` and `Offer.is_forced`."""
 
 
 @attrs.define(eq=False)
 class ClusterSync:
-    """One look at some files of a mirror."""
+    """Replicates or compares one batch of files using the native protocol."""
 
     source: SourceBucket
     target: RemoteBucket
     encryption: Encryption
     site: str
-    """Names the bucket of the originals."""
+    """The globally unique id of the source bucket."""
 
     greeting: Greeting
     guard: OverwriteGuard
@@ -103,7 +109,7 @@ class ClusterSync:
         return self.task in ("audit", "compare")
 
     async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
-        """Bring the copies of these files up to date, or compare them. Return what differed."""
+        """Replicate or compare these files, and return the mismatches by key."""
         read = await results_in_batches(self._read(wanted) for wanted in files)
         states = [(w, state) for w, some in zip(files, read, strict=True) for state in some]
         resends: list[_Resend] = []
@@ -119,7 +125,7 @@ class ClusterSync:
                 self._for_one_file(s, self._weigh(w, s, r)) for (w, s), r in pairs
             )
             resends += [resend for resend in made if resend is not None and not self._is_trial]
-        # Small files go together, and need not wait for large ones.
+        # Batch small files and send them first, so that large ones do not delay them.
         together: list[_Resend] = []
         for resend in sorted(resends, key=lambda resend: resend.state.version.size):
             size = sum(each.state.version.size for each in (*together, resend))
@@ -131,7 +137,7 @@ class ClusterSync:
         return self._mismatches
 
     async def _read(self, wanted: WantedFile) -> list[Original]:
-        """Return the states of a file that are to be offered."""
+        """Return the versions and tombstones of a file to offer to the target."""
         try:
             states = await self.source.read(wanted)
         except DynamoError as error:
@@ -144,7 +150,7 @@ class ClusterSync:
     def _is_offered(self, wanted: WantedFile, state: Original) -> bool:
         version, deletes = state.version, self.guard.deletes
         if is_delete_marker(version):
-            # The marker `null` would replace a version.
+            # A delete marker with version id `null` would overwrite data.
             return deletes == "all" or (deletes == "markers" and state.id != NULL)
         if version.deleted and not self._is_trial:
             is_free = self.guard.unasked_after_ms(state.key, state.known) is not None
@@ -152,29 +158,29 @@ class ClusterSync:
                 return False
         if self.task in ("compare", "repair") or not version.notes:
             return True
-        # The site from which a file has come may have lost it. But if the file is old, that site
-        # may as well have deleted it, and forgotten that.
+        # Send a recent file back if the site it came from lacks it. An old file may have been
+        # deleted there and its tombstone purged.
         is_young = wall_ms_of(version.stamp) > self.greeting.now_ms - KEEP_S * 1000
         if wanted.is_missed and is_young:
             return True
         return not is_echo(version, make_offer(state.key, state.id, version), self.greeting.site)
 
     async def _weigh(self, wanted: WantedFile, state: Original, reply: Reply) -> _Resend | None:
-        """Note what the first reply says about a file. Return what is to be sent, if anything."""
+        """Handle the target's first reply: record any mismatch, and return what to send next."""
         if reply.verdict == "has" and self.task in ("compare", "repair"):
             return await self._look_closer(state, reply)
         if reply.verdict in ("has", "stored", "refused"):
             self._note_end(state, reply)
             return None
         if reply.verdict == "newer":
-            # The newer copy may be that of a write which this node has not read yet.
+            # The target's newer copy may stem from a source write made since our read.
             unreported = attrs.evolve(wanted, reported=None)
             old, state = state, await self.source.read_one(unreported, state.id)
             if state.version.place != old.version.place and state.version.stamp >= reply.stamp:
                 return _Resend(wanted, state)
             if not self._may_overrule(reply):
                 if reply.has_file:
-                    # What others have written there is on its way here, so nobody has to decide.
+                    # Client writes on the target replicate back, so they need no operator.
                     found = self._judge(state, reply)
                     self._note(
                         state.key, found._replace(is_due=False, is_held=found.risk == "lost")
@@ -194,7 +200,7 @@ class ClusterSync:
         return _Resend(wanted, state, reply.stamp)
 
     def _judge(self, state: Original, reply: Reply) -> Mismatch:
-        """Return what a live copy that differs means for its file."""
+        """Classify a differing target copy, and decide whether it may be overwritten."""
         copy = Copy(
             reply.etag,
             reply.stamp,
@@ -213,7 +219,7 @@ class ClusterSync:
         return mismatch._replace(at_risk=(copy,)) if is_unknown_marker else mismatch
 
     async def _look_closer(self, state: Original, reply: Reply) -> _Resend | None:
-        """Compare the rest of a copy that is the same version as its original."""
+        """Compare the tags, locks and optionally content of a version that both sides have."""
         version, reason = state.version, ""
         if reply.has_other_notes:
             reason = "The tags or object locks differ."
@@ -231,12 +237,12 @@ class ClusterSync:
         )
 
     def _may_overrule(self, reply: Reply) -> bool:
-        """Return False if the newer state that the receiver has will stay in any case."""
+        """Return True if the source's version may replace a newer one on the target."""
         if not self.greeting.has_mirrors:
             return True
         if reply.is_yours and 0 < wall_ms_of(reply.stamp) <= self.guard.released_ms:
             return True
-        # What is stored there may come back. So a read here must never go back in time by chance.
+        # The overwrite may replicate back, so it must not be based on a stale read.
         bucket = self.source.bucket
         quorum = self.source.coordinator.replicas.quorum_for(bucket, STRICT, "read")
         return reply.is_yours and (quorum.is_exact or not quorum.keeps_latest)
@@ -249,7 +255,7 @@ class ClusterSync:
         return self._describe(state)
 
     def _describe(self, state: Original) -> Offer:
-        """Return the offer of a state, without its content."""
+        """Build the offer for a version, without its content."""
         offer = replace(
             make_offer(state.key, state.id, state.version),
             is_careful=True,
@@ -262,7 +268,7 @@ class ClusterSync:
         return replace(offer, meta=meta, content_key=key)
 
     async def _resend(self, resends: Sequence[_Resend]) -> None:
-        """Offer states again, with their contents."""
+        """Send these versions to the target with their content."""
         made = await results_in_batches(
             self._for_one_file(resend.state, self._full_offer(resend)) for resend in resends
         )
@@ -276,11 +282,11 @@ class ClusterSync:
             reply = await self._upload(state, offer, reply)
         if reply.verdict in ("wants", "asks", "newer"):
             raise NotReady("The target copy changed during the transfer.")
-        # Another sender may have been faster.
+        # A concurrent sender may have stored the version first.
         self._note_end(state, replace(reply, verdict="stored") if reply.verdict == "has" else reply)
 
     async def _for_one_file(self, state: Original, work: Awaitable[T]) -> T | None:
-        """Return the result of some work for a file. If it fails for that file alone, note that."""
+        """Await `work`. Record a per-file failure and return None, but propagate an outage."""
         try:
             return await work
         except DynamoError as error:
@@ -290,19 +296,19 @@ class ClusterSync:
             return None
 
     async def _full_offer(self, resend: _Resend) -> tuple[Original, Offer] | None:
-        """Return the present state of a record with its offer, or None if there is no need."""
+        """Load a version and build its offer with content. Return None if no longer needed."""
         source, state = self.source, await self.source.load(resend.state)
         if not self._is_offered(resend.wanted, state):
             return None
         version, offer = state.version, self._describe(state)
-        # The ruling was about the state that was read first.
+        # The permission to overwrite applies only if the source version is unchanged.
         if (version.place, version.deleted) == (
             resend.state.version.place,
             resend.state.version.deleted,
         ):
             offer = replace(offer, over=resend.over, is_forced=resend.is_forced)
         if offer.over is not None and offer.over >= offer.stamp:
-            await source.announce(offer.over + 1)  # The copy gets this stamp.
+            await source.announce(offer.over + 1)  # The target copy gets this timestamp.
         if version.deleted:
             return state, offer
         if version.size <= BODY_BYTES_MAX and PARTS_META not in version.meta:
@@ -318,7 +324,7 @@ class ClusterSync:
         )
 
     async def _upload(self, state: Original, offer: Offer, reply: Reply) -> Reply:
-        """Send the pieces that the receiver lacks, and return its reply to the offer then."""
+        """Upload the missing parts, repeat the offer, and return the target's reply."""
         step, memory = piece_bytes(offer.size), self.source.coordinator.bodies.budget
         for number in sorted(set(reply.lacking) & set(range(1, offer.pieces + 1))):
             start, stop = (number - 1) * step, min(number * step, offer.size)
@@ -346,12 +352,12 @@ class ClusterSync:
         self._mismatches[key] = join_mismatches(self._mismatches.get(key), mismatch)
 
     def _note_trial(self, state: Original, mismatch: Mismatch) -> None:
-        """Note a difference, unless it is about to be mended."""
+        """Record a mismatch only in a dry run. Otherwise it is about to be repaired."""
         if self._is_trial:
             self._note(state.key, mismatch)
 
     def _note_end(self, state: Original, reply: Reply) -> None:
-        """Note the last reply to the offers of a state."""
+        """Record whether the target finally stored or rejected a version."""
         version = state.version
         if reply.verdict == "refused":
             self._note(state.key, explain_failure(DeliveryFailed(reply.reason[:500]), version.size))

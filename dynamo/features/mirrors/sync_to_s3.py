@@ -1,8 +1,8 @@
-"""Makes the copies in any S3 store match their originals: look there, read here, write, look again.
+"""Replicates files to a plain S3 target.
 
-Such a store gives a copy a time of its own, so an older state could overwrite a newer one. Three
-things prevent that. The copy is looked at before the original is read. A write has the condition
-that the copy is still the same. And afterwards the original is read again.
+The target assigns its own timestamps, so a delayed write could overwrite a newer one. To prevent
+this, the mirror inspects the target before reading the source, writes conditionally, and then
+rereads the source.
 """
 
 from __future__ import annotations
@@ -61,10 +61,10 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import results_in_batches
 
 ROUNDS_MAX = 4
-"""Times that a file is written in a row. If it still differs, it waits for its next try."""
+"""Consecutive attempts to synchronize a changing file before it is deferred."""
 
 LABELS_MAX = 10_000
-"""Labels of versions that a mirror remembers."""
+"""Size of the cache that maps target versions to source versions."""
 
 AT_ONCE = 8
 """Files of one page that are verified at the same time."""
@@ -77,18 +77,18 @@ CUSTOMER_KEY = (
 _MD5 = re.compile("[0-9a-f]{32}")
 
 _FLAWED = "flawed"
-"""Stands for the label of a copy that a repair replaces."""
+"""Placeholder label for a target version that a repair must replace."""
 
 Labels = BoundedMap[tuple[str, str], tuple[str, str]]
-"""The labels and the senders of copies, by the key and the id that they have in the other store."""
+"""Maps a target (key, version id) to the ids of its source version and source bucket."""
 
 Outcome = tuple[Mismatch | None, bool]
-"""The way in which a copy has differed, and True if nothing is left to do."""
+"""The mismatch found, and whether synchronization is finished."""
 
 
 @attrs.define(eq=False)
 class S3Sync:
-    """One look at some files of a mirror."""
+    """Replicates or compares one batch of files using plain S3 requests."""
 
     source: SourceBucket
     uploader: Uploader
@@ -101,10 +101,10 @@ class S3Sync:
     contents: ContentCheck | None = None
 
     note_sent: Callable[[str], Awaitable[None]] | None = None
-    """Is called with the key of each copy that was sent with a label."""
+    """Called with the key after each upload."""
 
     _sizes: dict[str, int] = attrs.field(factory=dict)
-    """The size of the version of each file that was sent last."""
+    """Size of the last version sent, by key."""
 
     @property
     def _is_trial(self) -> bool:
@@ -115,7 +115,7 @@ class S3Sync:
         return self.uploader.target
 
     async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
-        """Bring the copies of these files up to date, or compare them. Return what differed."""
+        """Replicate or compare these files, and return the mismatches by key."""
         found = await results_in_batches(map(self._copy_one, files), AT_ONCE)
         return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
 
@@ -149,12 +149,12 @@ class S3Sync:
         return _current_of(await self.source.read(wanted)) is not None
 
     async def _match_current(self, wanted: WantedFile, tries: int) -> Outcome:
-        """Make the copy like the current version. `tries` counts the rounds before this one."""
+        """Synchronize a file's current version. `tries` counts earlier attempts."""
         key = wanted.key
         head = await self._target.head(key)
         has_copy, is_folder = head.status != 404, key.endswith("/")
         if has_copy and is_folder:
-            # Some stores answer for each folder that has files, and fail conditions because of it.
+            # Some providers answer HEAD for any non-empty prefix, and then fail preconditions.
             listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
             has_copy = any(each.key == key for each in listed)
         states = await self.source.read(wanted)
@@ -191,11 +191,11 @@ class S3Sync:
                 return found, False
             raise
         is_same = _summary(_current_of(await self.source.read(wanted))) == _summary(original)
-        # A repair looks at what it has sent.
+        # A repair verifies its upload in another round.
         return found, is_same and not (self.task == "repair" and original and not tries)
 
     def _is_current(self, original: Original, head: TargetAnswer) -> bool:
-        """Return True if a copy is of this version, or of another one that is equal to it."""
+        """Return True if the target has this version or an identical one."""
         is_other = label_in(head) != label_of(original)
         return is_copy_of(original, head) and not (
             is_other and self._lacks_encryption(original, head)
@@ -215,7 +215,7 @@ class S3Sync:
     async def _look_closer(
         self, original: Original, id_there: str, head: TargetAnswer | None = None
     ) -> Mismatch | None:
-        """Return how the copy of a version differs from it, if somebody verifies the mirror."""
+        """During verification, compare a copy's size, ETag, headers and optionally content."""
         if self.task not in ("compare", "repair"):
             return None
         if self.contents is not None and (why := await self.contents.explain(original, id_there)):
@@ -233,10 +233,10 @@ class S3Sync:
         return None
 
     async def _match_versions(self, wanted: WantedFile, tries: int) -> Outcome:
-        """Make the versions there like those here, as `_match_current` does with one."""
+        """Synchronize a file's version history. `tries` counts earlier attempts."""
         key, there = wanted.key, await self._list_versions(wanted.key)
         if await self._shows_no_history(wanted, there):
-            return await self._match_current(wanted, tries)  # Or each try would add all again.
+            return await self._match_current(wanted, tries)  # Avoids duplicate versions on retry.
         copies = [await self._describe(each) for each in there]
         states = await self.source.read(wanted)
         live = [state for state in states if not state.version.deleted]
@@ -274,7 +274,7 @@ class S3Sync:
         return join_mismatches(left, flaw) if flaw else left, True
 
     def _fills_past(self, here: Sequence[Original]) -> bool:
-        """Return True if versions that are older than all copies are to be sent too."""
+        """Return True to backfill versions older than the target's oldest one."""
         oldest_ms = wall_ms_of(here[0].version.stamp) if here else 0
         may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
         is_asked = self.task in ("compare", "repair") or self.guard.released_ms > 0
@@ -283,9 +283,9 @@ class S3Sync:
     def _sort_out(
         self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
     ) -> tuple[list[str], Mismatch | None]:
-        """Return the labels of a file's copies for a plan, and what is wrong with those that stay.
+        """Return the target's version labels for `plan_versions`, and any remaining mismatch.
 
-        A version that is to stay although this side lacks it counts as `FOREIGN`.
+        A version that the source lacks but that must be kept is labelled `FOREIGN`.
         """
         known = {state.id: state.known for state in states}
         alive = {_label(state) for state in states if not state.version.deleted}
@@ -299,7 +299,7 @@ class S3Sync:
                 labels.append(label)
                 continue
             here = known.get(copy.id, NO_RECORD) if label else NO_RECORD
-            # Even if the version `null` was replaced, this one is only deleted.
+            # Removing a target version is a delete, even if the source's `null` was overwritten.
             ruling, risk = guard.rule(key, copy, here._replace(etag=None))
             if ruling == "go" and label:
                 labels.append(label)
@@ -307,11 +307,11 @@ class S3Sync:
             labels.append(FOREIGN)
             found = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
             if risk == "foreign" and states and at > last_alive:
-                found = found._replace(difference="newer", is_held=True)  # It would be hidden.
+                found = found._replace(difference="newer", is_held=True)  # A PUT would hide it.
             if risk and at + 1 < len(copies) and copies[at + 1][0] == MARKER:
                 marker = copies[at + 1][1]
                 if at + 2 < len(copies) and copy.stamp:
-                    # It may have arrived after the next version was written.
+                    # The marker may have arrived after the next source version was written.
                     marker = marker._replace(stamp=copy.stamp + 1)
                 found = found._replace(at_risk=(copy, marker))
             left = join_mismatches(left, found)
@@ -329,9 +329,9 @@ class S3Sync:
             await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
 
     async def _shows_no_history(self, wanted: WantedFile, there: Sequence[Listed]) -> bool:
-        """Return True if the store will not list the versions of a file. It has listed `there`.
+        """Return True if the target cannot list this file's versions. `there` is its listing.
 
-        Some stores keep no versions of folders. MinIO does not list `a/b` if it has a file `a`.
+        Some providers do not version directory keys. MinIO omits `a/b` if an object `a` exists.
         """
         key = wanted.key
         if key.endswith("/"):
@@ -346,7 +346,7 @@ class S3Sync:
         return has_any and not await self._list_versions(key)
 
     async def _add_version(self, original: Original) -> bool:
-        """Put a version on top of those there. Return False if it is gone here."""
+        """Append a version on the target. Return False if the source no longer has it."""
         loaded = await self.source.load(original)
         if loaded.version.deleted or _label(loaded) != _label(original):
             return False
@@ -356,10 +356,10 @@ class S3Sync:
         return True
 
     async def _list_versions(self, key: str) -> list[Listed]:
-        """Return the versions of a file there, the oldest first."""
+        """Return a file's versions on the target, oldest first."""
         found: list[Listed] = []
         has_more = True
-        # Some stores do not encode the names here, and XML lacks most control characters.
+        # Some providers do not URL-encode these keys, and XML forbids most control characters.
         spellings = (key, re.sub(r"[\0-\x08\x0b\x0c\x0e-\x1f]", "\ufffd", key))
         while has_more:
             after = (key, found[-1].id) if found else ("", "")
@@ -374,7 +374,7 @@ class S3Sync:
         return sorted(found, key=lambda each: (each.is_latest, each.modified))
 
     async def _describe(self, listed: Listed) -> tuple[str, Copy]:
-        """Return the label of a version there, and all that is known of it."""
+        """Return the label and description of a target version, using HEAD unless cached."""
         if listed.is_marker:
             return MARKER, describe_listed(listed, ("", ""), "")
         label = self.labels.get((listed.key, listed.id))
@@ -389,9 +389,9 @@ class S3Sync:
             self.labels[key, version_id] = label
 
     async def _match_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:
-        """Give a copy the tags of its original. Return how it differed."""
+        """Synchronize the tags of a target copy, and return any mismatch."""
         note = next((note for note in original.version.notes if note.name == TAGS), None)
-        # A label names the version, so such a copy has got the first tags with its content.
+        # A version's initial tags were uploaded with its content.
         is_first = bool(query) and (note is None or not note.stamp)
         if self.task == "audit" or (self.task == "follow" and is_first):
             return None
@@ -408,13 +408,12 @@ class S3Sync:
 
 
 def _current_of(states: Sequence[Original]) -> Original | None:
-    """Return the current version of a file, or None."""
     live = [state for state in states if not state.version.deleted]
     return live[-1] if live and not is_delete_marker(live[-1].version) else None
 
 
 def _known_of(states: Sequence[Original], current: Original | None) -> KnownState:
-    """Return what all records of a file prove about the copy of its current version."""
+    """Summarize a file's source records for comparison with the target's current version."""
     known = max((s.known for s in states), key=lambda each: each.stamp or 0, default=NO_RECORD)
     return known._replace(etag=None if current is None else current.version.etag)
 

@@ -1,4 +1,4 @@
-"""Keeps the tombstones that a mirror has made, because an older offer may still be on its way."""
+"""Retains the tombstones of replicated deletes, so that a delayed write cannot undo them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class CopiedDeletes:
     buckets: BucketTable
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
-        """Return True for a recent delete by a mirror, unless the bucket's feed sets the time."""
+        """Return True for a recent replicated delete, unless the feed's retention applies."""
         bucket = self.buckets.by_id.get(bucket_id)
         is_copied = any(text_of(version.notes, COPIED) for version in tombstone.versions)
         if not is_copied or (bucket and is_listened(bucket.properties, now_ms)):

@@ -1,4 +1,4 @@
-"""Compares a bucket with its mirror file by file, one page at a time, and mends what differs."""
+"""Compares a bucket with its mirror target page by page, and optionally repairs the target."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dynamo.features.mirrors.replicator import Replicator
 from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask
 
 Depth = Literal["listing", "headers", "content"]
-"""The things that are compared. Each includes those before it."""
+"""Verification depth. Each level includes the previous ones."""
 
 _UNNAMABLE = Mismatch(
     "extra", reason="This name is invalid on the source. Delete it on the target."
@@ -21,22 +21,20 @@ _UNNAMABLE = Mismatch(
 
 
 class Verified(NamedTuple):
-    """The result for one page of files."""
-
     files: int
     mismatches: dict[str, Mismatch]
 
     unread: int
-    """Versions whose contents were to be compared, but are encrypted under keys of clients."""
+    """Number of SSE-C versions, whose content could not be compared."""
 
     next: str | None
-    """The name behind which the next page begins, None if this is the last."""
+    """The key after which the next page starts, or None on the last page."""
 
 
 async def verify_page(
     replicator: Replicator, after: str, depth: Depth, *, repairs: bool
 ) -> Verified:
-    """Compare the next files behind the name `after` that either side has."""
+    """Compare the next page of source and target files after the key `after`."""
     page = await read_page(replicator, after)
     guard = await replicator.make_guard(await replicator.stored.load_findings())
     guard = attrs.evolve(guard, is_repair=repairs)

@@ -1,15 +1,16 @@
-"""A host with several processes: a supervisor, and one process for each member of the ring.
+"""Multi-process hosts: a supervisor, and one worker process per ring member.
 
-    supervisor.py, child.py   start the processes and keep them running
-    roster.py                 says which processes there are
-    member.py                 obeys the supervisor in each process (`dynamo.process.member`)
-    supervisor_messages.py    what the two sides say to each other
-    log_relay.py              the log of all processes
-    ports.py, directories.py, other_parts.py   the ports and data directories of the processes
-    forwarding/               hands a request to the process that owns its file
-    processes.py, messages.py   questions and orders of operators to all processes
-    host_problems.py          the problems of all processes, as one list
+    supervisor, child      start, monitor and restart the workers
+    roster                 decides which workers should run
+    member                 the worker side of supervision (`dynamo.process.member`)
+    supervisor_messages    commands and reports between both sides
+    log_relay              merges the workers' logs
+    ports, directories     the workers' sockets and data directories
+    directory_marker       detects a missing data directory in a single-host cluster
+    forwarding/            forwards a request to the process that owns its file
+    processes, messages    sends admin requests to all processes
+    host_problems          merges the processes' health problems
 
-It plugs into `dynamo.ops` as `HostProcesses` and `KnownProblems`. `dynamo.config.member_settings`
-makes the settings of each process. docs/internals/features/multicore.md explains the design.
+It implements `HostProcesses` and `KnownProblems` for `dynamo.ops`. Worker settings come from
+`dynamo.config.member_settings`. See docs/internals/features/multicore.md.
 """

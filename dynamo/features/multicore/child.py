@@ -1,4 +1,4 @@
-"""One process of a host as the supervisor sees it, from its start to its end."""
+"""The supervisor's handle on one worker process."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.log_relay import LogRelay
 
 STILL_LOOKS = 3
-"""Looks of the supervisor without an answer after which a process stands still."""
+"""Missed heartbeats after which a worker counts as stalled."""
 
 
 @attrs.define(eq=False)
 class Child(ProcessProtocol):
-    """The process `index` of a host. `on_change` is called after each report and at its end."""
+    """One worker process. `on_change` is called when it reports a change or exits."""
 
     index: int
     relay: LogRelay
@@ -37,33 +37,33 @@ class Child(ProcessProtocol):
     left: supervisor_messages.Left | None = None
 
     end: str = ""
-    """The end of the process, in words. It is "" while the process runs."""
+    """A description of how the process exited, or "" while it runs."""
 
     is_closed: bool = False
-    """True if the process stops, and takes no new clients."""
+    """True if the process is shutting down and accepts no new connections."""
 
     is_finished: bool = False
-    """True if the process stops, and has answered its last client."""
+    """True if the process is shutting down and has finished all client requests."""
 
     silent_looks: int = 0
-    """Looks of the supervisor since the last report."""
+    """Heartbeat intervals since the last report."""
 
     _orders: dict[type[supervisor_messages.Order], supervisor_messages.Order] = attrs.field(
         factory=dict
     )
-    """The last order of each kind."""
+    """The last command sent, by type."""
 
     _decoder: supervisor_messages.Decoder = attrs.field(factory=supervisor_messages.Decoder)
     _process: Any = None
     _takes_orders: bool = True
 
     def spawn(self, reactor: Any, handles: Iterable[int]) -> None:
-        """Start the process with this code and these descriptors. It waits for `Start`."""
+        """Spawn the worker with these inherited descriptors. It then waits for `Start`."""
         code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
         path = sys.path if code in sys.path else [code, *sys.path]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
         environment.pop("NOTIFY_SOCKET", None)
-        # Without the columns of its source code, each process needs less memory.
+        # Omitting column information from bytecode saves memory in each worker.
         python = [sys.executable, "-P", "-X", "no_debug_ranges"]
         words = [*python, "-m", "dynamo.process", str(os.getpid()), f"{self.index + 1}"]
         pipes: dict[int, int | str] = {
@@ -77,18 +77,18 @@ class Child(ProcessProtocol):
 
     @property
     def is_still(self) -> bool:
-        """True if the process answers no more, as when it waits for a page of its store."""
+        """True if the process is unresponsive, for example blocked on disk I/O."""
         return self.silent_looks >= STILL_LOOKS
 
     @property
     def is_serving(self) -> bool:
-        """True if the member has started, and neither stops nor stands still."""
+        """True if the member has started, and is neither stopping nor stalled."""
         is_ending = self.is_closed or self.has_order(supervisor_messages.Retire())
         return self.status is not None and not (is_ending or self.is_still or self.left or self.end)
 
     @property
     def has_lanes(self) -> bool:
-        """True if the process was told to take clients."""
+        """True if the process has been assigned listening sockets."""
         order = self._orders.get(supervisor_messages.Listen)
         return isinstance(order, supervisor_messages.Listen) and bool(order.lanes)
 
@@ -103,11 +103,11 @@ class Child(ProcessProtocol):
         return supervisor_messages.Start in self._orders
 
     def has_order(self, order: supervisor_messages.Order) -> bool:
-        """Return True if this is the last order of its kind."""
+        """Return True if this is the last command of its type that was sent."""
         return self._orders.get(type(order)) == order
 
     def order(self, order: supervisor_messages.Order) -> None:
-        """Send an order, unless the process has it already."""
+        """Send a command, unless it repeats the last one of its type."""
         if self._takes_orders and not (self.has_order(order) or self.end):
             self._orders[type(order)] = order
             self._process.writeToChild(
@@ -140,7 +140,7 @@ class Child(ProcessProtocol):
             self.on_change(self)
 
     def childConnectionLost(self, childFD: int) -> None:
-        if childFD == supervisor_messages.ORDERS:  # The process is about to end.
+        if childFD == supervisor_messages.ORDERS:  # The process is about to exit.
             self._takes_orders = False
 
     def processEnded(self, reason: Failure) -> None:

@@ -1,8 +1,7 @@
-"""The data directories of the further members of a host, which lie in that of the first, or on
-disks.
+"""Manages the data directories of a host's secondary processes.
 
-A directory is only deleted if other members have all its data. It may be a disk of its own, so its
-content goes first.
+A directory is deleted only when other members have all its data. It may be a mount point, so its
+contents are deleted first.
 """
 
 from __future__ import annotations
@@ -20,18 +19,18 @@ from dynamo.kernel.storage.disk.quarantine import DAMAGED, LOST_FILES, UNCLAIMED
 from dynamo.runtime.atomic_file import sync_directory
 
 HANDED_OVER = "handed_over"
-"""The file that says that a directory is to be deleted. It is deleted last."""
+"""Marker file for a directory that is due for deletion. It is deleted last."""
 
 KEPT = "removed"
-"""The name of the folders in a directory with the data of members that were removed."""
+"""Name prefix of subdirectories that preserve the data of removed members."""
 
 _FOLDERS = ("chunks", "store")
 _PARTS = (*_FOLDERS, "members", "members.new", OTHER_PARTS)
-"""All that a further member stores in its directory."""
+"""Everything that a secondary process stores in its directory."""
 
 
 def find_used(data_dir: Path) -> set[int]:
-    """Return the indexes of the further members that have data in the host's directory."""
+    """Return the indexes of the secondary processes that have data in the host's directory."""
     folders = {index: member_directory(data_dir, index) for index in range(1, PROCESSES_MAX)}
     return {
         index
@@ -46,15 +45,15 @@ def is_handed_over(folder: Path) -> bool:
 
 
 def note_handed_over(folder: Path) -> None:
-    """Note that the directory of a member can be deleted."""
+    """Durably mark a member's directory as safe to delete."""
     (folder / HANDED_OVER).touch()
     sync_directory(str(folder))
 
 
 def delete(folder: Path) -> Path | None:
-    """Delete the directory of a member that has handed over its data. This may take long.
+    """Delete the directory of a decommissioned member. This may be slow.
 
-    What the member had set aside was not handed over, and is kept. Return its folder, if any.
+    Quarantined data was not transferred, so it is kept. Return its directory, if any.
     """
     note_handed_over(folder)
     aside = [path.parent for path in folder.glob(f"store/{DAMAGED}*/{LOST_FILES}")]
@@ -68,7 +67,7 @@ def delete(folder: Path) -> Path | None:
         if path.is_dir():
             for inner in path.iterdir():
                 shutil.rmtree(inner) if inner.is_dir() else inner.unlink()
-            with suppress(OSError):  # It may be a link or a disk of its own.
+            with suppress(OSError):  # It may be a symlink or a mount point.
                 path.rmdir()
         else:
             path.unlink(missing_ok=True)
@@ -86,7 +85,7 @@ def _make_kept(folder: Path) -> Path:
 
 
 def set_aside(folder: Path) -> Path:
-    """Move the data of a member out of the way of a new one. Return the folder that has it now."""
+    """Move a removed member's data into a new subdirectory, and return that path."""
     kept = _make_kept(folder)
     for part in _PARTS:
         with suppress(FileNotFoundError):

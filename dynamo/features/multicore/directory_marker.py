@@ -1,9 +1,8 @@
-"""The note by which the processes of a host without others miss each other's directories.
+"""Detects a missing process directory in a single-host cluster.
 
-An empty member takes its place in the ring, and gets its files from other hosts. If there are none,
-it would answer 404 for its part of the files, although its disk may only be unmounted. So each
-process of such a host names the others in a file, and `open_directory` looks there
-before it makes a new store.
+An empty member normally recovers from other hosts. Without any, it would return 404 for its files,
+although its disk may just be unmounted. Each process therefore lists the others in a marker file,
+which `open_directory` checks before creating a new store.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.worker_threads import Run
 
 OTHER_PARTS = "other_parts"
-"""The file that names the members whose files have no other copy, one on each line."""
+"""The marker file. It lists the members whose files have no other replica, one per line."""
 
 
 def keep_note(config: Config, view: Membership, in_thread: Run) -> None:
-    """Keep the note of a process up to date from now on."""
+    """Write this process's marker file, and update it on every ring change."""
     noted, writing = view.layout, DeferredLock()
 
     def note() -> None:
@@ -41,7 +40,7 @@ def keep_note(config: Config, view: Membership, in_thread: Run) -> None:
 
 
 def write_note(config: Config, layout: Layout) -> None:
-    """Name the other processes if the ring has no other host. Otherwise delete the note."""
+    """List the other processes in the marker file, or delete it if the ring has other hosts."""
     node, names = config.node, [member.name for member in layout.members]
     is_part = node.name in names and hosts_of(names) == [node.host]
     others = [name for name in names if is_part and name != node.name]
@@ -53,10 +52,10 @@ def write_note(config: Config, layout: Layout) -> None:
 
 
 def is_missed_by_others(config: Config) -> bool:
-    """Return True if a note says that this process has the only copies of files."""
+    """Return True if a marker file shows that this process had the only replica of some files."""
     node = config.node
     if node.process and _read_note(node.data_dir):
-        return True  # On a disk, its own note is the only one nearby.
+        return True  # On a separate disk, only the process's own marker is available.
     first = node.data_dir.parent if node.process else node.data_dir
     folders = (member_directory(first, index) for index in range(PROCESSES_MAX))
     return any(node.name in _read_note(folder) for folder in folders)

@@ -1,4 +1,4 @@
-"""The problems of a host: those that this process finds, and those that only the others know."""
+"""Merges the health problems of all processes of a host."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ OF_ONE_PROCESS = frozenset(
         "gossip_flooded",
     )
 )
-"""Problems of which each process of a host can have its own."""
+"""Problems that are reported separately for each process."""
 
 OF_ANY_PROCESS = frozenset(
     (
@@ -49,13 +49,13 @@ OF_ANY_PROCESS = frozenset(
         "disks_unequal",
     )
 )
-"""Problems that a host has once, and that perhaps only one of its processes knows of."""
+"""Problems that are reported once per host, but that only one process may detect."""
 
 ASK_S = 2.0
-"""Seconds after which a stream of events has the other processes asked again."""
+"""Age at which the other processes' cached problems are refreshed."""
 
 STALE_S = 10.0
-"""Seconds after which their answers are not used any more."""
+"""Age at which the other processes' cached problems are discarded."""
 
 log = make_logger()
 
@@ -74,7 +74,7 @@ class HostProblems:
         self.processes.topics["problems"] = self._tell
 
     async def refresh(self, *, is_local: bool = False) -> None:
-        """Ask the other processes for their problems and, unless `is_local`, make a survey."""
+        """Fetch the other processes' problems and, unless `is_local`, survey cluster redundancy."""
         surveying = [] if is_local else [self.check.redundancy.refresh()]
         await all_results([self._ask_processes(), *surveying])
 
@@ -84,7 +84,7 @@ class HostProblems:
         self._heard = {n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()}
 
     def latest(self) -> list[Found]:
-        """Return the problems without waiting. If the answers are old, ask for the next call."""
+        """Return the cached problems, and refresh them in the background if they are stale."""
         age = self.processes.clock.seconds() - self._asked_at
         if age >= STALE_S:
             self._heard = {}
@@ -102,7 +102,7 @@ class HostProblems:
         return sorted(merged, key=lambda each: urgency(each[0]))
 
     def partitions(self) -> Partitions:
-        """Return how many partitions have all copies within reach, fewer, or too few."""
+        """Return the numbers of healthy, degraded and unavailable partitions."""
         return self.check.redundancy.partitions()
 
     async def _tell(self, _: str) -> bytes:
@@ -116,7 +116,7 @@ def is_unknown_to_others(problem: Problem) -> bool:
 
 
 def merge_problems(by_process: Iterable[Iterable[Found]]) -> list[Found]:
-    """Return each problem of a host once, in the words of the first process that has it."""
+    """Deduplicate problems across processes, keeping the first message and earliest start time."""
     merged: dict[tuple[str, ...], Found] = {}
     for found in by_process:
         for problem, since in found:

@@ -1,7 +1,6 @@
-"""The one log of a host.
+"""Merges the workers' logs into the supervisor's log.
 
-Each process writes its log as JSON to a pipe. The supervisor logs the lines again as its own, so
-they have its format and go to its file, terminal or syslog.
+Workers write JSON lines to a pipe, and the supervisor emits them in its own format and destination.
 """
 
 from __future__ import annotations
@@ -18,16 +17,16 @@ from dynamo.bounds import BoundedMap
 from dynamo.ops.events.deduplication import without_measures
 
 REPEATED_S = 30.0
-"""Seconds for which a line is left out if another process has logged the same."""
+"""Window in which identical messages from different processes are suppressed."""
 
 REMEMBERED_MAX = 1000
 LINE_BYTES_MAX = 1024 * 1024
-"""Bytes after which a line is cut in two."""
+"""Length at which an unterminated line is split."""
 
 
 @attrs.frozen
 class _Traceback:
-    """A traceback of another process, with the method by which logs read it from a `Failure`."""
+    """A worker's traceback text, with the `Failure` method that log formatters call."""
 
     text: str
 
@@ -45,12 +44,12 @@ class LogRelay:
         self._publish, self._wall_clock = publish, wall_clock
         self._unfinished: dict[int, bytes] = {}
         self._told = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
-        """For the latest messages, the process that has logged each, and when."""
+        """The process index and time of each recent message."""
         self.least = LogLevel.debug
         """The lowest level that is passed on."""
 
     def feed(self, index: int, data: bytes) -> None:
-        """Log the lines of a process that are complete with these bytes."""
+        """Buffer a worker's output, and log each complete line."""
         *lines, rest = (self._unfinished.pop(index, b"") + data).split(b"\n")
         if len(rest) > LINE_BYTES_MAX:
             lines.append(rest)
@@ -77,7 +76,7 @@ class LogRelay:
                 "commands": told.get("commands", ()),
             }
         except (ValueError, KeyError, AttributeError):
-            # Python or a library has written this, for example just before a crash.
+            # Raw output from Python or a library, for example just before a crash.
             return {
                 "log_time": self._wall_clock(),
                 "log_level": LogLevel.error,
@@ -89,8 +88,8 @@ class LogRelay:
         return event
 
     def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
-        """Return True if another process has just logged this. All see what other nodes do."""
-        # Each process has its own cause for a notice, such as the member that has told it.
+        """Return True if another process just logged the same message, as with cluster events."""
+        # Ignore the cause, such as the reporting peer, which differs between processes.
         message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
         now = event["log_time"]
         first, at = self._told.get(message, (index, now))

@@ -1,4 +1,4 @@
-"""One process of a host: a node that takes the orders of the supervisor and reports to it."""
+"""Runs a node in a worker process, under the supervisor's control."""
 
 from __future__ import annotations
 
@@ -37,26 +37,26 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.problems.self_check import SelfCheck
 
 LOOK_S = 0.1
-"""Seconds between two reports while the member does not serve clients. They grow to `LOOK_MAX_S`.
-While it does, it reports after each of its regular checks."""
+"""Initial status report interval while the member is not ready. It grows to `LOOK_MAX_S`. A ready
+member reports after each self-check instead."""
 
 LOOK_MAX_S = 5.0
 
 DRAIN_S = 2.0
-"""Seconds in which the clients of a process that ends move to the others."""
+"""Time for an exiting worker's clients to move to other workers."""
 
 log = logging.make_logger()
 
 
 def _report(report: supervisor_messages.Report) -> None:
     left = memoryview(supervisor_messages.encode(report))
-    with suppress(BrokenPipeError):  # The supervisor has ended, and so will this process.
+    with suppress(BrokenPipeError):  # The supervisor has exited, and this process will follow.
         while left:
             left = left[os.write(supervisor_messages.REPORTS, left) :]
 
 
 def refuse_start(why: str) -> NoReturn:
-    """Tell the supervisor why this process cannot run, and end it."""
+    """Report a startup failure to the supervisor, and exit."""
     _report(supervisor_messages.CannotStart(why))
     os._exit(1)
 
@@ -70,20 +70,20 @@ class SupervisedNode(Protocol):
     client_ports: ClientPorts
 
     def start(self, *, is_supervised: bool) -> None:
-        """Start without the ports for clients, or raise `DynamoError`."""
+        """Start without opening client ports, or raise `DynamoError`."""
 
     async def send_clients_away(self) -> None:
         """Serve while the clients move to other nodes."""
 
     async def finish_clients(self) -> None:
-        """Take no new clients, and wait for the requests in progress."""
+        """Stop accepting connections, and wait for requests in flight."""
 
     def stopService(self) -> Deferred[None]:
-        """Stop."""
+        """Shut down the node."""
 
 
 class Member:
-    """The node of this process. `decoder` has the beginning of the next order."""
+    """Connects a node to the supervisor. `decoder` may already hold part of the next command."""
 
     def __init__(self, node: SupervisedNode, start: Start, reactor: Any, decoder: Decoder) -> None:
         self._node, self._config, self._reactor, self._decoder = node, node.config, reactor, decoder
@@ -97,7 +97,7 @@ class Member:
         self._receiver: RequestReceiver | None = None
 
     def start(self) -> None:
-        """Start the node without its ports for clients, or end the process."""
+        """Start the node without opening client ports. Exit the process on failure."""
         reactor, node = self._reactor, self._node
         try:
             node.start(is_supervised=True)
@@ -122,15 +122,15 @@ class Member:
         self._look()
 
     def childDataReceived(self, name: str, data: bytes) -> None:
-        """Carry out the orders in these bytes. `ProcessReader` calls this."""
+        """Decode and execute supervisor commands. Called by `ProcessReader`."""
         for order in self._decoder.feed(data):
             self.obey(order)
 
     def childConnectionLost(self, name: str, reason: object) -> None:
-        """Do nothing. The system ends this process together with the supervisor."""
+        """Do nothing: the OS terminates this process when the supervisor exits."""
 
     def obey(self, order: supervisor_messages.Order) -> None:
-        """Carry out an order of the supervisor."""
+        """Execute a supervisor command."""
         if isinstance(order, supervisor_messages.LogFault):
             logging.note_relay_error(order.why)
         elif isinstance(order, supervisor_messages.RollCall):
@@ -159,7 +159,7 @@ class Member:
         self._steer_requests()
 
     def _steer_requests(self) -> None:
-        """Keep requests away from processes that may soon stand still."""
+        """Route requests away from processes with failing disks, which may stall."""
         if self._sender is not None:
             host, disks = self._config.node.host, self._node.kernel.env.disks.listed
             self._sender.failing = {member_name(host, disk.index) for disk in disks if disk.fault}
@@ -190,7 +190,7 @@ class Member:
         self._look_in(None if why is None else self._pause_s)
 
     def _begin_passing(self) -> None:
-        """Pass requests to the owners of their files from now on, and take those of the others."""
+        """Start forwarding requests to and from the other processes of this host."""
         node, config, reactor = self._node, self._config, self._reactor
         by_address = dict(node.client_ports.sites)
         sites, s3 = list(by_address.values()), config.listen.s3 and by_address[config.listen.s3]
@@ -222,23 +222,23 @@ class Member:
             has_handed_over or is_spare, 0 in self._find_in_ring(layout)
         )
         if left.has_handed_over and left.is_host_in_ring and self._config.node.process:
-            with suppress(OSError):  # It only matters if the host is killed before this ends.
+            with suppress(OSError):  # The marker matters only if the host is killed meanwhile.
                 note_handed_over(self._config.node.data_dir)
         _report(left)
 
     def leave(self) -> None:
-        """End the process, because its member has left the ring."""
+        """Exit the process, because its member has left the ring."""
         storage, view = self._node.kernel.storage, self._node.kernel.cluster.view
         layout = storage.layout_store.layout
         self._report_left(layout, storage.records, has_handed_over=view.has_handed_over)
         self._retire()
 
     def _retire(self) -> None:
-        """End the process while the host goes on, so that no client's request is cut off."""
+        """Drain this worker's clients and exit, while the host keeps running."""
         ports = self._node.client_ports
         if not (self._is_retiring or self._is_stopping):
             self._is_retiring = True
-            # Without disks, only processes that take no clients end alone.
+            # Without per-disk processes, only workers without clients exit individually.
             has_disks = bool(self._node.kernel.env.disks.listed)
             ports.close()
             drained = Deferred.fromCoroutine(ports.drain(DRAIN_S if has_disks else 0.0))

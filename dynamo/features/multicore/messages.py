@@ -1,8 +1,4 @@
-"""The message by which a process asks another process of its host.
-
-The processes of a host share the ports for clients. So the one that takes an operator's request
-needs the others for a complete answer (`dynamo.features.multicore.processes`).
-"""
+"""Peer messages that relay admin requests between the processes of a host (see `processes`)."""
 
 from __future__ import annotations
 
@@ -11,14 +7,12 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 
 
 class HostAnswer(PeerReply, frozen=True, tag=95):
-    """The reply to `HostQuestion`."""
-
     body: bytes
-    """Each topic has its own format."""
+    """The response, in a format that depends on the topic."""
 
 
 class HostQuestion(PeerRequest[HostAnswer], frozen=True, tag=95):
-    """Ask a process about a topic, or give it an order."""
+    """A query or command for another process of this host."""
 
     lane = RELAYS
     since = HOSTS_AND_FEEDS

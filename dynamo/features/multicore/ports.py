@@ -1,8 +1,7 @@
-"""The ports of a host: those for clients, which its processes share, and their cluster ports.
+"""A host's shared client ports and per-process cluster ports.
 
-The ports for clients have several *lanes*, each with one socket for each port. Linux spreads new
-connections over the lanes. The supervisor makes them, and each process inherits all. So a lane can
-go to another process at any time, with the connections that wait in it.
+A *lane* is one `SO_REUSEPORT` socket per client port. Linux balances connections across lanes.
+Every worker inherits all lanes, so the supervisor can reassign one without losing its accept queue.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ from dynamo.config.member_settings import member_config
 from dynamo.kernel.hosts import PROCESSES_MAX
 
 SPARE_PORTS = 4
-"""Other cluster ports that a process tries if its own is in use."""
+"""Number of alternative cluster ports that a process tries if its own is in use."""
 
 Handles = Mapping[tuple[str, int], Sequence[int]]
-"""The descriptors of the lanes, for each port."""
+"""The descriptors of the `SO_REUSEPORT` sockets, by listen address."""
 
 
 class Lanes:
-    """The sockets of `count` lanes, which take no connections before a process listens."""
+    """`count` `SO_REUSEPORT` sockets per port, which refuse connections until a worker listens."""
 
     def __init__(self, count: int) -> None:
         self.count = count
@@ -36,7 +35,7 @@ class Lanes:
         self._sockets: list[socket.socket] = []
 
     def add_port(self, address: Address) -> None:
-        """Give each lane a socket for a port. Raise `OSError` if the port is in use."""
+        """Bind `count` sockets to an address. Raise `OSError` if it is in use."""
         self._sockets.append(_claim(address))
         handles = self.handles[address] = []
         for _ in range(self.count):
@@ -47,29 +46,27 @@ class Lanes:
             handles.append(made.fileno())
 
     def shut(self) -> None:
-        """Refuse connections until a process listens anew, also if one that hangs has the lanes."""
+        """Refuse connections until a worker listens again, even if a hung one holds the sockets."""
         for each in self._sockets:
             if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 each.shutdown(socket.SHUT_RD)
 
     def close(self) -> None:
-        """Give up the ports."""
         self.shut()
         while self._sockets:
             self._sockets.pop().close()
 
 
 def _claim(address: Address) -> socket.socket:
-    """Return a socket that keeps a port for the processes of this host, and gets no connections.
+    """Reserve a port with a non-listening socket. Raise `OSError` if it is in use.
 
-    Any process of this user could join the port by `SO_REUSEPORT`. But a node first tries it
-    without, and this socket makes that fail, also while no process listens. Raise `OSError` if the
-    port is in use.
+    Any process of this user could join the port with `SO_REUSEPORT`. Nodes first bind without that
+    option, and this socket makes that fail even while no worker is listening.
     """
     holder = _socket(address)
     try:
         holder.bind(address)
-        # Linux checks for conflicts only once somebody has listened. The port stays bound.
+        # Linux checks for conflicts only after a listen(). The port stays bound.
         holder.listen()
         holder.shutdown(socket.SHUT_RD)
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
@@ -82,12 +79,12 @@ def _claim(address: Address) -> socket.socket:
 
 @attrs.define(eq=False)
 class LanePorts:
-    """The sockets of one port on which a process takes clients."""
+    """The sockets on which one worker accepts connections for a port."""
 
     ports: list[Any] = attrs.field(factory=list)
 
     def stopListening(self) -> Deferred[Any]:
-        """Leave the next connections to whoever gets the lanes."""
+        """Stop accepting, and leave queued connections to the sockets' next owner."""
         return gatherResults([maybeDeferred(port.stopListening) for port in self.ports])
 
 
@@ -99,7 +96,7 @@ def listen_on_lanes(
     factory: Any,
     backlog: int,
 ) -> LanePorts:
-    """Take the connections to a port that come by these lanes. Raise `CannotListenError`."""
+    """Accept connections on the inherited sockets numbered `lanes`. Raises `CannotListenError`."""
     made = LanePorts()
     try:
         for lane in lanes:
@@ -120,9 +117,9 @@ def _socket(address: tuple[str, int]) -> socket.socket:
 
 
 def with_free_port(host: Config, index: int) -> Config:
-    """Return the configuration of a member, with another cluster port if its own is in use.
+    """Return a member's configuration, with an alternative cluster port if its own is in use.
 
-    The first member has the port that the operator has chosen. No two members try the same port.
+    The primary process always uses the configured port. No two members try the same port.
     """
     for spare in range(SPARE_PORTS + 1) if index else ():
         config = member_config(host, index, index + spare * PROCESSES_MAX)

@@ -1,7 +1,7 @@
-"""Questions and orders to all processes of this host.
+"""Sends admin queries and commands to all processes of this host.
 
-A request of an operator lands on any process of the host. That process asks the others over their
-cluster ports, and puts the answers together. No question is sent unless somebody looks.
+Whichever process receives an admin request queries the others on demand over their cluster ports,
+and merges the responses.
 """
 
 from __future__ import annotations
@@ -24,25 +24,24 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.ops.processes import HostProcesses
 
 OF_CLUSTER = (b"dynamo_bucket_", b"dynamo_redundancy_")
-"""The beginnings of the metrics that count the whole cluster. One process tells them."""
+"""Prefixes of cluster-wide metrics, which only one process reports."""
 
 PATIENCE_S = 1.5
-"""Seconds for which a process waits for the others of its host."""
+"""Timeout for requests to the other processes of this host."""
 
 ORDER_TRIES, ORDER_PAUSE_S = 3, 0.25
-"""Tries to give an order to a process, and the seconds between them. A stale rumour of its death
-breaks the requests to a process, which refutes it in a moment."""
+"""Attempts and retry delay for a command. Stale gossip can briefly mark a process as dead, which
+fails requests to it."""
 
 
 class OwnProcesses(HostProcesses):
-    """The processes of this host, by their names as members. `clock` is the reactor."""
+    """The processes of this host, addressed by member name."""
 
     def __init__(self, view: Membership, identity: NodeIdentity, clock: Any) -> None:
         super().__init__(view.name)
         self._view, self._identity, self.clock = view, identity, clock
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        """Return the function that answers the other processes."""
         return {HostQuestion: lambda question: Deferred.fromCoroutine(self._reply(question))}
 
     async def _reply(self, question: HostQuestion) -> PeerReply:
@@ -103,10 +102,9 @@ def _in_order(answers: dict[str, bytes]) -> dict[str, bytes]:
 
 
 def join_pages(pages: Mapping[str, bytes], me: str) -> bytes:
-    """Return one page with the pages of these members. `me` has just counted the cluster.
+    """Merge the processes' Prometheus pages, taking cluster-wide metrics from `me`.
 
-    Each sample gets the label `process`. The numbers are not added up, because Prometheus could not
-    tell then that one process has started again and counts from zero.
+    Other samples get a `process` label. Summing them would hide counter resets from Prometheus.
     """
     families: dict[bytes, list[bytes]] = {}
     for member, page in pages.items():

@@ -14,36 +14,36 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 
 
 class Roster:
-    """The processes of `node.processes`, by index, and those above the count that have to leave.
+    """The workers required by `node.processes`, plus surplus ones awaiting decommissioning.
 
-    A node with disks has a subclass (`dynamo.features.disks.roster`).
+    Multi-disk nodes use the subclass in `dynamo.features.disks.roster`.
     """
 
     patience_s = 60.0
-    """Seconds after which a process that stands still is killed."""
+    """Seconds after which a stalled process is killed."""
 
     def __init__(self, config: Config) -> None:
         self.node = config.node
         self.required = frozenset(range(self.node.processes))
-        """The processes without which the host has not started."""
+        """The processes that must be running for host startup to complete."""
         self.on_change: Callable[[], object] = lambda: None
-        """Called when the methods may have other answers."""
+        """Called when the set of wanted processes or disks may have changed."""
         self._surplus: set[int] = set()
         self._emptied_surplus: set[int] = set()
 
     def start(self) -> None:
-        """Find the processes that have data."""
+        """Find surplus processes that still have data."""
         self._surplus = directories.find_used(self.node.data_dir) - self.required
 
     def stop(self) -> None:
-        """Look at nothing more."""
+        """Stop any background monitoring."""
 
     def count_lanes(self) -> int:
-        """Return a number of lanes for clients that the processes can share evenly."""
+        """Return a number of listening sockets that the workers can share evenly."""
         return self.node.processes
 
     def disks(self) -> tuple[HostDisk, ...]:
-        """Return the disks of the host, as all its processes should know them."""
+        """Return the disk list to distribute to all workers."""
         return ()
 
     def wanted(self) -> set[int]:
@@ -51,11 +51,11 @@ class Roster:
         return {*self.required, *(self._surplus - self._emptied_surplus)}
 
     def entries(self) -> set[int]:
-        """Return the processes that may take clients."""
+        """Return the processes that may accept client connections."""
         return set(self.required)
 
     def spare_entries(self) -> set[int]:
-        """Return those of them that should take clients only if no other one is ready."""
+        """Return the processes that should accept connections only if no other is ready."""
         return set()
 
     def own_disk(self, index: int) -> OwnDisk | None:
@@ -63,19 +63,18 @@ class Roster:
         return None
 
     def directory(self, index: int) -> Path:
-        """Return the data directory of a process."""
         return member_directory(self.node.data_dir, index)
 
     def is_vital(self, index: int) -> bool:
-        """Return True if the host gives up its start if this process cannot start."""
+        """Return True if host startup fails when this process cannot start."""
         return True
 
     def describe(self, index: int) -> str:
-        """Return the words for a process at the beginning of a sentence."""
+        """Return a process's capitalized name for log messages."""
         return f"Process {index + 1}"
 
     def describe_start(self) -> list[str]:
-        """Return sentences for the log about the processes with which the host has started."""
+        """Return the messages to log once the host has started."""
         return [
             f"node.processes is {self.node.processes}, so process {index + 1} only runs until it "
             "has handed over its data."
@@ -83,15 +82,15 @@ class Roster:
         ]
 
     def observe(self, children: Mapping[int, Child]) -> None:
-        """Take note of the processes that run, and of their last reports."""
+        """Update the roster from the running processes' latest status reports."""
         # The ring may have members of this host whose directories are lost. They have to leave too.
         for status in (child.status for child in children.values()):
             if status is not None and not status.ring_disks:
                 self._surplus |= status.in_ring - self.required
 
     def note_refusal(self, index: int, why: str) -> None:
-        """Take note of the reason why a process cannot start."""
+        """Record why a process cannot start."""
 
     def note_emptied(self, index: int) -> None:
-        """Take note that the member of a process has left, and that its directory is empty."""
+        """Record that a process's member has left the ring and its directory is empty."""
         self._emptied_surplus.add(index)

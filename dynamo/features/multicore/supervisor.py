@@ -1,7 +1,7 @@
-"""The supervisor of a host: it starts the processes, keeps them running, and stops them.
+"""Starts, monitors, restarts and stops the worker processes of a host.
 
-It serves no requests and has no data. After each report of a process and after each end, `_steer`
-gives the orders that the new state calls for.
+The supervisor serves no requests and stores no data. After each worker report or exit, `_steer`
+sends the commands that the new state requires.
 """
 
 from __future__ import annotations
@@ -29,36 +29,36 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.worker_threads import Run
 
 PAUSES_S = (0.0, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
-"""Seconds before a process is started again, by the number of its ends in a row."""
+"""Restart delays, indexed by the number of consecutive exits."""
 
 CALM_S = 20.0
-"""A process that has run for so many seconds begins to count its ends anew."""
+"""Uptime after which a process's restart backoff is reset."""
 
 START_TRIES = 3
-"""Ends of one process without a reason after which the host gives up its start."""
+"""Unexplained exits of one process after which host startup fails."""
 
 TOGETHER_S = 3.0
-"""Seconds for which the ports stay closed at the start, unless all processes are ready. Otherwise
-the first clients would all connect to one process, and find the files of the others missing."""
+"""How long startup waits for all workers before opening the client ports. Otherwise the first
+clients would all connect to one worker, and find the others' files unavailable."""
 
 LOOK_S = 0.5
-"""Seconds between two looks at whether the processes answer. Silence is counted in looks, and not
-in seconds, because the whole machine may have slept."""
+"""Heartbeat interval. Timeouts count heartbeats, not seconds, in case the machine was suspended."""
 
 UNSERVED_LOOKS = 6
-"""Looks without a started process after which clients are refused, so that they try elsewhere."""
+"""Heartbeat intervals without any worker after which connections are refused, so clients fail
+over."""
 
 STOP_S = 15.0
-"""Seconds that the processes have to stop, besides `limits.shutdown_delay` and `shutdown_grace`."""
+"""Shutdown timeout, in addition to `limits.shutdown_delay` and `shutdown_grace`."""
 
 KILLED_S = 3.0
-"""Seconds for which a stop waits for processes that were killed. One whose disk hangs may stay."""
+"""How long shutdown waits for killed processes. One blocked on a hung disk may never exit."""
 
 log = logging.make_logger()
 
 
 class HostSupervisor(Service):
-    """The processes of a host, as a Twisted service. `in_thread` runs calls in another thread."""
+    """The Twisted service that supervises a host's workers. `in_thread` runs blocking calls."""
 
     def __init__(
         self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Run
@@ -69,12 +69,12 @@ class HostSupervisor(Service):
         self._children: dict[int, Child] = {}
         self._began: dict[int, float] = {}
         self._ends: dict[int, int] = {}
-        """By index, how often in a row a process has ended."""
+        """Consecutive exits, by process index."""
         self._held: set[int] = set()
-        """The indexes of the processes that must not start now, for a pause or for good."""
+        """Indexes of the processes that must not be started, temporarily or permanently."""
         self._lanes = ports.Lanes(roster.count_lanes())
         self._looks = self._last_served = 0
-        """The number of looks, and that of the last one at which a process had started."""
+        """The heartbeat count, and its value when a started worker was last seen."""
         self._token = secrets.token_hex(8)
         self._has_started = self._is_patience_over = False
         self._stopped: Deferred[None] | None = None
@@ -82,9 +82,9 @@ class HostSupervisor(Service):
         self.on_started: Callable[[], object] = lambda: None
         """Called when all processes have started, and the ports are open."""
         self.on_refused: Callable[[str], object] = lambda why: None
-        """Called with a sentence if the host cannot start, and has to be stopped."""
+        """Called with the reason if startup fails and the host must be stopped."""
         self.on_left: Callable[[], object] = lambda: None
-        """Called when the host has left the ring for good, and can be stopped."""
+        """Called when the host has permanently left the ring and can be stopped."""
 
     def startService(self) -> None:
         super().startService()
@@ -104,7 +104,7 @@ class HostSupervisor(Service):
         self._stopped = stopped = Deferred[None]()
         self._cancel_timers()
         self._roster.stop()
-        self._relay.least = LogLevel.warn  # Each process would tell that each other one stops.
+        self._relay.least = LogLevel.warn  # Otherwise each worker logs every other's shutdown.
         for child in self._children.values():
             child.signal(signal.SIGTERM)
         limits = self._host.config.limits
@@ -122,12 +122,12 @@ class HostSupervisor(Service):
         return None if None in whys else whys[0]
 
     def _entries(self) -> list[Child]:
-        """Return the running processes that may take clients."""
+        """Return the running processes that may accept client connections."""
         entries = self._roster.entries()
         return [c for i, c in sorted(self._children.items()) if i in entries and c.is_serving]
 
     def _begin(self, index: int) -> None:
-        """Start a process, or go on with the deletion of its directory."""
+        """Start a process, or resume the interrupted deletion of its directory."""
         if not index:
             self._spawn(index)
             return
@@ -136,7 +136,7 @@ class HostSupervisor(Service):
             if not self.running:
                 return
             if index not in self._roster.wanted() or self._roster.directory(index) != folder:
-                self._release(index)  # Its disk has hung, and has gone or moved meanwhile.
+                self._release(index)  # The disk was removed or moved during the check.
             elif is_handed_over:
                 self._clear(index, has_handed_over=True)
             else:
@@ -183,7 +183,7 @@ class HostSupervisor(Service):
             return
         self._roster.observe(self._children)
         first, wanted, disks = self._children.get(0), self._roster.wanted(), self._roster.disks()
-        # If the first member refuses the data directory, the others must not have touched it.
+        # Other workers must not touch the data directory until the primary has validated it.
         is_checked = self._has_started or (first is not None and first.status is not None)
         for child in children:
             index = child.index
@@ -207,7 +207,8 @@ class HostSupervisor(Service):
         self._note_start()
 
     def _share_clients(self) -> None:
-        """Let the ready processes take clients. If none is ready, one tells clients why."""
+        """Distribute the listening sockets among ready workers. If none is ready, one serves
+        errors."""
         entries = self._entries()
         if not self._is_patience_over:
             if entries and "together" not in self._timers:
@@ -255,7 +256,7 @@ class HostSupervisor(Service):
     def _ended(self, child: Child) -> None:
         index, process = child.index, self._roster.describe(child.index)
         if index not in self._roster.wanted():
-            return  # Its disk is gone, so its folder may have another one, and is not emptied.
+            return  # The disk was removed. Another may be mounted there, so delete nothing.
         self._held.add(index)
         if child.left is not None:
             if index == 0:
@@ -321,7 +322,7 @@ class HostSupervisor(Service):
         self._looks += 1
         for child in list(self._children.values()):
             if child.status is None:
-                continue  # It may have to rebuild a large store.
+                continue  # Startup has no timeout, since rebuilding a large store is slow.
             self._last_served = self._looks
             child.order(supervisor_messages.LogFault(logging.write_error()))
             if not child.silent_looks:
@@ -335,7 +336,8 @@ class HostSupervisor(Service):
             self._lanes.shut()
 
     def _kill_if_hung(self, child: Child) -> None:
-        """A disk's process is killed sooner, but only if its clients can go to another one."""
+        """Kill a hung worker. Per-disk workers time out sooner if another can take their
+        clients."""
         seconds = child.silent_looks * LOOK_S
         if seconds == Roster.patience_s or (seconds == self._roster.patience_s and self._entries()):
             text = "{process} has hung for {seconds:g} s, so it is killed."

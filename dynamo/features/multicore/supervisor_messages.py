@@ -1,11 +1,10 @@
-"""The messages between the supervisor and one of its processes.
+"""Messages between the supervisor and its workers.
 
-Orders go to the standard input of the process, and reports come from its descriptor `REPORTS`. Its
-log goes to standard error (`dynamo.features.multicore.log_relay`). Nobody else can reach these
-pipes, so the messages are pickled. Each has its length in front.
+Commands go to the worker's stdin, reports come from descriptor `REPORTS`, and logs from stderr. The
+pipes are private, so messages are length-prefixed pickles.
 
-After a package upgrade, a running supervisor starts processes of the new release. So these classes,
-and all that they contain, must keep their module paths, names and fields.
+After a package upgrade, a running supervisor starts workers of the new release. These classes, and
+everything they contain, must therefore keep their module paths, names and fields.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Problem
 
 ORDERS, LOG, REPORTS = 0, 2, 3
-"""The descriptors of the pipes in the process."""
+"""The pipes' file descriptors in the worker."""
 
 _LENGTH = struct.Struct("!I")
 
@@ -36,23 +35,21 @@ class OwnDisk:
     folder: Path
 
     id: str
-    """The id that its label must have."""
+    """The id expected in the disk's label."""
 
 
 @attrs.frozen
 class Start:
-    """The first order. A process gets the settings with which its host has started, also if the
-    file has changed since."""
+    """The first command. It carries the host's startup settings, even if the file has changed."""
 
     host: Preparation
     index: int
     is_log_private: bool
 
     token: str
-    """A random text in the names of the sockets between the processes."""
+    """A random string in the names of the workers' Unix sockets."""
 
     disks: tuple[HostDisk, ...] = ()
-    """The disks of the host."""
 
     own_disk: OwnDisk | None = None
 
@@ -62,26 +59,26 @@ class Start:
 
 @attrs.frozen
 class DiskNews:
-    """The disks of the host, after each change."""
+    """The host's updated disk list."""
 
     listed: tuple[HostDisk, ...]
 
 
 @attrs.frozen
 class Retire:
-    """The order to let the clients move to the other processes, and to end."""
+    """Tells a worker to drain its clients and exit."""
 
 
 @attrs.frozen
 class Listen:
-    """The order to take the clients of these lanes (`ports`), and no others."""
+    """Tells a worker to accept connections on exactly these listening sockets (see `ports`)."""
 
     lanes: tuple[int, ...]
 
 
 @attrs.frozen
 class RollCall:
-    """The order to answer with `Present`."""
+    """A heartbeat request, answered with `Present`."""
 
     number: int
 
@@ -95,12 +92,12 @@ class LogFault:
 
 @attrs.frozen
 class Stop:
-    """The answer to `Finished`: no other process needs this one for a client's request."""
+    """Allows a `Finished` worker to exit, since no other worker's request needs it."""
 
 
 @attrs.frozen
 class ProcessStatus:
-    """The state of a process that has started. It is sent regularly."""
+    """A running worker's periodic status report."""
 
     why_not_ready: Problem | None
     is_listening: bool
@@ -110,19 +107,19 @@ class ProcessStatus:
     """The indexes of the host's members that are in the ring."""
 
     ring_disks: tuple[HostDisk, ...] = ()
-    """Those of them that the ring takes for disks."""
+    """The host's members that the ring records as disks."""
 
 
 @attrs.frozen
 class CannotStart:
-    """The process cannot start, and ends."""
+    """Reports a startup failure before the worker exits."""
 
     why: str
 
 
 @attrs.frozen
 class Left:
-    """The member is no longer in the ring, and its process ends."""
+    """Reports that the member has left the ring and its worker is exiting."""
 
     has_handed_over: bool
     """True if other members are known to have all its data."""
@@ -132,17 +129,17 @@ class Left:
 
 @attrs.frozen
 class Present:
-    """The process does not stand still."""
+    """A heartbeat response."""
 
 
 @attrs.frozen
 class Closed:
-    """The process stops, and takes no new clients."""
+    """Reports that a stopping worker accepts no new connections."""
 
 
 @attrs.frozen
 class Finished:
-    """The process stops, and has answered its last client."""
+    """Reports that a stopping worker has finished all client requests."""
 
 
 Order = Start | DiskNews | Retire | Listen | RollCall | LogFault | Stop
@@ -150,19 +147,18 @@ Report = ProcessStatus | CannotStart | Left | Present | Closed | Finished
 
 
 def encode(message: Order | Report) -> bytes:
-    """Return a message as it goes through a pipe."""
     data = pickle.dumps(message)
     return _LENGTH.pack(len(data)) + data
 
 
 class Decoder:
-    """The end of a pipe, where messages arrive in pieces."""
+    """Incrementally decodes length-prefixed messages from a pipe."""
 
     def __init__(self) -> None:
         self._data = b""
 
     def feed(self, data: bytes) -> Iterator[Any]:
-        """Yield the messages that are complete with these bytes."""
+        """Buffer data, and yield each complete message."""
         self._data += data
         while len(self._data) >= _LENGTH.size:
             end = _LENGTH.size + _LENGTH.unpack_from(self._data)[0]

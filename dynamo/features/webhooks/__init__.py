@@ -1,15 +1,12 @@
-"""Webhooks, which get the changes of a bucket as the events of S3.
+"""Webhooks: S3 event notifications over HTTP, as a `TargetKind` of `dynamo.features.deliveries`.
 
-They are a `TargetKind` of `dynamo.features.deliveries`.
-
-    rules/notification        the rules of a bucket, and the names of events
-    rules/s3_events           the JSON that a receiver gets
-    rules/concurrency_limit   how many requests it gets at once
-    rules/problems            what `dynamo status` advises
-    registry                  the webhooks that an operator has allowed
-    service                   signs and posts
-    s3_operations             `?notification`, and the `EventHooks` of S3
-    webhooks_api              `/v1/webhooks`, for the admin
-    rules_api                 the rules of a bucket below `/v1`
-    command                   `dynamo webhook`
+rules/notification        bucket notification rules and event names
+rules/s3_events           the JSON payload
+rules/concurrency_limit   adaptive concurrency per receiver
+rules/problems            remedies for `dynamo status`
+registry                  the configured webhooks
+service                   signs and posts events
+s3_operations             `?notification`, and S3's `EventHooks`
+webhooks_api, rules_api   REST routes for webhooks and for bucket rules
+command                   `dynamo webhook`
 """

@@ -1,4 +1,4 @@
-"""The verbs `dynamo webhook add`, `ls`, `rm`, `allow` and `forget`."""
+"""`dynamo webhook add`, `ls`, `rm`, `allow` and `forget`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
 
 
 def with_webhook(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb the options that describe a receiver, for `_read_webhook`."""
+    """Add the options that `_read_webhook` takes to a subcommand."""
     ca = "CA certificate of the receiver, if the nodes do not already trust it."
     for option in (
         click.option(
@@ -44,7 +44,7 @@ def with_webhook(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
-    """Return the body that describes a webhook. It has only what the user has named."""
+    """Build the request body for a webhook from the options that the user set."""
     secrets = {field: os.environ.get(variable) for field, variable in _VARIABLES.items()}
     body = {"url": url, "ca": ca and read_ca(ca), **options}
     body |= {field: text and text.strip("\ufeff \t\r\n") for field, text in secrets.items()}
@@ -53,7 +53,7 @@ def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Tell other programs of each file that is stored or deleted."""
+    """Send event notifications when files are created or deleted."""
 
 
 @command.command("add")
@@ -70,12 +70,12 @@ def command() -> None:
 def add(
     session: Session, place: str, target: str, suffix: str, only: str | None, **options: Any
 ) -> None:
-    """Post an event to a URL for each change of a bucket, from now on.
+    """Post an event to a URL for every future change to a bucket.
 
-    A URL needs the admin token. A bucket's owner can give a name from `dynamo webhook allow`
+    Using a URL requires the admin token. A bucket owner can use a name from `dynamo webhook allow`
     instead. DYNAMO_WEBHOOK_TOKEN is sent with each request, and DYNAMO_WEBHOOK_SECRET signs it.
 
-    Run it again to change the token or an option.
+    Run the command again to change the token or an option.
     """
     client, source, name = session.client(), read_path(place), target
     if "://" in target:
@@ -95,7 +95,7 @@ def add(
 @click.argument("bucket", type=BUCKET_NAME, default="")
 @with_cluster
 def listed(session: Session, bucket: str) -> None:
-    """List the webhooks, and how far behind they are. Without BUCKET, this is for the admin."""
+    """List webhooks and their delivery lag. Omitting BUCKET requires the admin token."""
     client = session.client()
     states = _read_states(client, bucket)
     rules = [
@@ -134,7 +134,7 @@ def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
 @with_yes
 @with_cluster
 def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
-    """End the events of a bucket to a webhook. NAME is needed if the bucket has several."""
+    """Stop sending a bucket's events to a webhook. NAME is required if it has several."""
     client = session.client()
     used = sorted({rule["webhook"] for rule in client.ask("GET", _path_of(bucket)).json()["rules"]})
     if not used or name not in ("", *used):
@@ -155,10 +155,10 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
 @with_webhook
 @with_cluster
 def allow(session: Session, name: str, url: str, **options: Any) -> None:
-    """Name a URL that the owners of all buckets may use, or give a webhook another URL.
+    """Register a webhook that all bucket owners can use, or change its URL.
 
-    S3 clients know it as arn:dynamo:sqs::NAME:webhook. Its token and its secret are taken as in
-    `dynamo webhook add`. What you do not name stays as it is.
+    Its S3 ARN is arn:dynamo:sqs::NAME:webhook. The token and secret are read as in `dynamo webhook
+    add`. Omitted options are unchanged.
     """
     body = _read_webhook(url, **options)
     answer = session.client().ask("PUT", f"/v1/webhooks/{quoted(name)}", body=body)
@@ -173,7 +173,7 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
 @with_yes
 @with_cluster
 def forget(session: Session, name: str, yes: bool) -> None:
-    """Forget the URL of a webhook, with its token."""
+    """Delete a registered webhook and its token."""
     client = session.client()
     if all(each["name"] != name for each in client.ask("GET", "/v1/webhooks").json()["webhooks"]):
         raise Failure(f"There is no webhook {printable(name)}.", NOT_THERE)

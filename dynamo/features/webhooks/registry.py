@@ -1,7 +1,4 @@
-"""The webhooks that an operator has allowed: in this node's settings, or for the whole cluster.
-
-The latter are entries of the table of buckets, which all members replicate.
-"""
+"""The webhooks defined in this node's configuration or in the replicated bucket table."""
 
 from __future__ import annotations
 
@@ -22,13 +19,13 @@ from dynamo.kernel.wire.protocol import TWIN_TRIES
 
 
 class StoredWebhook(msgspec.Struct, frozen=True, array_like=True):
-    """The content of a webhook's entry."""
+    """A webhook as stored in the bucket table."""
 
     sealed: bytes
-    """The `Webhook` in JSON, encrypted. Its URL may have a password too."""
+    """The `Webhook` as JSON, encrypted whole because its URL may contain a secret too."""
 
     bucket_id: bytes = b""
-    """The only bucket that may use it. Empty if all may."""
+    """The only bucket that may use the webhook, or empty for all buckets."""
 
 
 class AllowedWebhook(NamedTuple):
@@ -38,7 +35,6 @@ class AllowedWebhook(NamedTuple):
     bucket_id: bytes = b""
 
     def is_for(self, bucket: Bucket) -> bool:
-        """Return True if this bucket may send its events there."""
         return self.bucket_id in (b"", bucket.bucket_id)
 
 
@@ -47,10 +43,8 @@ _stored = msgspec.msgpack.Decoder(StoredWebhook)
 
 @attrs.define(eq=False)
 class WebhookRegistry:
-    """The part of a node that stores and finds webhooks."""
-
     configured: Mapping[str, Webhook]
-    """The webhooks in this node's settings. They come before stored ones of the same name."""
+    """Webhooks from the node's configuration. They override stored ones of the same name."""
 
     buckets: BucketCoordinator
     sealing: SealingKeys
@@ -98,6 +92,6 @@ class WebhookRegistry:
         await self.buckets.make(WEBHOOK_MARK + name, BucketProperties(entry=content), change=True)
 
     async def remove(self, name: str) -> None:
-        """Forget a stored webhook, if there is one with this name. Raises `QuorumNotMet`."""
+        """Delete a stored webhook if it exists. Raises `QuorumNotMet`."""
         with suppress(NoSuchBucket):
             await self.buckets.delete(WEBHOOK_MARK + name)

@@ -1,4 +1,4 @@
-"""The API for the rules by which a bucket sends events. S3 has the same under `?notification`."""
+"""REST routes for a bucket's notification rules, equivalent to S3's `?notification`."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ _EVENTS = {"created": "s3:ObjectCreated:*", "deleted": "s3:ObjectRemoved:*"}
 
 
 class _NewRule(msgspec.Struct, forbid_unknown_fields=True):
-    """A rule. It replaces one that has this webhook, prefix and suffix."""
+    """A notification rule. It replaces any rule with the same webhook, prefix and suffix."""
 
     webhook: str
-    """The name of a webhook that the admin has allowed."""
+    """The name of a registered webhook."""
 
     prefix: str = ""
     suffix: str = ""
 
     events: Annotated[list[Literal["created", "deleted"]], msgspec.Meta(min_length=1)] | None = None
-    """By default both."""
+    """The event types to send. Defaults to both."""
 
 
 class _Rule(msgspec.Struct):
-    """A rule by which a bucket sends events."""
+    """A bucket notification rule."""
 
     webhook: str
 
@@ -59,22 +59,20 @@ class _Rule(msgspec.Struct):
     suffix: str
 
     events: tuple[str, ...]
-    """As S3 names them."""
+    """S3 event names, such as `s3:ObjectCreated:*`."""
 
 
 class _Rules(msgspec.Struct):
-    """The rules of a bucket."""
+    """A bucket's notification rules."""
 
     rules: list[_Rule]
 
     allowed: list[str]
-    """The names of the webhooks that it may use."""
+    """The names of the webhooks that the bucket may use."""
 
 
 @attrs.define(eq=False)
 class WebhookRulesApi:
-    """The routes below `/v1/buckets/{bucket}/webhooks`."""
-
     registry: WebhookRegistry
     coordinator: Coordinator
     feed: Feed
@@ -85,7 +83,7 @@ class WebhookRulesApi:
     @app.route("/v1/buckets/<bucket>/webhooks", methods=["GET"])
     @describe("Changes", needs="GetBucketNotification", answers={200: _Rules})
     async def list_webhook_rules(self, request: Request, bucket: str) -> Answer:
-        """List the rules by which a bucket sends events to webhooks."""
+        """List a bucket's notification rules."""
         read_query(request, NO_PARAMETERS)
         return self._describe(await self.coordinator.find_bucket(decode_bucket(bucket)))
 
@@ -98,7 +96,7 @@ class WebhookRulesApi:
         errors=(SettingsFull,),
     )
     async def add_webhook_rule(self, request: Request, bucket: str) -> Answer:
-        """Add a rule. A webhook that is new to the bucket gets all changes after the answer."""
+        """Add a notification rule. A new webhook receives all changes made after the response."""
         wanted = await read_json(request, _NewRule)
         found = await self.coordinator.find_bucket(decode_bucket(bucket))
         if not self.registry.is_allowed(wanted.webhook, found):
@@ -133,9 +131,9 @@ class WebhookRulesApi:
         answers={204: Returned(text="The bucket's rules for this webhook were removed.")},
     )
     async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> Answer:
-        """End the events to a webhook, also those that wait.
+        """Remove a bucket's rules for a webhook, and discard its pending events.
 
-        A webhook that is for this bucket alone is forgotten.
+        A webhook restricted to this bucket is deleted too.
         """
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(decode_bucket(bucket))
@@ -177,7 +175,7 @@ class WebhookRulesApi:
 
 
 def _encode_filter(text: str) -> str:
-    """Return a prefix or a suffix as S3 clients write it."""
+    """URL-encode a prefix or suffix filter where S3 requires it."""
     return quote(text) if {*check_prefix(text)} & {*"%+*"} else text
 
 

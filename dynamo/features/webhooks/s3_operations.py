@@ -1,4 +1,4 @@
-"""The webhooks that get the events of a bucket (`?notification`)."""
+"""S3 bucket notification configuration (`?notification`)."""
 
 from __future__ import annotations
 
@@ -71,12 +71,11 @@ class Notifications:
         return found
 
     async def get(self, store: S3Store, call: S3Call) -> Answer:
-        """Return the rules of a bucket."""
         notification = Notification.decode(read_configuration(call, NOTIFICATION))
         return xml_answer(_ROOT, map(_write_rule, notification.rules))
 
     async def put(self, store: S3Store, call: S3Call) -> Answer:
-        """Replace the rules of a bucket. A new webhook gets all changes after the answer."""
+        """Replace a bucket's rules. A new webhook receives all changes made after the response."""
         call.access.require("configure", call.bucket)
         root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
         if len(root) > RULES_MAX:
@@ -106,7 +105,7 @@ class Notifications:
     def meta_of_origin(self, call: S3Call, replaced: Version | None) -> dict[str, str]:
         if not call.known_bucket.properties.document(NOTIFICATION):
             return {}
-        # The feed sees only what is stored, and a webhook may ask for one kind of event.
+        # Store the operation in the metadata, since the feed cannot otherwise tell it from a PUT.
         meta = {MADE_BY: "Copy" if call.method == "PUT" else "Post"}
         return meta if replaced is None else {UPLOADED: name_upload(replaced), **meta}
 
@@ -121,7 +120,7 @@ def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
 
 
 def _refuse_expiries(rules: list[EventRule]) -> None:
-    """Refuse a rule that only asks for expiries, in a bucket that cannot tell them from deletes."""
+    """Reject expiration-only rules, since sibling buckets report expirations as deletes."""
     for rule in rules:
         if not any(rule.is_for(event) for event in EVENTS if event not in EXPIRIES.values()):
             raise invalid_argument(
@@ -150,7 +149,6 @@ def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
 
 
 def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
-    """Return the prefix and the suffix of a rule, as far as it has them."""
     found: dict[str, str] = {}
     for each in entry.findall("Filter/S3Key/FilterRule"):
         name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""

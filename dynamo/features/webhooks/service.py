@@ -1,4 +1,4 @@
-"""Sends changes to webhooks, as the events of S3."""
+"""Posts changes to webhooks as S3 event notifications."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem
 
 _OF_ALL_FILES = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
-"""Statuses that say more about the receiver than about the event."""
+"""HTTP statuses that indicate a problem with the receiver rather than with one event."""
 
 _OVERLOADED = frozenset((429, 503, 504))
 
 
 class Webhooks:
-    """The webhooks that this node knows. This is a `TargetKind`."""
+    """The `TargetKind` for webhooks."""
 
     kind: Kind = "webhook"
 
@@ -60,7 +60,7 @@ class Webhooks:
             elif not allowed.is_for(bucket):
                 yield replace(delivery, target=f"{delivery.target} (not allowed)")
             else:
-                # With another URL or token, a new sender takes over.
+                # The digest restarts the sender when the URL or token changes.
                 digest = blake2b(msgspec.json.encode(allowed.webhook), digest_size=8).hexdigest()
                 yield replace(delivery, rules=f"{digest} {delivery.rules}")
 
@@ -100,7 +100,7 @@ class WebhookClient:
             self._headers[b"Authorization"] = token if b" " in token else b"Bearer " + token
 
     async def post(self, body: bytes) -> int:
-        """Return the status of the answer to a request. Raise `DeliveryFailed` without one."""
+        """POST a body and return the status. Raise `DeliveryFailed` if there is no response."""
         headers, path = self._headers, self.client.url.path.encode()
         if secret := self.webhook.secret.encode():
             signature = hmac.digest(secret, body, "sha256").hex().encode()
@@ -129,10 +129,8 @@ class WebhookClient:
             self._give_tickets_later()
 
     def _make_way(self) -> None:
-        """Close idle connections while a request is stuck.
-
-        A receiver with one thread may serve one connection until it ends, and no other.
-        """
+        """Close idle connections while a request stalls: they may block a single-threaded
+        server."""
         self._watch = self._clock.callLater(self._limit.stuck_s, self._make_way)
         if self._limit.is_stuck(self._clock.seconds()):
             self.client.close_idle()
@@ -162,7 +160,7 @@ class WebhookClient:
             self._give_tickets_later()
 
     def _give_tickets_later(self) -> None:
-        """Go on at the end of the pause. A worker that stops can cancel all its tries before."""
+        """Admit waiting requests after any pause. Deferring lets a stopping worker cancel them."""
         if self._pause is not None and self._pause.active():
             self._pause.cancel()
         if self._waiting:
@@ -182,7 +180,7 @@ class WebhookSender:
         return self._writer.is_wanted(change)
 
     async def check(self) -> None:
-        """Do nothing, because a receiver could take any request for an event."""
+        """Do nothing, because a receiver could mistake a probe for an event."""
 
     async def send(self, changes: Sequence[Change]) -> None:
         body = self._writer.write(changes)

@@ -1,4 +1,4 @@
-"""The API for the webhooks that buckets may use. Only the admin names an address."""
+"""Admin-only REST routes for registering webhooks."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ WEBHOOK_NAME: Named = {"name": about(str, "The name of a webhook.")}
 
 
 class _NewWebhook(msgspec.Struct, forbid_unknown_fields=True):
-    """A receiver of events. If the webhook exists, a field that is left out stays as it is."""
+    """A webhook endpoint. When updating a webhook, omitted fields are unchanged."""
 
     url: Annotated[str, Meta(max_length=2000)]
 
     token: str | UnsetType = UNSET
-    """Sent in the header `Authorization`. "" stands for none."""
+    """The token sent in the `Authorization` header, or "" for none."""
 
     secret: str | UnsetType = UNSET
-    """The key with which each request is signed. "" stands for none."""
+    """The HMAC key that signs each request, or "" for none."""
 
     ca: str | UnsetType = UNSET
-    """The certificates to trust, in PEM. "" stands for those of the system."""
+    """CA certificates in PEM format, or "" for the system trust store."""
 
     records_per_request: Annotated[int, Meta(ge=1, le=1000)] | UnsetType = UNSET
     requests_at_once: Annotated[int, Meta(ge=1, le=256)] | UnsetType = UNSET
@@ -55,7 +55,7 @@ class _NewWebhook(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class WebhookJson(msgspec.Struct):
-    """A webhook, without what may be secret."""
+    """A webhook, without its secrets."""
 
     name: str
 
@@ -63,10 +63,10 @@ class WebhookJson(msgspec.Struct):
     """The URL without its path and query."""
 
     only_for: str | None
-    """The only bucket that may use it, "" if that is deleted. null if all may."""
+    """The only bucket that may use the webhook ("" if deleted), or null for all buckets."""
 
     configured: bool
-    """True if it stands in the settings of this node."""
+    """True if the webhook is defined in this node's configuration."""
 
 
 class _Webhooks(msgspec.Struct):
@@ -77,8 +77,6 @@ class _Webhooks(msgspec.Struct):
 
 @attrs.define(eq=False)
 class WebhooksApi:
-    """The routes below `/v1/webhooks`."""
-
     registry: WebhookRegistry
     coordinator: Coordinator
 
@@ -97,7 +95,7 @@ class WebhooksApi:
         "Changes", body=_NewWebhook, answers={200: WebhookJson}, errors=(NoSuchBucket, NotOffered)
     )
     async def post_webhook(self, request: Request) -> Answer:
-        """Allow a webhook under a name that follows from `url` and `only_for`."""
+        """Register a webhook with a name derived from `url` and `only_for`."""
         wanted = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
         return await self._store(name_target(wanted.url, wanted.only_for or ""), wanted)
 
@@ -110,7 +108,7 @@ class WebhooksApi:
         errors=(NoSuchBucket, NotOffered),
     )
     async def put_webhook(self, request: Request, name: str) -> Answer:
-        """Allow a webhook, or change one. Events that wait go to its new URL."""
+        """Register or update a webhook. Pending events go to the new URL."""
         wanted = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
         return await self._store(decode_path(name.encode()), wanted)
 
@@ -119,7 +117,7 @@ class WebhooksApi:
         "Changes", path=WEBHOOK_NAME, answers={204: Returned(text="The webhook was deleted.")}
     )
     async def delete_webhook(self, request: Request, name: str) -> Answer:
-        """Forget a webhook. The events of buckets that still name it wait."""
+        """Delete a webhook. Events of buckets that still reference it remain pending."""
         read_query(request, NO_PARAMETERS)
         await self.registry.remove(self._check_name(decode_path(name.encode())))
         return Answer(204, [])
@@ -152,7 +150,7 @@ class WebhooksApi:
 
 
 def _make_webhook(wanted: _NewWebhook, known: Webhook | None) -> Webhook:
-    """Return a new webhook, or `known` with the fields that the client has named."""
+    """Validate the request, and return a new webhook or an updated copy of `known`."""
     try:
         origin = parse_url(wanted.url).origin
     except ValueError as error:
@@ -174,5 +172,4 @@ def _make_webhook(wanted: _NewWebhook, known: Webhook | None) -> Webhook:
 
 
 def bad_webhook(detail: str) -> BadRequest:
-    """Return the error for a webhook or a rule that cannot be."""
     return BadRequest("bad_webhook", detail)

@@ -1,4 +1,4 @@
-"""The folder and the passphrase, which all subcommands of `dynamo backup` take."""
+"""The directory and passphrase arguments common to all `dynamo backup` subcommands."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ with_folder = click.argument(
 
 
 def ask_passphrase(is_new: bool) -> str:
-    """Return the passphrase. Refuse a trivial one for a new backup, where it can still change."""
+    """Read the passphrase. A weak one is rejected for a new backup, and otherwise warned about."""
     passphrase = _read_passphrase(is_new)
     is_trivial = len(passphrase) < PASSPHRASE_CHARS_MIN or len(set(passphrase)) < DISTINCT_CHARS_MIN
     if is_trivial and is_new:

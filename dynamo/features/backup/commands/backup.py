@@ -146,8 +146,9 @@ def check(session: Session, path: Path, as_json: bool) -> None:
 def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes: bool) -> None:
     """Delete expired snapshots and the leftovers of failed runs.
 
-    `dynamo backup make` prunes by itself. Use this if the disk is too full for that: it needs no
-    free space and no cluster. It asks first, and always keeps the newest complete snapshot.
+    `dynamo backup make` prunes automatically. Use this if the disk is too full for that: it needs
+    no free space and no cluster. It asks for confirmation, and always keeps the newest complete
+    snapshot.
     """
 
     def approve(plan: PrunePlan) -> bool:

@@ -41,7 +41,7 @@ from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
 from dynamo.text.timestamps import timestamp
 
 _NODE_FILES = ("chunks/label", "disks.json", "disk.json")
-"""Each of these identifies a data directory or a data disk of a node."""
+"""Files whose presence identifies a node's data directory or disk."""
 
 
 @click.command()
@@ -69,7 +69,7 @@ def make(
     with closing(ClusterLink(session)) as link:
         catalog = link.read_catalog()
         with open_to_write(path, ask_passphrase) as folder:
-            # One clock that is ahead must not expire snapshots.
+            # Use the earlier clock, so that one fast clock cannot expire snapshots.
             pruner = Pruner(folder, min(catalog.now_ms, int(session.timing.wall() * 1000)))
             job = _Job(
                 link, folder, catalog, pruner, keep and keep * 1000, compare, new_cluster, yes
@@ -105,7 +105,7 @@ def make(
 
 @attrs.define(eq=False)
 class _Job:
-    """The steps of one invocation."""
+    """One run of `dynamo backup make`."""
 
     link: ClusterLink
     folder: BackupFolder
@@ -117,7 +117,7 @@ class _Job:
     is_confirmed: bool
 
     unread: str = ""
-    """How many files and buckets the cluster could not provide, in words."""
+    """The formatted count of files and buckets that could not be read."""
 
     blocker: Failure | None = None
     """Why pruning needs the operator."""
@@ -189,7 +189,7 @@ class _Job:
             )
 
     def _collect_garbage(self) -> bool:
-        """Return True if that has freed space."""
+        """Delete unreferenced blobs. Return True if any space was freed."""
         try:
             self.pruner.collect_garbage()
         except Failure as failure:

@@ -88,7 +88,7 @@ def restore(
 
 
 def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
-    """Ask before anything changes. With `yes`, print the same texts as warnings."""
+    """Confirm risky effects before changing anything. With `yes`, only print warnings."""
 
     def ask(text: str) -> None:
         if run.options.is_dry_run:
@@ -132,9 +132,9 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
 
 
 def _look_back(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
-    """Name the snapshots that have files which the chosen one lacks. It may be from after a loss.
+    """Point out other snapshots with files that the chosen one lacks, as it may postdate a loss.
 
-    Return an error message if it has none of the files that the user asks for, and "" otherwise.
+    Return an error message if the chosen snapshot has none of the requested files, else "".
     """
     prefix, has_any, is_elsewhere = options.prefix, False, False
     saved = {each.bucket.name: each for each in snapshots.chosen.buckets}
@@ -207,7 +207,7 @@ def _find_misdated(
 def _choose_state(
     folder: BackupFolder, as_of: str | None, options: RestoreOptions, now: float
 ) -> BackupState:
-    """Return the snapshot to restore, and say which it is."""
+    """Select the snapshot to restore, and print which one it is."""
     times, bucket = require_snapshots(folder), options.bucket
     if as_of is not None:
         try:

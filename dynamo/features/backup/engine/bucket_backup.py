@@ -1,7 +1,7 @@
-"""Saves the files of one bucket, page by page.
+"""Backs up the files of one bucket, page by page.
 
-A page of the last snapshot is reused if the feed names no file in its range, and all its blobs
-exist. Any other range is listed, and only the contents that the backup lacks are read.
+A page of the previous snapshot is reused if the change feed reports nothing in its key range and
+all its blobs exist. Other ranges are listed, and only new content is downloaded.
 """
 
 from __future__ import annotations
@@ -33,21 +33,20 @@ from dynamo.features.backup.rules.snapshots import PageEntry, cut_pages, has_fil
 from dynamo.kernel.model.formats.versions import NULL
 
 Records = Mapping[str, SavedRecord]
-"""Records by their names."""
 
 
 class _Listed(NamedTuple):
-    """The records for a new page, which follow the name `after`."""
+    """The listed records for a new page, starting after the key `after`."""
 
     after: str
     records: list[SavedRecord]
     earlier: Records
-    """The records that the backup has in this range, with all their blobs."""
+    """The previous snapshot's records in this range whose blobs are all present."""
 
 
 @attrs.define(eq=False)
 class BucketSaver:
-    """The work of one run on one bucket."""
+    """Backs up one bucket incrementally."""
 
     link: ClusterLink
     folder: BackupFolder
@@ -57,14 +56,14 @@ class BucketSaver:
     """The indexes of the last snapshot."""
 
     changed: list[str] | None
-    """The sorted files that have changed since. With None, all are compared."""
+    """Sorted keys changed since the previous snapshot, or None to compare all files."""
 
     _indexes: list[StoredPiece] = attrs.field(factory=list)
     _pages: list[PageEntry] = attrs.field(factory=list)
-    """The pages behind those in `_indexes`."""
+    """Finished pages that are not yet in an index."""
 
     _waiting: dict[int, PageEntry | None] = attrs.field(factory=dict)
-    """Pages that were done before their turn, by number."""
+    """Pages that finished out of order, by page number."""
 
     _next: int = 0
     _lock: Lock = attrs.field(factory=Lock)
@@ -82,7 +81,7 @@ class BucketSaver:
         work_on(enumerate(self._plan()), lambda: work, THREADS)
 
     def write_indexes(self) -> tuple[StoredPiece, ...]:
-        """Return the indexes of the pages that are done, from the first one on."""
+        """Write and return the indexes for the contiguous run of finished pages."""
         with self._lock:
             last = [pages.write_index(self.folder, self._pages)] if self._pages else []
             return (*self._indexes, *last)
@@ -98,7 +97,8 @@ class BucketSaver:
                     self._pages = []
 
     def _plan(self) -> Iterator[PageEntry | _Listed]:
-        """Yield the pages that stay, and the records for the others. The last range has no end."""
+        """Yield each reusable page, or the listing that replaces it. The last range is
+        unbounded."""
         if not self.earlier:
             yield from self._list("", None, {})
         earlier = chain(pages.list_pages(self.folder, self.earlier), [None])
@@ -143,7 +143,7 @@ class BucketSaver:
             read = self._read([record for record in records if record.name not in done])
             done |= {record.name: record for record in read if record.versions}
             problems = {record.name: record.problem for record in read if record.problem}
-            # If a version is gone, its file may have got a newer one since the listing.
+            # If a version was deleted, a newer one may have been written since the listing.
             is_stale = any(not r.versions and r.version_id != NULL for r in read)
             if tries == TRIES or not (problems or is_stale):
                 break
@@ -160,7 +160,7 @@ class BucketSaver:
         return pages.write_page(self.folder, saved) if saved else None
 
     def _read(self, records: list[SavedRecord]) -> list[SavedRecord]:
-        """Return the present state of records, when their chunks are in the backup."""
+        """Read these records from the cluster, and save their chunks."""
         found: list[SavedRecord] = []
         for at in range(0, len(records), RECORDS_MAX):
             names = [(record.key, record.version_id) for record in records[at : at + RECORDS_MAX]]
@@ -184,7 +184,7 @@ class BucketSaver:
         return record
 
     def _save_chunks(self, record: SavedRecord, version: SavedVersion) -> None:
-        """Read the chunks that the backup lacks, each row of them by one request."""
+        """Download the chunks that the backup lacks, with one request per contiguous run."""
         start, coming = 0, set[StoredPiece]()
 
         def is_new(chunk: StoredPiece) -> bool:
@@ -204,7 +204,7 @@ class BucketSaver:
     def _save_row(
         self, record: SavedRecord, version: SavedVersion, row: list[StoredPiece], at: int, stop: int
     ) -> None:
-        """Read the chunks from the byte `at` on. If the answer breaks off, ask for the rest."""
+        """Download consecutive chunks from byte offset `at`, resuming truncated responses."""
         taken = 0
 
         def take(chunk: StoredPiece, data: bytes) -> None:
@@ -223,7 +223,7 @@ class BucketSaver:
 
 
 def _reuse(listed: SavedRecord, earlier: Records) -> SavedRecord | None:
-    """Return a listed record with the contents that the backup has, or None if it lacks one."""
+    """Attach already saved content to a listed record. Return None if any is missing."""
     before = earlier.get(listed.name)
     if before is None or listed.problem:
         return None

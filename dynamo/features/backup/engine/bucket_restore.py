@@ -1,8 +1,7 @@
 """Restores the files of one bucket, page by page.
 
-The range of each page is listed first, and only what the cluster lacks is sent. So an interrupted
-restore resumes where it stopped. The node decides again when it stores a file. Files that
-the cluster lists are verified, and those that it cannot read are sent too.
+Each page's key range is listed first, and only missing or unreadable files are sent, so an
+interrupted restore resumes where it stopped. The node checks again before storing each file.
 """
 
 from __future__ import annotations
@@ -45,10 +44,9 @@ _Listed = dict[str, tuple[SavedVersion, ...]]
 
 @attrs.define(eq=False)
 class BucketSender:
-    """The work of a restore on one bucket.
+    """Restores one bucket, and counts versions by `protocol.Outcome`.
 
-    It counts the versions by their `dynamo.features.backup.rules.protocol.Outcome`. Those that the
-    backup cannot give count as "damaged", and those that it never got as "gaps".
+    Versions that are unreadable in the backup count as "damaged", and those never saved as "gaps".
     """
 
     link: ClusterLink
@@ -56,10 +54,10 @@ class BucketSender:
     progress: BackupProgress
     saved: BucketState
     target: SavedBucket | None
-    """The bucket in the cluster. It is None if a dry run has found none."""
+    """The destination bucket, or None if it does not exist in a dry run."""
 
     original: SavedBucket | None
-    """The saved bucket in the cluster, if it exists and `target` is a copy of it."""
+    """When restoring under a new name, the original bucket if it still exists."""
 
     prefix: str
     overwrites: bool
@@ -67,7 +65,7 @@ class BucketSender:
     verifies: bool
 
     def send(self) -> None:
-        """Send all that the cluster lacks. Raises `Failure` if it can take nothing any more."""
+        """Upload the missing files. Raise `Failure` on an error that affects all files."""
         name = self.saved.bucket.name
         if self.saved.problem:
             self.progress.count("gaps", line=check.describe_gap(name, self.saved.problem))
@@ -144,7 +142,7 @@ class BucketSender:
         return found
 
     def _advise(self, record: SavedRecord, kind: str) -> str:
-        """Return which other snapshot has a record, as long as lines of this kind are printed."""
+        """Suggest another snapshot that has this record, unless such messages are suppressed."""
         if self.progress.counts[f"{kind} lines"] > NAMED_MAX:
             return ""
         return " " + self.snapshots.advise_on(self.saved.bucket.name, record.name)
@@ -155,7 +153,7 @@ class BucketSender:
     def _is_to_send(
         self, record: SavedRecord, held: tuple[SavedVersion, ...], is_unreadable: bool
     ) -> bool:
-        """Return True if the cluster is to get a record. Count it if not."""
+        """Return True if a record must be uploaded. Otherwise count its outcome."""
         if record.problem:
             name = name_record(self.saved.bucket.name, record)
             advice = "" if record.versions else self._advise(record, "gaps")
@@ -180,7 +178,7 @@ class BucketSender:
         self.progress.count(kind, len(record.versions), line)
 
     def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
-        """Have the cluster store records, and try again those that fail. Raises `PieceDamaged`."""
+        """Upload records, retrying failures. Raises `PieceDamaged`."""
         for tries in range(1, TRIES + 1):
             try:
                 outcomes = self._ask(records, repairs)
@@ -228,7 +226,7 @@ class BucketSender:
         return list(self.link.ask("files", request, list[RecordOutcome], contents, size))
 
     def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
-        """Send the whole segments of a content that the cluster lacks. Return their upload's id."""
+        """Upload a large file's missing full-size segments, and return the upload id."""
         if version.size < SEGMENT_BYTES:
             return ""
         assert self.target is not None
@@ -247,7 +245,7 @@ class BucketSender:
         return upload.id
 
     def _read(self, chunks: tuple[StoredPiece, ...], start: int, stop: int) -> Iterable[bytes]:
-        """Yield the bytes of a content from `start` up to `stop`."""
+        """Yield a byte range of a file from its chunks in the backup."""
         for chunk, end in zip(chunks, accumulate(chunk.size for chunk in chunks), strict=True):
             if (begin := end - chunk.size) >= stop:
                 return

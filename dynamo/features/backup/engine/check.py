@@ -1,4 +1,4 @@
-"""Verifies the blobs of a backup, and that each snapshot has all that it references."""
+"""Verifies a backup's blobs, and that every blob referenced by a snapshot exists."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DAMAGED_CONTENT = "Its content in the backup is damaged or missing."
 
 
 def read_pieces(folder: BackupFolder, progress: BackupProgress) -> None:
-    """Read all blobs. The folder remembers the damaged ones."""
+    """Read and verify all blobs, marking the damaged ones."""
 
     def read(found: tuple[str, int]) -> None:
         try:
@@ -33,7 +33,7 @@ def read_pieces(folder: BackupFolder, progress: BackupProgress) -> None:
 
 
 def require_intact(folder: BackupFolder, time_ms: int) -> None:
-    """Raise `Failure` unless a snapshot's lists are readable, and all its blobs are present."""
+    """Raise `Failure` unless a snapshot's file lists are readable and all its blobs exist."""
     for _, is_damage, text in find_faults(folder, [time_ms]):
         if is_damage:
             raise Failure(
@@ -43,9 +43,9 @@ def require_intact(folder: BackupFolder, time_ms: int) -> None:
 
 
 def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, bool, str]]:
-    """Yield each fault of these snapshots: its snapshot, True if it is a damage, and a sentence.
+    """Yield (snapshot time, is_damage, message) for each fault in these snapshots.
 
-    The other faults are what a run could not read from the cluster.
+    `is_damage` is False for data that could not be read from the cluster during the backup.
     """
     with closing(pages.NameSet()) as sound:
         for time_ms in times:
@@ -59,7 +59,7 @@ def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, b
 def _check_state(
     folder: BackupFolder, state: BackupState, sound: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
-    """`sound` has the pages without a fault, which most snapshots share."""
+    """Yield one snapshot's faults. `sound` caches verified pages, which snapshots often share."""
     for saved in state.buckets:
         name = saved.bucket.name
         if saved.problem:
@@ -92,16 +92,14 @@ def _check_page(
 
 
 def describe_gap(name: str, problem: str) -> str:
-    """Return the sentence for a file or a bucket that a run could not read."""
+    """Describe a file or bucket that could not be read during the backup."""
     return f"{name} is outdated or missing in the backup. {problem}"
 
 
 def describe_lost_index(bucket: str, file: str) -> str:
-    """Return the sentence for a damaged index."""
     return f"{bucket}: Many files are missing, because {file} is damaged or missing."
 
 
 def describe_lost_page(bucket: str, page: PageEntry) -> str:
-    """Return the sentence for a damaged page."""
     last = page.last.partition("\0")[0]
     return f"{bucket}: The list of {page.versions:,} files up to {last} is damaged or missing."

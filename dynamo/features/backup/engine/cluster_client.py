@@ -1,4 +1,4 @@
-"""The requests of `dynamo backup` to a cluster."""
+"""The HTTP client with which `dynamo backup` calls the cluster."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRec
 from dynamo.kernel.model.formats.last_backup import LastBackup
 
 THREADS = 4
-"""Requests at the same time."""
+"""Number of concurrent requests."""
 
 ANSWER_S = 60.0
-"""Longest time without a byte from a node. One request may wait for several quorums in turn."""
+"""Inactivity timeout. One request may wait for several quorums in sequence."""
 
 TRIES = 4
-"""Times that a file is tried before it counts as failed."""
+"""Attempts per file before it counts as failed."""
 
 PAUSE_S = 0.25
-"""Time before the second try. It doubles with each further one."""
+"""Initial delay of the exponential backoff."""
 
 _PATH = "/v1/backup/"
 
 
 class ClusterLink:
-    """Connections to a cluster. Several threads may use them."""
+    """A thread-safe pool of connections to a cluster."""
 
     def __init__(self, session: Session) -> None:
         self._session, self.timing = session, session.timing
@@ -52,16 +52,15 @@ class ClusterLink:
             self._idle.append(client)
 
     def close(self) -> None:
-        """Close the connections."""
         for client in self._idle:
             client.close()
 
     def pause(self, tries: int) -> None:
-        """Wait after so many tries have failed."""
+        """Back off after `tries` failed attempts."""
         self.timing.sleep(backoff(tries - 1, PAUSE_S))
 
     def read_catalog(self) -> Catalog:
-        """Return all of the cluster but its files."""
+        """Fetch the cluster's buckets, access keys and permissions."""
         with self._client() as client:
             answer = client.ask("GET", _PATH + "catalog", accept=(404,))
         if answer.status == 404:
@@ -83,7 +82,7 @@ class ClusterLink:
         contents: Callable[[], Iterable[bytes]] = tuple,
         size: int = 0,
     ) -> Any:
-        """Return the answer, which has the type `kind`. `contents` has `size` bytes to send too."""
+        """Send a request followed by `size` bytes of `contents`. Decode the response as `kind`."""
         with self._client() as client:
             answer = _post(client, route, request, read_all, contents, size)
             if answer.status != 200:
@@ -93,7 +92,7 @@ class ClusterLink:
     def list_records(
         self, bucket: SavedBucket, after: str, until: str | None
     ) -> Iterator[SavedRecord]:
-        """Yield the records whose names are above `after`, up to and with `until`."""
+        """Yield the records in the key range (`after`, `until`]."""
         start: str | None = after
         while start is not None:
             wanted = protocol.ListingWanted(bucket.name, bucket.id, start, until)
@@ -120,7 +119,7 @@ class ClusterLink:
         chunks: Iterable[StoredPiece],
         take: Callable[[StoredPiece, bytes], None],
     ) -> None:
-        """Give `take` the bytes of each chunk in a range, until the answer ends or breaks off."""
+        """Download a range, and pass each chunk to `take`. Stop early if it is truncated."""
 
         def read(response: HTTPResponse) -> NodeAnswer | None:
             if response.status != 200:
@@ -131,7 +130,7 @@ class ClusterLink:
                         raise HTTPException
                     take(chunk, data)
             except (OSError, HTTPException):
-                # The next request asks only for the rest, and learns why.
+                # The caller requests the remainder, which reveals any persistent error.
                 client.close()
             return None
 

@@ -21,15 +21,15 @@ from dynamo.features.backup.rules.restoring import RESTORING
 from dynamo.features.backup.rules.snapshots import DAY_MS, KEEP_MS, BackupState, BucketState
 
 FEED_VERSIONS = 2000
-"""Versions from which a bucket's feed is read. A smaller bucket is compared in a moment, and its
-nodes then need to keep no log."""
+"""Minimum bucket size, in versions, for using the change feed. Smaller buckets are quick to compare
+in full, which spares the nodes a change log."""
 
 CHANGES_SHARE, CHANGES_MAX = 0.02, 100_000
-"""The share of a bucket's files that are read from its feed, and their most. With more changes,
-nearly all pages have one, and it is quicker to compare them all."""
+"""Limits on changes read from the feed, as a fraction of the bucket and as a count. Beyond them
+nearly every page has changed, and a full comparison is faster."""
 
 COMPARE_MS = 7 * DAY_MS
-"""Time after which all files of a bucket are compared, whatever its feed says."""
+"""Interval between full comparisons of a bucket, regardless of the change feed."""
 
 NOTE_S = 20.0
 """Seconds between two checkpoints."""
@@ -49,7 +49,7 @@ class BackupRun:
     """The new snapshot, without its buckets."""
 
     _buckets: dict[str, BucketState] = attrs.field(factory=dict, init=False)
-    """The buckets as far as they are saved, by this run or by the one before."""
+    """Each bucket's latest saved state, from this run or the previous one."""
 
     _saver: BucketSaver | None = attrs.field(default=None, init=False)
     _noted_at: float = attrs.field(default=0.0, init=False)
@@ -64,7 +64,7 @@ class BackupRun:
         try:
             for bucket in self.catalog.buckets:
                 self._save(bucket)
-            # The cluster may have made a key for its first encrypted file meanwhile.
+            # The cluster may have created its first encryption key during the backup.
             self._add_sealing_keys(self.link.read_catalog())
         except BaseException:
             with suppress(Failure):
@@ -96,7 +96,7 @@ class BackupRun:
         self._state = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
         self._noted_at = timing.now()
         if base is not None:
-            self._add_sealing_keys(base.catalog)  # A file that cannot be read keeps its old copy.
+            self._add_sealing_keys(base.catalog)  # Unreadable files keep their old encrypted copy.
 
     def _add_sealing_keys(self, other: Catalog) -> None:
         own = self._state.catalog
@@ -104,7 +104,7 @@ class BackupRun:
         self._state = replace(self._state, catalog=replace(own, sealing_keys=keys))
 
     def _save(self, bucket: SavedBucket) -> None:
-        """Save a bucket. If that fails, it keeps what the backup has of it."""
+        """Back up a bucket. On failure, keep its previously saved data."""
         self.progress.begin(bucket.name)
         base = self._buckets.get(bucket.name)
         if base is None or base.bucket.created_ms != bucket.created_ms:
@@ -147,7 +147,7 @@ class BackupRun:
             self._buckets[name] = saved
 
     def _read_feed(self, bucket: SavedBucket, base: BucketState) -> tuple[str, list[str] | None]:
-        """Return the present position, and the files that have changed, or None if not known."""
+        """Return the current feed position, and the changed keys or None if they are unknown."""
         if bucket.versions < FEED_VERSIONS:
             return "", None
 
@@ -157,7 +157,7 @@ class BackupRun:
             return page
 
         is_due = self.compares_all or self._state.time_ms > base.compared_ms + COMPARE_MS
-        # With other properties, a read may show other versions of a file that has not changed.
+        # Changed bucket properties can expose different versions without a feed event.
         is_same = (base.bucket.id, base.bucket.properties) == (bucket.id, bucket.properties)
         position, changed = base.position if is_same and not is_due else "", list[str]()
         with suppress(Failure):
@@ -172,14 +172,14 @@ class BackupRun:
         return "", None
 
     def _so_far(self, base: BucketState) -> BucketState:
-        """Return the bucket at work: the pages that are done, and then those that it had."""
+        """Return the current bucket's partial state: finished pages, then the previous ones."""
         done = () if self._saver is None else self._saver.write_indexes()
         if not done or self._saver is None:
             return base
         return BucketState(self._saver.bucket, tuple(dict.fromkeys((*done, *base.indexes))))
 
     def _note_progress(self, after_s: float = 0.0) -> None:
-        """Store how far this run has come, so that the next one need not read it again."""
+        """Write a checkpoint, unless the last one is less than `after_s` old."""
         with self._noting:
             if self.link.timing.now() < self._noted_at + after_s:
                 return

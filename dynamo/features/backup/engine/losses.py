@@ -13,7 +13,7 @@ from dynamo.text.phrases import spoken_count
 
 
 def describe_losses(folder: BackupFolder, old: BackupState, new: BackupState) -> Iterator[str]:
-    """Yield a phrase for each such bucket. Names are compared, so new files hide no loss."""
+    """Describe each bucket that lost most of its data. New files do not offset deleted ones."""
     present = {each.bucket.name: each for each in new.buckets}
     for before in old.buckets:
         name, totals = before.bucket.name, pages.add_up(folder, [before])

@@ -1,4 +1,4 @@
-"""The lists in a backup: indexes and pages (`dynamo.features.backup.rules.snapshots`)."""
+"""Reads and writes a snapshot's file lists: indexes and pages (see `rules.snapshots`)."""
 
 from __future__ import annotations
 
@@ -27,27 +27,24 @@ _records = msgspec.msgpack.Decoder(list[SavedRecord])
 
 
 class SavedTotals(NamedTuple):
-    """The sums over pages."""
-
     versions: int = 0
     size: int = 0
     gaps: int = 0
 
 
 def read_index(folder: BackupFolder, index: StoredPiece) -> list[PageEntry]:
-    """Return the pages in an index. Like all that reads here, it raises `PieceDamaged`."""
+    """Return the pages in an index. Raises `PieceDamaged`, like all readers in this module."""
     return _index.decode(folder.get(index))
 
 
 def write_index(folder: BackupFolder, pages: list[PageEntry]) -> StoredPiece:
-    """Store an index."""
     return folder.put(msgspec.msgpack.encode(pages))
 
 
 def list_pages(
     folder: BackupFolder, indexes: Iterable[StoredPiece]
 ) -> Iterator[tuple[str, PageEntry]]:
-    """Yield the pages of a bucket, each with the name above which its records count."""
+    """Yield a bucket's pages, each with the exclusive lower bound of its key range."""
     after = ""
     for index in indexes:
         for page in read_index(folder, index):
@@ -59,7 +56,7 @@ def list_pages(
 def split_indexes(
     folder: BackupFolder, indexes: Iterable[StoredPiece]
 ) -> tuple[tuple[StoredPiece, ...], list[str]]:
-    """Return the indexes that are sound, and the files of the others."""
+    """Return the intact indexes, and the paths of the damaged ones."""
     sound, damaged = [], []
     for index in indexes:
         try:
@@ -71,7 +68,7 @@ def split_indexes(
 
 
 def add_up(folder: BackupFolder, buckets: Iterable[BucketState]) -> SavedTotals:
-    """Return how much these buckets have, as far as their indexes are sound."""
+    """Sum up the versions, bytes and gaps of these buckets, skipping damaged indexes."""
     versions = size = gaps = 0
     for bucket in buckets:
         for _, page in list_pages(folder, split_indexes(folder, bucket.indexes)[0]):
@@ -88,7 +85,7 @@ def is_complete(folder: BackupFolder, snapshot: BackupState) -> bool:
 
 
 def read_needs(folder: BackupFolder, page: PageEntry) -> list[StoredPiece]:
-    """Return the blobs that have the contents of a page."""
+    """Return the content blobs that a page references."""
     return _page.decode(folder.get(page.piece)).needs
 
 
@@ -99,7 +96,7 @@ def read_page(folder: BackupFolder, page: PageEntry, after: str) -> list[SavedRe
 
 
 def write_page(folder: BackupFolder, records: list[SavedRecord]) -> PageEntry:
-    """Store records. The bodies that they bring go into a new bundle."""
+    """Write a page of records, packing their inline content into one new blob."""
     if bodies := [version.body for each in records for version in each.versions if version.body]:
         records = list(_bundled(records, folder.put(b"".join(bodies))))
     stored = StoredPage(pieces_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
@@ -124,7 +121,7 @@ def _bundled(records: list[SavedRecord], bundle: StoredPiece) -> Iterator[SavedR
 
 
 class NameSet:
-    """The names of blobs, in a temporary file. There may be more than fit into memory."""
+    """A set of blob names in a temporary database, since it may not fit in memory."""
 
     def __init__(self) -> None:
         self._db = sqlite3.connect("")
@@ -145,5 +142,4 @@ class NameSet:
             raise Failure(text) from None
 
     def close(self) -> None:
-        """Delete the file."""
         self._db.close()

@@ -1,4 +1,4 @@
-"""The bar of `dynamo backup`, and its lines about single files."""
+"""The progress bar and per-file messages of `dynamo backup`."""
 
 from __future__ import annotations
 
@@ -14,33 +14,32 @@ from dynamo.text.phrases import moment, names, printable, spoken_count, spoken_s
 from dynamo.text.timestamps import timestamp
 
 NAMED_MAX = 100
-"""Files that are named for the same reason."""
+"""Maximum messages printed per category."""
 
 
 class BackupProgress:
-    """Counts what is done. Several threads may use it."""
+    """Thread-safe progress counters."""
 
     def __init__(self, bar: Bar) -> None:
         self._bar, self._lock = bar, Lock()
         self.counts = Counter[str]()
 
     def begin(self, text: str) -> None:
-        """Show what is going on."""
+        """Set the progress bar's label."""
         with self._lock:
             self._bar.show(text)
 
     def expect(self, size: int) -> None:
-        """Begin to count bytes, of which there will be about so many."""
+        """Reset the progress bar with an estimated total in bytes."""
         self._bar.done, self._bar.total = 0, size
 
     def advance(self, size: int) -> None:
-        """Count bytes as done."""
         with self._lock:
             done = self._bar.done + size
             self._bar.show(done=done, total=max(done, self._bar.total or 0))
 
     def count(self, kind: str, number: int = 1, line: str = "") -> None:
-        """Count things of a kind, and print the line for the first ones."""
+        """Increment a counter, and print `line` unless `NAMED_MAX` is exceeded."""
         with self._lock:
             self.counts[kind] += number
             self.counts[f"{kind} lines"] += bool(line)
@@ -64,26 +63,25 @@ class Warnings:
 
 
 def say(text: str) -> None:
-    """Print a sentence that may have names from anybody."""
+    """Print untrusted text to stderr, escaping control characters."""
     click.echo(printable(text), err=True)
 
 
 def name_record(bucket: str, record: SavedRecord) -> str:
-    """Return the name of a file for a sentence."""
     version = "" if record.version_id == NULL else f" (version {record.version_id})"
     return f"{bucket}/{record.key}{version}"
 
 
 def name_time(time_ms: int, now: float) -> str:
-    """Return the time of a snapshot as `--as-of` takes it."""
+    """Format a snapshot time in a form that `--as-of` accepts."""
     return moment(timestamp(time_ms), now, with_seconds=True)
 
 
 def name_counts(counts: Counter[str], **nouns: str) -> str:
-    """Return the counts of some kinds in words, such as "2 files and 1 bucket", or ""."""
+    """Format nonzero counters, as in "2 files and 1 bucket"."""
     return names([spoken_count(counts[kind], noun) for kind, noun in nouns.items() if counts[kind]])
 
 
 def name_amount(versions: int, size: int) -> str:
-    """Return how much a bucket or a backup has. Each version and sibling counts as a file."""
+    """Format a file count and size. Each version and sibling counts as a file."""
     return f"{spoken_count(versions, 'file')}, {spoken_size(size)}"

@@ -25,11 +25,11 @@ from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
 
 
 class PrunePlan(NamedTuple):
-    """What pruning would delete, in words."""
+    """A description of what pruning would delete."""
 
     summary: str
     concern: str
-    """Why that is much more than a regular run deletes, or ""."""
+    """Why this deletes unusually much, or ""."""
 
 
 @attrs.define(eq=False)
@@ -78,7 +78,7 @@ class Pruner:
                 self._sweep(expired, references)
 
     def _list_all(self) -> list[int]:
-        """Return all snapshots. A missing one may come back, so its blobs are not garbage."""
+        """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""
         times = self.folder.list_states()
         if missing := self.folder.list_missing(times):
             raise Failure(

@@ -49,36 +49,35 @@ _OF_EMPTY = {
     WRITERS,
     READERS,
 }
-"""The names that a folder without a backup may have."""
+"""Directory entries that are ignored when checking that a new backup directory is empty."""
 
 AskPassphrase = Callable[[bool], str]
 """Returns the passphrase. Its argument is True for a new backup."""
 
 
 class PieceDamaged(Exception):
-    """A file of a backup that is missing, or is not as it was written. The text has its name."""
+    """A backup file is missing or corrupt. The message is its path."""
 
 
 class BackupFolder:
-    """An open backup. Several threads may use it."""
+    """An open backup repository. It is thread-safe."""
 
     def __init__(self, path: Path, keys: cipher.BackupCipher) -> None:
         self.path, self._cipher = path, keys
         self.added = 0
-        """The bytes of the blobs that were written."""
+        """Bytes of new blobs written."""
 
         self.damaged = set(_list(path / DAMAGED))
         """The names of the blobs that were found damaged."""
 
     def file_of(self, piece: StoredPiece) -> str:
-        """Return the name of a blob's file."""
         return self._cipher.name(piece.digest)
 
     def _place(self, name: str) -> str:
         return f"{self.path}/{PIECES}/{name[:2]}/{name}"
 
     def has(self, piece: StoredPiece) -> bool:
-        """Return True if a blob is there in its whole length, and is not known to be damaged."""
+        """Return True if a blob exists, has the right size, and is not marked as damaged."""
         name = self.file_of(piece)
         try:
             size = os.stat(self._place(name)).st_size
@@ -87,7 +86,7 @@ class BackupFolder:
         return size == piece.size + cipher.SEAL_BYTES and name not in self.damaged
 
     def put(self, data: bytes) -> StoredPiece:
-        """Store a blob, unless it is there."""
+        """Store a blob, unless it already exists."""
         piece = StoredPiece(blake3(data).digest(), len(data))
         if not self.has(piece):
             name = self.file_of(piece)
@@ -101,7 +100,7 @@ class BackupFolder:
         return self.read_piece(self.file_of(piece))
 
     def read_piece(self, name: str) -> bytes:
-        """Return the content of the blob in a file, and remember if it is damaged."""
+        """Read and verify a blob by file name, and update its damage marker."""
         data = self._cipher.open(_read(Path(self._place(name))), name)
         if data is not None and self._cipher.name(blake3(data).digest()) != name:
             data = None
@@ -111,11 +110,11 @@ class BackupFolder:
         return data
 
     def _mark(self, name: str, *, is_damaged: bool) -> None:
-        """Note if the next backup has to rewrite a blob. The blob itself stays."""
+        """Set or clear the marker that makes the next backup rewrite a blob."""
         if is_damaged == (name in self.damaged):
             return
         mark = self.path / DAMAGED / name
-        with suppress(OSError):  # The folder may be mounted for reading only.
+        with suppress(OSError):  # The backup may be mounted read-only.
             if is_damaged:
                 self.damaged.add(name)
                 mark.parent.mkdir(exist_ok=True)
@@ -125,7 +124,7 @@ class BackupFolder:
                 mark.unlink()
 
     def list_pieces(self) -> Iterator[tuple[str, int]]:
-        """Yield the name and the size of each file of a blob."""
+        """Yield the file name and size of every blob."""
         for first in range(256):
             for name in _list(self.path / PIECES / f"{first:02x}"):
                 if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{first:02x}"):
@@ -184,12 +183,12 @@ class BackupFolder:
         return msgspec.msgpack.decode(data, type=BackupState)
 
     def write_state(self, state: BackupState, *, is_finished: bool) -> None:
-        """Store the result of a run, or a checkpoint."""
+        """Durably write a finished snapshot or a checkpoint."""
         name = f"{STATES}/{name_state(state.time_ms)}" if is_finished else UNFINISHED
         state = msgspec.structs.replace(state, is_checkpoint=not is_finished)
         sealed = self._cipher.seal(msgspec.msgpack.encode(state), "state")
         with _writing(self.path):
-            # A run that was killed may have left blobs whose names are not on the disk yet.
+            # A killed run may have left blobs whose directory entries are not yet synced.
             for first in _list(self.path / PIECES):
                 if re.fullmatch("[0-9a-f]{2}", first):
                     _sync(self.path / PIECES / first)
@@ -243,9 +242,9 @@ class BackupFolder:
 
 @contextmanager
 def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
-    """Yield a backup, from which nothing is deleted meanwhile."""
+    """Open a backup with a shared lock that blocks pruning."""
     keys = _unlock(path, ask)
-    # A copy of the folder may lack this file, and its disk may take no writes.
+    # A copy of the backup may lack the lock file and be read-only.
     with open(
         path / READERS if (path / READERS).exists() else path / min(_read_headers(path))
     ) as lock:
@@ -256,7 +255,7 @@ def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
 
 @contextmanager
 def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
-    """Yield a backup that nobody else writes meanwhile. Begin one in an empty or a new folder."""
+    """Open a backup as its only writer, initializing it if the directory is new or empty."""
     if not _has_header(path):
         _require_new_place(path)
     with _as_only_writer(path):
@@ -267,7 +266,7 @@ def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
 
 @contextmanager
 def open_to_prune(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
-    """Yield an existing backup that nobody else writes meanwhile. This needs no free space."""
+    """Open an existing backup as its only writer, without needing free space."""
     keys = _unlock(path, ask)
     with _as_only_writer(path):
         yield BackupFolder(path, keys)
@@ -292,7 +291,7 @@ def _as_only_writer(path: Path) -> Iterator[None]:
 
 
 def _require_new_place(path: Path) -> None:
-    """Raise `Failure` unless a new backup may begin in a folder."""
+    """Raise `Failure` unless the directory is suitable for a new backup."""
     whole = path.resolve()
     if not whole.parent.is_dir():
         raise Failure(
@@ -324,7 +323,7 @@ def _list_mount_points(table: Path) -> set[str]:
 
 
 def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
-    """Return the keys of a backup, when it has its folders and both copies of its header."""
+    """Unlock or initialize a backup, creating any missing directories and header copies."""
     sound = _read_headers(path)
     if _has_header(path):
         keys, header = _unlock(path, ask), _read(path / min(sound, default=""))
@@ -345,7 +344,7 @@ def _has_header(path: Path) -> bool:
 
 
 def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
-    """Return the copies of the header that are sound, by name."""
+    """Return the intact copies of the header, by file name."""
     found, newer = {}, None
     for name in HEADERS:
         try:
@@ -395,7 +394,7 @@ def _list_times(folder: Path) -> list[int]:
 
 
 def _read(file: Path) -> bytes:
-    """Return the content of a file, or nothing if it is missing or the disk cannot read it."""
+    """Return a file's content, or b"" if it is missing or has an I/O error."""
     try:
         return file.read_bytes()
     except PermissionError:
@@ -424,7 +423,7 @@ def _try_lock(handle: int) -> bool:
 
 @contextmanager
 def _writing(root: Path) -> Iterator[None]:
-    """Turn an error of the disk into a `Failure` that ends the run."""
+    """Convert an `OSError` to a `Failure` that aborts the run."""
     try:
         yield
     except OSError as error:

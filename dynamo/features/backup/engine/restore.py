@@ -41,10 +41,8 @@ _OBSTACLES = {
 
 @attrs.frozen(kw_only=True)
 class RestoreOptions:
-    """The choices of the user."""
-
     bucket: str = ""
-    """The only bucket to restore. With "", all are, and the access keys too."""
+    """The bucket to restore, or "" for all buckets and access keys."""
 
     prefix: str = ""
     new_name: str = ""
@@ -96,7 +94,7 @@ class RestoreRun:
         return sorted({key for saved in new for key in self.access.list_heirs(saved.bucket)})
 
     def count_overwritten(self) -> int:
-        """Name the files that `--overwrite` would replace, and return their number."""
+        """Print the files that `--overwrite` would replace, and return their number."""
         with Bar(self.link.timing, in_bytes=True) as bar:
             self.progress = BackupProgress(bar)
             for saved, wanted in self._choose():
@@ -108,9 +106,9 @@ class RestoreRun:
         return self.progress.counts["overwritten"]
 
     def run(self, replaced: Sequence[str]) -> Counter[str]:
-        """Restore everything, and return the counts of `BucketSender` and `AccessRestore`.
+        """Run the restore and return its counters. Raises `Failure`.
 
-        `replaced` are the empty namesakes. Raises `Failure`.
+        `replaced` lists existing empty buckets to replace with saved ones of the same name.
         """
         chosen, folder = self._choose(), self.snapshots.folder
         with Bar(self.link.timing, in_bytes=True) as bar:
@@ -224,7 +222,7 @@ class RestoreRun:
 
 
 def _require_fit(wanted: SavedBucket, there: SavedBucket) -> None:
-    """Raise `Failure` unless the files of a saved bucket may go into one that exists."""
+    """Raise `Failure` unless a saved bucket can be restored into this existing bucket."""
     advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
     if there.created_ms != wanted.created_ms:
         raise Failure(f"The cluster has another bucket of this name, with files. {advice}")

@@ -53,7 +53,7 @@ _KEY_FIELDS = {
 
 
 def warn(text: str) -> None:
-    """Print a warning that may have names from anybody."""
+    """Print a warning, escaping control characters in untrusted names."""
     session.warn(printable(text))
 
 
@@ -98,7 +98,7 @@ class AccessRestore:
         return is_open and self._history.chosen.permissions.requires_keys
 
     def find_newer_copy(self) -> int | None:
-        """Return the time of a snapshot that an earlier restore saw, and that this folder lacks."""
+        """Return the time of a newer snapshot that an earlier restore saw but this backup lacks."""
         sources = self._cluster.permissions.sources
         time_ms = max((sources.get(birth, 0) for birth in self._history.births), default=0)
         return time_ms if time_ms > self._history.until_ms else None
@@ -117,9 +117,9 @@ class AccessRestore:
         ]
 
     def restore_keys(self) -> None:
-        """Restore all that belongs to no bucket. Raises `Failure`.
+        """Restore access keys and other cluster-wide entries. Raises `Failure`.
 
-        Revocations come first, so that an interrupted restore has not widened access either.
+        Revocations come first, so that even an interrupted restore never widens access.
         """
         if not self._is_dry_run:
             for key in self._history.sealing_keys:
@@ -169,7 +169,7 @@ class AccessRestore:
             warn(f"The key {key_id} differs from the snapshot in its {changed}, changed since.")
 
     def _compare_keys(self, first: EntryState, second: EntryState) -> str:
-        """Return the words for what differs between two states of a key."""
+        """List the fields that differ between two states of an access key."""
         old, new = decode_key(first.content), decode_key(second.content)
         found = [word for f, word in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
         return names(["secret"] * (self._secret_of(first) != self._secret_of(second)) + found)
@@ -330,7 +330,7 @@ class AccessRestore:
     def restore_bucket(
         self, saved: SavedBucket, target: SavedBucket, wanted: Settings, origin: AccessOrigin
     ) -> None:
-        """Give a bucket its access settings and its grants. Raises `Failure` and `PolicyError`."""
+        """Restore a bucket's access settings and grants. Raises `Failure` and `PolicyError`."""
         name, present = target.name, settings.settings_of(target)
         is_copy, held = name != saved.name, self._cluster.buckets.get(target.id)
         change: AccessChange | None = AccessChange(wanted, wanted, origin)

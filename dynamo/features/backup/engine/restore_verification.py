@@ -9,13 +9,13 @@ from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted, Re
 from dynamo.features.backup.rules.restoring import is_same_version
 
 RANGE_BYTES = 16 * 1024 * 1024
-"""Bytes that one request makes the cluster read."""
+"""Bytes verified per request."""
 
 
 def find_unreadable(
     link: ClusterLink, bucket: SavedBucket, records: list[SavedRecord]
 ) -> dict[str, list[int]]:
-    """Return the numbers of the unreadable versions, by the name of their record."""
+    """Return the indexes of the unreadable versions, by record key."""
     found = {}
     for at in range(0, len(records), RECORDS_MAX):
         batch = records[at : at + RECORDS_MAX]

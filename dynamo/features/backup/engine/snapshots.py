@@ -1,4 +1,4 @@
-"""Looks things up in the snapshots that a restore did not choose."""
+"""Searches the snapshots other than the one being restored."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _COMPARED_MAX = 1_000_000
 
 
 class Snapshots:
-    """All snapshots of a backup, seen from the chosen one."""
+    """The snapshot being restored, with lookups in all other snapshots."""
 
     def __init__(self, folder: BackupFolder, chosen: BackupState, now: float) -> None:
         self.folder, self.chosen, self._now = folder, chosen, now
@@ -37,7 +37,7 @@ class Snapshots:
         self.unreadable: list[int] = []
         """The times of the later snapshots that are damaged."""
         self._buckets = defaultdict[str, dict[int, tuple[int, Indexes]]](dict)
-        """The creation time and the indexes of the buckets in the others, by name and time."""
+        """Creation time and indexes of each bucket, by bucket name and snapshot time."""
         self._read_page = lru_cache(_CACHED_PAGES)(partial(pages.read_page, folder))
         times = folder.list_states()
         for time_ms in times:
@@ -62,13 +62,13 @@ class Snapshots:
             self._buckets[each.bucket.name][time_ms] = each.bucket.created_ms, each.indexes
 
     def name(self, time_ms: int) -> str:
-        """Return the time of a snapshot as `--as-of` takes it."""
+        """Format a snapshot time in a form that `--as-of` accepts."""
         return name_time(time_ms, self._now)
 
     def _list_pages(
         self, indexes: Indexes, first: str, last: str
     ) -> Iterator[tuple[str, PageEntry]]:
-        """Yield the pages that may have names from `first` to those that begin with `last`."""
+        """Yield the pages that overlap the range from the key `first` through the prefix `last`."""
         sound = pages.split_indexes(self.folder, indexes)[0]
         for after, page in pages.list_pages(self.folder, sound):
             if after[: len(last)] > last:
@@ -85,7 +85,7 @@ class Snapshots:
     def find_later_versions(
         self, bucket: SavedBucket, records: Sequence[SavedRecord]
     ) -> dict[str, list[SavedVersion]]:
-        """Return the last later state of each content of these sorted records, by record name."""
+        """For these sorted records, return the latest metadata of each ETag in later snapshots."""
         found = {record.name: dict[str, SavedVersion]() for record in records}
         for time_ms, (created_ms, indexes) in self._buckets[bucket.name].items():
             if time_ms < self.chosen.time_ms or created_ms != bucket.created_ms:
@@ -135,9 +135,10 @@ class Snapshots:
         return next((at for at, indexes in others if self.has_files(indexes, prefix)), None)
 
     def find_lost(self, saved: BucketState, prefix: str, share: float) -> tuple[int, int] | None:
-        """Find the last earlier snapshot of whose files the chosen one lacks more than a share.
+        """Find the latest earlier snapshot that has lost more than the fraction `share` of its
+        files.
 
-        Return its time and the number of these files. The search ends after `_COMPARED_MAX` files.
+        Return its time and the number of lost files. The search stops after `_COMPARED_MAX` files.
         """
         compared, seen = 0, {saved.indexes}
         for time_ms, (_, indexes) in reversed(self._buckets[saved.bucket.name].items()):

@@ -26,12 +26,12 @@ class GrantScope(NamedTuple):
 
 @attrs.frozen
 class GrantPlan:
-    """The decision about a grant in which the cluster and the backup differ."""
+    """The planned action for a grant that differs between the cluster and the backup."""
 
     right: Right
     outcome: Literal["added", "removed", "recorded", "revoked", "absent", "conflict"]
-    """With "recorded", the cluster only learns stamps. The last three say why a saved grant is left
-    out: it is revoked, or its key has this `KeyStatus`."""
+    """"recorded" only updates timestamps. "revoked", "absent" and "conflict" explain why a saved
+    grant is skipped (see `KeyStatus`)."""
 
     change: EntryChange | None = None
 
@@ -64,7 +64,7 @@ class GrantPlanner:
         is_held = held is not None and not held.is_deleted
         is_withdrawn = held is not None and held.is_deleted and held.is_local
         is_valid = saved is not None and saved.made > revoked and not is_withdrawn
-        # The bootstrap grant comes from a configuration, so it is no decision after a revocation.
+        # The bootstrap grant is created automatically, so it does not override a revocation.
         is_configured = key.is_adopted and (target.name, right.right) == ("", "owner")
         is_outdated = held is not None and (held.made <= revoked or is_configured)
         is_news = revoked > self.cluster.revoked[target.name][name]
@@ -98,5 +98,5 @@ class GrantPlanner:
 
 
 def tombstone(entry: EntryState, stamp: int) -> EntryState:
-    """Return an entry that was revoked with this stamp."""
+    """Return the entry as revoked at this timestamp."""
     return replace(entry, is_deleted=True, stamp=stamp, revoked=stamp)

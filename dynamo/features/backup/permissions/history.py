@@ -40,9 +40,9 @@ class PermissionIndex:
         self.catalog = catalog
         self.permissions = catalog.permissions or _infer_permissions(catalog)
         self.entries = defaultdict[bytes, dict[str, EntryState]](dict)
-        """By bucket id and name."""
+        """Entries by bucket id and name."""
         self.revoked = defaultdict[str, Counter[str]](Counter)
-        """The stamps of the last revocations, by bucket name and entry name."""
+        """Latest revocation timestamps, by bucket name and entry name."""
         self.buckets = {bucket.id: bucket for bucket in self.permissions.buckets}
         for entry in self.permissions.entries:
             births = entry.births or catalog.births
@@ -51,7 +51,7 @@ class PermissionIndex:
                 self.revoked[entry.bucket][entry.name] = entry.revoked
 
     def is_of(self, births: tuple[int, ...]) -> bool:
-        """Return True if this describes the cluster with these birth numbers."""
+        """Return True if this index belongs to the cluster with these lineage ids."""
         return not set(self.catalog.births).isdisjoint(births)
 
     def live_entries(self) -> Iterator[EntryState]:
@@ -61,7 +61,7 @@ class PermissionIndex:
 
 
 def _infer_permissions(catalog: Catalog) -> Permissions:
-    """Describe a catalog of release 0.4, which has no stamps. Its own time stands in for them."""
+    """Derive permissions from a release 0.4 catalog, using its time for the missing timestamps."""
     stamp = catalog.now_ms << LOGICAL_BITS
     names = {b"": "", **{bucket.id: bucket.name for bucket in catalog.buckets}}
     template = EntryState("", created_ms=catalog.now_ms, made=stamp, stamp=stamp)
@@ -87,12 +87,12 @@ def _infer_permissions(catalog: Catalog) -> Permissions:
 
 @attrs.define(eq=False)
 class PermissionHistory:
-    """The permissions of the chosen snapshot, and what the other snapshots add to that."""
+    """The permissions of the snapshot being restored, and changes recorded by other snapshots."""
 
     chosen: PermissionIndex
     keys: defaultdict[str, KeyHistory] = attrs.Factory(lambda: defaultdict(KeyHistory))
     revoked: defaultdict[str, Counter[str]] = attrs.Factory(lambda: defaultdict(Counter))
-    """As in `PermissionIndex`."""
+    """Latest revocation timestamps, by bucket name and entry name."""
 
     settings: defaultdict[str, dict[tuple[tuple[int, ...], bytes], BucketAccess]] = attrs.Factory(
         lambda: defaultdict(dict)
@@ -108,7 +108,7 @@ class PermissionHistory:
 
     former_tokens: set[str] = attrs.Factory(set)
     sealing_keys: dict[bytes, None] = attrs.Factory(dict)
-    """The keys that the chosen and the later snapshots need."""
+    """The cluster encryption keys needed by the chosen and later snapshots."""
 
     _last: PermissionIndex | None = None
     _has_chosen: bool = False
@@ -144,7 +144,7 @@ class PermissionHistory:
                     self.keys[key_id].secrets.add(secret)
 
     def _choose(self) -> None:
-        """Let no earlier revocation apply to the chosen snapshot, whatever the clocks said."""
+        """Exempt the chosen snapshot from earlier snapshots' revocations, despite clock skew."""
         self._has_chosen = True
         for entry in self.chosen.live_entries():
             if self.revoked[entry.bucket][entry.name] >= entry.made:
@@ -153,7 +153,7 @@ class PermissionHistory:
                 self.keys[key_id].choose(entry, secret_of(entry, self.chosen.catalog.sealing_keys))
 
     def _infer_revocations(self, snapshot: PermissionIndex) -> None:
-        """Treat what a snapshot of release 0.4 has lost since the previous one as revoked."""
+        """Treat entries that disappear in a release 0.4 snapshot as revoked."""
         last = self._last
         if last is None or snapshot.catalog.permissions or not last.is_of(snapshot.catalog.births):
             return

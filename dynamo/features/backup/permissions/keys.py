@@ -20,7 +20,7 @@ that is unrelated, or that has changed independently of the saved one."""
 
 
 def open_secret(key_id: str, sealed: bytes, sealing_keys: Iterable[bytes]) -> str:
-    """Return a decrypted secret, or "" if no sealing key opens it."""
+    """Decrypt a secret with any of the cluster encryption keys, or return ""."""
     return next(filter(None, (unseal(key, key_id, sealed) for key in sealing_keys)), "")
 
 
@@ -31,7 +31,7 @@ def secret_of(entry: EntryState, sealing_keys: Iterable[bytes]) -> str:
 
 @attrs.define(eq=False)
 class KeyHistory:
-    """What the snapshots know about one key id."""
+    """The history of one access key id across all snapshots."""
 
     saved: EntryState | None = None
     """The key in the chosen snapshot."""
@@ -48,7 +48,7 @@ class KeyHistory:
     """The last state in each cluster since the chosen snapshot."""
 
     def add(self, entry: EntryState, secret: str, cluster: tuple[int, ...]) -> None:
-        """Add the state in the next snapshot."""
+        """Add the key's state from the next snapshot."""
         is_related = self.is_related(entry)
         self.later[cluster] = entry
         if not is_related and not entry.revoked and secret in self.secrets:
@@ -77,7 +77,7 @@ class KeyHistory:
 
 @attrs.frozen
 class KeyPlan:
-    """The decision about one key id."""
+    """The planned action for one access key id."""
 
     status: KeyStatus
     held: EntryState | None
@@ -104,7 +104,10 @@ class KeyPlan:
 
 
 def plan_key(history: KeyHistory, held: EntryState | None, secret: str, *, adds: bool) -> KeyPlan:
-    """Decide about a key. `secret` is that of `held`. Only with `adds` is a missing key created."""
+    """Plan the restore of an access key, given the cluster's entry `held` and its `secret`.
+
+    A missing key is created only if `adds` is set.
+    """
     saved, latest = history.saved, history.latest
     if latest is None or (held is not None and held.is_deleted and held.is_local):
         return KeyPlan("revoked", held)
@@ -131,7 +134,7 @@ def plan_key(history: KeyHistory, held: EntryState | None, secret: str, *, adds:
 def _plan_update(
     history: KeyHistory, valid: EntryState | None, held: EntryState, secret: str, revoked: int
 ) -> KeyPlan:
-    """Decide about a key that the cluster has, and that is not revoked."""
+    """Plan the update of an access key that exists in the cluster and is not revoked."""
     status: KeyStatus = "present" if valid else "revoked"
     latest = history.latest or held
     if latest.is_deleted or latest.made <= revoked or latest.content == held.content:
@@ -157,7 +160,7 @@ def _combine(
     key = reduce(_restrict, limits, newest)
     if key == newest:
         return replace(latest, revoked=revoked)
-    # With the lower stamp, a later restore of the newest snapshot still takes effect.
+    # The lower timestamp lets a later restore of the newest snapshot take effect.
     return replace(latest, content=encode_key(key), stamp=latest.stamp - 1, revoked=revoked)
 
 

@@ -34,7 +34,7 @@ _WITHOUT_ACLS = "BucketOwnerEnforced"
 
 
 def read_settings(public: str | None, document: Callable[[str], str]) -> Settings:
-    """Return the access settings from a bucket's property `public` and its documents."""
+    """Collect a bucket's access settings from its `public` property and its configuration."""
     return _without_empty({PUBLIC: public or "", **{name: document(name) for name in DOCUMENTS}})
 
 
@@ -43,12 +43,10 @@ def _without_empty(settings: Settings) -> Settings:
 
 
 def settings_of(bucket: SavedBucket) -> Settings:
-    """Return the access settings of a bucket."""
     return read_settings(bucket.properties.get(PUBLIC), bucket.document)
 
 
 def with_settings(bucket: SavedBucket, settings: Settings) -> SavedBucket:
-    """Return a bucket with other access settings."""
     properties = {name: value for name, value in bucket.properties.items() if name != PUBLIC}
     if PUBLIC in settings:
         properties[PUBLIC] = settings[PUBLIC]
@@ -98,7 +96,7 @@ def _write_policy(bucket: str, found: Iterable[Statement]) -> str:
 
 
 def rename_settings(settings: Settings, old: str, new: str, added: list[Statement]) -> Settings:
-    """Return the settings for another name, with more policy statements. Raises `PolicyError`."""
+    """Rewrite settings for a new bucket name, adding policy statements. Raises `PolicyError`."""
     saved = statements.read_statements(settings.get(POLICY, ""))
     moved = [statements.rename(statement, old, new) for statement in saved]
     return _without_empty({**settings, POLICY: _write_policy(new, moved + added)})
@@ -145,9 +143,9 @@ def acl_of(version: SavedVersion) -> str:
 
 
 def restrict_acl(version: SavedVersion, later: Iterable[SavedVersion], owner: str) -> SavedVersion:
-    """Return a version without the grants that a later state of the same content lacks.
+    """Remove the ACL grants that a later state of the same content no longer has.
 
-    `owner` is that of the bucket. It takes over an ACL from a bucket that had no explicit owner.
+    An ACL without an explicit owner is assigned to the bucket's `owner`.
     """
     saved = text = acl_of(version)
     if not saved:

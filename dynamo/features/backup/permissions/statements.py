@@ -23,7 +23,7 @@ _DENY_ALL = {"Effect": "Deny", "Action": "s3:*", "Resource": _ARN + "*"}
 
 
 def read_statements(text: str, *, has_variables: bool = False) -> list[Statement]:
-    """Return the statements of a valid policy, or of "", in the syntax of the current version."""
+    """Parse a valid or empty policy into statements in the current policy language version."""
     document = json.loads(text or "{}")
     if document.get("Version") != _VERSION and not has_variables:
         document = json.loads(without_variables(json.dumps(document)))
@@ -46,7 +46,6 @@ def is_valid(statement: Statement, bucket: str) -> bool:
 
 
 def is_deny(statement: Statement) -> bool:
-    """Return True unless a statement allows something."""
     return statement.get("Effect") != "Allow"
 
 
@@ -138,10 +137,7 @@ def _read_session(policy: KeyPolicy) -> list[Statement]:
 
 
 def rename(statement: Statement, old: str, new: str) -> Statement:
-    """Return a statement that says about the bucket `new` what this one says about `old`.
-
-    Raises `PolicyError`.
-    """
+    """Rewrite a statement's resources from bucket `old` to `new`. Raises `PolicyError`."""
     if not set(new).isdisjoint("*?$"):
         raise PolicyError("A policy cannot name a bucket with *, ? or $ in its name.")
     element = "NotResource" if "NotResource" in statement else "Resource"

@@ -1,6 +1,6 @@
-"""Permissions and revocations as a snapshot stores them. These structs are part of the format.
+"""The on-disk format of permissions and revocations in a snapshot.
 
-A restore preserves their stamps, so they remain comparable in all later clusters.
+A restore preserves their timestamps, so they remain comparable in all later clusters.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ import msgspec
 Stamp = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
 RESTORED = "restored"
-"""Name of the document in which an entry has its `EntryOrigin`, or a bucket its `AccessOrigin`."""
+"""Configuration key that holds an entry's `EntryOrigin` or a bucket's `AccessOrigin`."""
 
 PUBLIC = "public"
-"""Name of the bucket property among the access settings. The others are documents."""
+"""The only access setting that is a bucket property rather than a configuration entry."""
 
 Settings = dict[str, str]
 """The access settings of a bucket that are not empty, by name."""
@@ -32,7 +32,7 @@ class EntryState(msgspec.Struct, frozen=True, omit_defaults=True):
     """An access key, a grant, a webhook or a remote, or the tombstone of one."""
 
     name: str
-    """The name of the entry. That of a grant has no bucket id."""
+    """The entry's name, with the bucket id removed for grants."""
 
     bucket: str = ""
     """The name of the bucket of a grant, "" for all buckets."""
@@ -42,19 +42,19 @@ class EntryState(msgspec.Struct, frozen=True, omit_defaults=True):
     is_deleted: bool = False
     created_ms: Stamp = 0
     made: Stamp = 0
-    """The stamp of the creation."""
+    """Creation timestamp."""
 
     stamp: Stamp = 0
-    """The stamp of the last change."""
+    """Timestamp of the last change."""
 
     revoked: Stamp = 0
-    """The stamp of the last deletion under this name. It revokes everything created before."""
+    """Timestamp of the last deletion under this name. It revokes everything created earlier."""
 
     births: tuple[int, ...] = ()
-    """The cluster that created the entry. Empty stands for the one that reports it."""
+    """Lineage ids of the cluster that created the entry. Empty means the reporting cluster."""
 
     restored: Stamp = 0
-    """The stamp that a restore gave the entry, 0 if none did."""
+    """The timestamp that a restore gave the entry, or 0."""
 
     @property
     def is_local(self) -> bool:
@@ -73,14 +73,14 @@ class AccessOrigin(msgspec.Struct, frozen=True):
 
 
 class BucketAccess(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The access settings of a bucket, which may be deleted."""
+    """The access settings of a live or deleted bucket."""
 
     name: str
     id: bytes
     created_ms: int
     settings: Settings
     revision: int
-    """The stamp of the last change."""
+    """Timestamp of the last change."""
 
     origin: AccessOrigin | None = None
     is_local: bool = True
@@ -99,8 +99,8 @@ class Permissions(msgspec.Struct, frozen=True):
     """False if the node has `access: open`."""
 
     sources: dict[int, int] = {}
-    """By the birth number of a saved cluster, the time of the newest snapshot that a restore into
-    this cluster has seen. A folder without it is an outdated copy, and may lack revocations."""
+    """The newest snapshot time that any restore has seen, by source cluster lineage id. A backup
+    without that snapshot is an outdated copy, and may lack revocations."""
 
 
 class EntryChange(msgspec.Struct, frozen=True):
@@ -108,7 +108,7 @@ class EntryChange(msgspec.Struct, frozen=True):
 
     wanted: EntryState
     seen: int
-    """The stamp that was read, 0 if the entry never existed."""
+    """The timestamp that was read, or 0 if the entry never existed."""
 
 
 class AccessChange(msgspec.Struct, frozen=True):

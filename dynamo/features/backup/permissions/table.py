@@ -114,12 +114,12 @@ def _describe_bucket(bucket: Bucket) -> BucketAccess:
 
 @attrs.frozen
 class PermissionTable:
-    """Applies the changes of a restore. Each of them may be repeated."""
+    """Applies a restore's permission changes idempotently."""
 
     buckets: BucketCoordinator
 
     async def change_entry(self, change: EntryChange) -> Literal["restored", "differs"]:
-        """Store a key, a grant or a tombstone with its original stamps."""
+        """Store an access key, grant or tombstone with its original timestamps."""
         buckets, wanted = self.buckets, change.wanted
         name = name_in(wanted.name, wanted.bucket_id)
         right = right_of(name)
@@ -183,7 +183,7 @@ class PermissionTable:
 
 
 def _follow(known: Bucket, wanted: EntryState) -> Bucket:
-    """Return a state that supersedes `known`, even if its stamp is lower."""
+    """Return a state that supersedes `known`, even if its timestamp is lower."""
     origin = msgspec.json.encode(EntryOrigin(wanted.births, wanted.made)).decode()
     content = BucketProperties(entry=wanted.content)
     properties = content.with_documents(wanted.stamp, {RESTORED: origin})

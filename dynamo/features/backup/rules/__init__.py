@@ -1,10 +1,10 @@
-"""The rules of backups. Nothing here does I/O.
+"""Backup formats and logic that need no I/O.
 
-manifest     files, buckets and keys, as they are sent and stored
-protocol     the requests of the command, and the answers of a node
-snapshots    the snapshots of a backup, and their pages
-retention    when a snapshot expires, and when pruning needs confirmation
-cipher       the header of a folder, and the encryption of all else
-restoring    what a restore brings back, and what it leaves alone
-visibility   whether clients get the restored files
+manifest     the format of saved files, buckets and access keys
+protocol     requests and responses between the CLI and a node
+snapshots    snapshots, indexes and pages
+retention    snapshot expiry, and when pruning needs confirmation
+cipher       the repository header and encryption
+restoring    which versions and settings a restore writes
+visibility   whether restored files are visible to clients
 """

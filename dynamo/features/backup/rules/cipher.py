@@ -1,8 +1,8 @@
-"""The header of a backup, and the encryption of all its other files.
+"""The backup header, and the encryption of all other backup files.
 
-A random *master key* encrypts them with AES-256-GCM. The header has that key, encrypted under one
-that scrypt (RFC 7914) derives from the passphrase. The name of a blob is a keyed hash of its
-digest, so that nobody can find out without the passphrase if a backup has a known file.
+A random master key encrypts them with AES-256-GCM. The header stores it, wrapped with a key derived
+from the passphrase by scrypt (RFC 7914). Blob names are keyed hashes, so they do not reveal whether
+the backup contains a known file.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec.structs import replace
 
 FORMAT = 1
-"""The number of the format on disk. A change that an earlier release would misread takes the next
-one, and each release reads all earlier ones."""
+"""The on-disk format version. Increment it for changes that older releases would misread. Every
+release reads all earlier formats."""
 
 COST = 17
-"""The logarithm of scrypt's N for a new backup. It takes 128 MiB, the minimum of OWASP."""
+"""log2 of scrypt's N for new backups. This uses 128 MiB, the OWASP minimum."""
 
 KEY_BYTES, NONCE_BYTES, TAG_BYTES = 32, 12, 16
 SEAL_BYTES = NONCE_BYTES + TAG_BYTES
-"""The bytes by which a file is longer than its content."""
+"""Encryption overhead per file."""
 
 RandomBytes = Callable[[int], bytes]
 
@@ -37,22 +37,22 @@ class _Numbered(msgspec.Struct):
 
 
 class BackupHeader(msgspec.Struct, frozen=True):
-    """The only file that is not encrypted. It is JSON."""
+    """The backup's JSON header, its only unencrypted file."""
 
     format: int
     cost: Annotated[int, msgspec.Meta(ge=1, le=20)]
     salt: bytes
     key: bytes
     checksum: str = ""
-    """Tells a damaged header from a wrong passphrase."""
+    """Distinguishes a damaged header from a wrong passphrase."""
 
 
 class NewerFormat(Exception):
-    """A backup that a later release has made."""
+    """The backup's format is newer than this release supports."""
 
 
 class BackupCipher:
-    """The keys of one backup."""
+    """Encrypts and names the files of one backup."""
 
     def __init__(self, master_key: bytes, random_bytes: RandomBytes) -> None:
         self._aes = AESGCM(blake3(master_key, derive_key_context="dynamo-backup-files").digest())
@@ -64,11 +64,11 @@ class BackupCipher:
         return blake3(digest, key=self._naming).hexdigest()
 
     def seal(self, data: bytes, label: str) -> bytes:
-        """Return the content of a file. It opens only with the same `label`."""
+        """Encrypt data, authenticating `label` as associated data."""
         return _seal(self._aes, data, label, self._random_bytes)
 
     def open(self, sealed: bytes, label: str) -> bytes | None:
-        """Return what a file has, or None if it is damaged."""
+        """Decrypt data, or return None if authentication fails."""
         return _open(self._aes, sealed, label)
 
 
@@ -103,7 +103,7 @@ def _checksum(header: BackupHeader) -> str:
 
 
 def _stretch(passphrase: str, salt: bytes, cost: int) -> AESGCM:
-    # Systems differ in how they spell a letter with an accent.
+    # Operating systems differ in Unicode normalization.
     text = unicodedata.normalize("NFC", passphrase).encode("utf-8", "surrogateescape")
     key = hashlib.scrypt(text, salt=salt, n=1 << cost, r=8, p=1, maxmem=2**31 - 1, dklen=KEY_BYTES)
     return AESGCM(key)

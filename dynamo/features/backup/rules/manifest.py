@@ -1,7 +1,7 @@
-"""Files, buckets and keys, as a node sends them and as a backup stores them.
+"""The wire and on-disk format of saved files, buckets and access keys.
 
-These structs are a part of the format on disk (docs/internals/features/backup.md). They have
-nothing that belongs to one cluster, such as a dot, and nothing that depends on its ring.
+It contains no vector clocks or ring placement, so it can be restored into any cluster. See
+docs/internals/features/backup.md.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
 SavedDocument = tuple[str, Count, str]
-"""The name, the stamp and the text of a note or of a bucket's document."""
+"""(name, timestamp, value) of a version attribute or bucket configuration entry."""
 
 LOCAL_FIELDS = frozenset(
     (
@@ -34,21 +34,20 @@ LOCAL_FIELDS = frozenset(
         *("body", "chunk_size", "chunks", "sizes", "stripped", "coded"),
     )
 )
-"""The fields of `Version` that tell its place in one cluster, and how that stores its content. All
-others are saved, also those of later releases."""
+"""The cluster-specific fields of `Version`. All others are saved, including future ones."""
 
 
 class StoredPiece(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The name of some bytes that a backup stores once."""
+    """A reference to a deduplicated, content-addressed blob."""
 
     digest: bytes
-    """Their BLAKE3 digest."""
+    """The BLAKE3 digest of the content."""
 
     size: Count
 
 
 class BundlePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The place of a small content in a piece that has many of them."""
+    """The byte range of a small file within a blob that packs many of them."""
 
     bundle: StoredPiece
     start: int
@@ -68,24 +67,24 @@ class SavedVersion(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Further fields of `Version`, by name."""
 
     chunks: tuple[StoredPiece, ...] = ()
-    """A large content, as the cluster stores it. That of an encrypted file stays encrypted."""
+    """The chunks of a large file, as stored. Encrypted files stay encrypted."""
 
     body: bytes = b""
-    """A small content, or the list of the parts in which a large one was uploaded."""
+    """The content of a small file, or the part list of a multipart file."""
 
     bundled: BundlePart | None = None
-    """The place of `body` in a backup, which stores that apart."""
+    """Where the backup stores `body`."""
 
     upload_id: str = ""
-    """In a restore, the upload that has all whole segments of the content."""
+    """During a restore, the multipart upload that holds the file's full-size segments."""
 
     @property
     def content_id(self) -> tuple[object, ...]:
-        """Return what differs for two versions of a file with different stored contents."""
+        """A value that distinguishes versions of a file with different stored content."""
         return self.stamp, self.etag, self.size, self.meta.get(KEY_META)
 
     def with_content_of(self, other: SavedVersion) -> SavedVersion:
-        """Return this version with the content that `other` has or names."""
+        """Return this version with the content or content references of `other`."""
         return replace(self, chunks=other.chunks, body=other.body, bundled=other.bundled)
 
 
@@ -95,11 +94,10 @@ class SavedRecord(msgspec.Struct, frozen=True, gc=False):
     key: str
     version_id: str = NULL
     versions: tuple[SavedVersion, ...] = ()
-    """The newest first. There is none if the record is deleted."""
+    """The siblings, newest first. Empty if the record is deleted."""
 
     problem: str = ""
-    """The reason why the cluster could not give the record. A backup then keeps the `versions` that
-    it had before."""
+    """Why the cluster could not read the record. The backup then keeps its previous `versions`."""
 
     @property
     def name(self) -> str:
@@ -108,12 +106,11 @@ class SavedRecord(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def size(self) -> int:
-        """Return the bytes of all contents."""
         return sum(version.size for version in self.versions)
 
 
 class SavedEntry(msgspec.Struct, frozen=True):
-    """An entry of the table of buckets, such as an access key or a right."""
+    """A bucket table entry, such as an access key or a permission."""
 
     name: str
     content: bytes
@@ -125,32 +122,31 @@ class SavedBucket(msgspec.Struct, frozen=True):
     name: str
     id: bytes
     created_ms: Count
-    """A restore keeps this. So it tells a bucket from any other one with its name."""
+    """Creation time. Restores preserve it, so it distinguishes buckets with the same name."""
 
     properties: dict[str, Any] = {}
     """The fields of `BucketProperties` that are set, by name."""
 
     documents: tuple[SavedDocument, ...] = ()
     entries: tuple[SavedEntry, ...] = ()
-    """The rights in the bucket, and the remotes and webhooks that only it may use."""
+    """The bucket's permissions, and the remotes and webhooks restricted to it."""
 
     versions: int = 0
     size: int = 0
-    """The versions and the bytes that the bucket had at the beginning, roughly."""
+    """Approximate size in bytes when the backup started. `versions` is approximate too."""
 
     def document(self, name: str) -> str:
-        """Return the text of a document, "" if there is none."""
+        """Return the value of a bucket configuration entry, or ""."""
         return next((text for each, _, text in self.documents if each == name), "")
 
 
 class Catalog(msgspec.Struct, frozen=True):
-    """All of a cluster but its files."""
+    """A cluster's buckets, access keys and permissions, without file data."""
 
     cluster: str
-    """The name of the cluster."""
 
     births: tuple[int, ...]
-    """The random numbers by which the cluster is known or was known, the present one first."""
+    """The cluster's random lineage ids, the current one first."""
 
     now_ms: int
     buckets: tuple[SavedBucket, ...] = ()
@@ -161,11 +157,11 @@ class Catalog(msgspec.Struct, frozen=True):
     """The id of the access key that owns the buckets without an owner."""
 
     sealing_keys: tuple[bytes, ...] = ()
-    """The keys that open the secrets in the entries, and the encrypted files. Here they are not
-    encrypted under the cluster's secret, because a new cluster has another one."""
+    """The cluster keys that decrypt stored secrets and SSE-S3 files. They are unwrapped, because a
+    new cluster has a different cluster secret."""
 
     permissions: Permissions | None = None
-    """Revocations, and the stamps of all permissions. Release 0.4 neither writes nor reads them."""
+    """Revocations and permission timestamps. Release 0.4 neither writes nor reads them."""
 
 
 _FURTHER = [
@@ -190,7 +186,7 @@ def describe_version(version: Version) -> SavedVersion:
 
 
 def finish_draft(draft: Version, saved: SavedVersion, stamp: int) -> Version:
-    """Return a draft that has a content, with all else of a saved version."""
+    """Apply a saved version's metadata to a new version that already has its content."""
     if not LOCAL_FIELDS.isdisjoint(saved.more):
         raise BadRequest("bad_body", "A restored version must not contain cluster-specific fields.")
     return replace(
@@ -204,12 +200,11 @@ def finish_draft(draft: Version, saved: SavedVersion, stamp: int) -> Version:
 
 
 def save_documents(documents: Documents, without: tuple[str, ...]) -> tuple[SavedDocument, ...]:
-    """Return the documents that have a text, without those of these names."""
+    """Convert non-empty configuration entries or attributes, except those named in `without`."""
     return tuple((d.name, d.stamp, d.text) for d in documents if d.text and d.name not in without)
 
 
 def load_documents(saved: tuple[SavedDocument, ...]) -> Documents:
-    """Return saved documents as the cluster has them."""
     return join_documents(Document(*each) for each in saved)
 
 
@@ -223,7 +218,7 @@ def save_fields(struct: msgspec.Struct, wanted: list[msgspec.structs.FieldInfo])
 
 
 def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
-    """Return a struct with saved fields. Raise `BadRequest` for one that this release lacks."""
+    """Apply saved fields to a struct. Raise `BadRequest` for a field unknown to this release."""
     if not saved:
         return struct
     kinds = _kinds_of(type(struct))

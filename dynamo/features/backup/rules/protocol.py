@@ -1,6 +1,6 @@
-"""The requests of `dynamo backup`, and the answers of a node. Both are MessagePack.
+"""The MessagePack requests and responses between `dynamo backup` and a node.
 
-A request begins with the length of its struct in four bytes. Contents may follow the struct.
+A request consists of a 4-byte length, a struct, and optionally file content.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ LENGTH_BYTES = 4
 STRUCT_BYTES_MAX = 32 * 1024 * 1024
 
 RECORDS_MAX = 250
-"""Records that one request reads or writes."""
+"""Maximum records per request."""
 
 ENTRIES_MAX = 50
-"""Entries that one request writes."""
+"""Maximum bucket table entries per request."""
 
 SEGMENT_BYTES = 64 * 1024 * 1024
-"""A restore sends a larger content in segments of this size, and so goes on where it was."""
+"""Large files are restored in segments of this size, so that the transfer is resumable."""
 
 Outcome = Literal["restored", "same", "differs", "locked", "failed"]
 
@@ -36,7 +36,7 @@ class OfBucket(msgspec.Struct, frozen=True):
 
 
 class ChangesWanted(OfBucket, frozen=True):
-    """Ask which files have changed. Without a position, ask only for that of this moment."""
+    """Request the files changed since a feed position, or the current position if it is empty."""
 
     position: str = ""
 
@@ -48,11 +48,11 @@ class ChangedFiles(msgspec.Struct, frozen=True):
     position: str
     has_more: bool
     is_complete: bool
-    """True if all members were heard, and no change of theirs is left."""
+    """True if all members responded and have no further changes."""
 
 
 class ListingWanted(OfBucket, frozen=True):
-    """Ask for the records whose names are above `after`, up to and with `until`."""
+    """Request the records in the key range (`after`, `until`]."""
 
     after: str = ""
     until: str | None = None
@@ -63,11 +63,11 @@ class ListedRecords(msgspec.Struct, frozen=True):
 
     records: list[SavedRecord]
     next: str | None
-    """The `after` for the rest, None if there is none."""
+    """`after` for the next page, or None on the last page."""
 
 
 class RecordsWanted(OfBucket, frozen=True):
-    """Ask for the present state of records, by key and version id, with their small contents."""
+    """Request records by key and version id, including inline content."""
 
     names: Annotated[list[tuple[str, str]], msgspec.Meta(max_length=RECORDS_MAX)]
 
@@ -103,7 +103,7 @@ class EntriesToRestore(msgspec.Struct, frozen=True):
 
 
 class BucketToRestore(msgspec.Struct, frozen=True):
-    """Make a bucket for a restore. The cluster answers with its `SavedBucket`."""
+    """Create a bucket for a restore. The response is its `SavedBucket`."""
 
     saved: SavedBucket
     replaces_empty: bool = False
@@ -111,46 +111,44 @@ class BucketToRestore(msgspec.Struct, frozen=True):
 
 
 class BucketToFinish(OfBucket, frozen=True):
-    """End the restore of a bucket, and give it the documents that had to wait for its files."""
+    """Complete a bucket's restore, and apply its lifecycle, webhook and mirror configuration."""
 
     documents: dict[str, str]
 
 
 class RecordsToRestore(OfBucket, frozen=True):
-    """Store records. The cluster answers with a `RecordOutcome` for each.
+    """Restore records. The response has a `RecordOutcome` for each.
 
-    The large contents follow in their order, without the segments that an upload has.
+    The content of large files follows in order, except for segments already uploaded.
     """
 
     records: Annotated[list[SavedRecord], msgspec.Meta(max_length=RECORDS_MAX)]
     overwrites: bool = False
     repairs: dict[str, list[int]] = {}
-    """By the name of a record, the saved versions that the cluster lists but cannot read."""
+    """Indexes of the saved versions that the cluster lists but cannot read, by record key."""
 
 
 class RecordOutcome(msgspec.Struct, frozen=True, array_like=True):
-    """The result for a record."""
-
     outcome: Outcome
     reason: str = ""
 
 
 class UploadWanted(OfBucket, frozen=True):
-    """Ask for the upload that takes the segments of a content."""
+    """Start or resume the multipart upload for a large file's segments."""
 
     key: str
     content_name: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")]
 
 
 class SegmentUpload(msgspec.Struct, frozen=True):
-    """An upload, and the numbers of the segments that it has. The first is 1."""
+    """A multipart upload's id and its stored segment numbers, starting at 1."""
 
     id: str
     numbers: list[int]
 
 
 class SegmentToStore(OfBucket, frozen=True):
-    """Store the segment that follows."""
+    """Store the segment that follows this struct in the request body."""
 
     key: str
     upload_id: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{44}$")]
@@ -158,6 +156,6 @@ class SegmentToStore(OfBucket, frozen=True):
 
 
 def frame(request: msgspec.Struct) -> bytes:
-    """Return the beginning of the body of a request."""
+    """Encode a request struct with its length prefix."""
     data = msgspec.msgpack.encode(request)
     return len(data).to_bytes(LENGTH_BYTES) + data

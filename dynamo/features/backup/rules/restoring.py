@@ -1,4 +1,4 @@
-"""The rules for what a restore brings back, and what it leaves alone."""
+"""Decides which versions and bucket settings a restore writes."""
 
 from __future__ import annotations
 
@@ -24,19 +24,18 @@ from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERS
 from dynamo.kernel.model.record import Version
 
 RESTORING = "restoring"
-"""Name of the document of a bucket that a restore has made, and has not filled yet."""
+"""Configuration key that marks a bucket whose restore is unfinished."""
 
 ACTIVE = (LIFECYCLE, NOTIFICATION, REPLICATION)
-"""The documents that make a cluster act on files. A bucket gets them when it has all its files.
-
-A rule would take half a history for the whole, and a webhook would hear of each file."""
+"""Configuration applied only after all files are restored. Otherwise lifecycle rules would act on
+partial version histories, and webhooks would fire for every file."""
 
 _OF_STORAGE = (VERSIONING, LOCK, ENCRYPTION, "blocked encryption")
-"""The documents that a bucket keeps under another name, besides its access settings."""
+"""Configuration kept when restoring under a new name, besides the access settings."""
 
 
 class CurrentFile(NamedTuple):
-    """The version that a client gets if it names none."""
+    """A file's current version, as returned by a GET without a version id."""
 
     key: str
     version_id: str
@@ -60,7 +59,7 @@ class CurrentFile(NamedTuple):
         return null_place(self.as_version(), self.version.stamp), False
 
     def as_version(self) -> Version:
-        """Return the version without its content, for the rules of other features."""
+        """Convert to a `Version` without content, for the lifecycle and versioning logic."""
         saved, notes = self.version, load_documents(self.version.notes)
         return Version(
             "saved", 0, saved.stamp, b"", saved.size, saved.etag, meta=saved.meta, notes=notes
@@ -77,9 +76,9 @@ def current_versions(records: Iterable[SavedRecord]) -> Iterator[CurrentFile]:
 def missing_versions(
     saved: Sequence[SavedVersion], held: Sequence[SavedVersion]
 ) -> list[int] | None:
-    """Return the numbers of the saved siblings that a record lacks.
+    """Return the indexes of the saved siblings that the cluster's record lacks.
 
-    Return None if it lacks some and has others, because to restore it would replace those.
+    Return None if restoring them would replace different siblings.
     """
     left, missing = [_as_seen(version) for version in held], []
     for number, version in enumerate(saved):
@@ -96,14 +95,14 @@ def is_same_version(saved: SavedVersion, held: SavedVersion) -> bool:
 
 
 def _as_seen(version: SavedVersion) -> tuple[object, ...]:
-    """Return what a client sees of a version, but its time. A restore may have to raise that."""
+    """Return a version's client-visible fields, except the time, which a restore may raise."""
     meta = {name: text for name, text in version.meta.items() if name not in (PARTS_META, PLACE)}
     notes = {name: text for name, _, text in version.notes}
     return version.size, version.etag, version.content_type, meta, notes
 
 
 def with_owner(bucket: SavedBucket, first_key: str) -> SavedBucket:
-    """Return a bucket that names its owner. Another cluster has another first key."""
+    """Make a bucket's owner explicit, since another cluster has a different default owner."""
     if not first_key:
         return bucket
     return replace(bucket, properties={"owner": first_key, **bucket.properties})
@@ -130,13 +129,13 @@ def lacking_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
 
 
 def other_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
-    """Return the settings in which two states of a bucket differ, except those for access."""
+    """Return the names of the settings that differ between two buckets, except access settings."""
     saved, there = both = with_settings(saved, {}), with_settings(there, {})
     names = {name for bucket in both for name in bucket.properties}
     differing = [n for n in names if saved.properties.get(n) != there.properties.get(n)]
     for name in {name for bucket in both for name, _, _ in bucket.documents}:
         old, new = saved.document(name), there.document(name)
-        # The texts of webhooks and mirrors also tell when they began.
+        # Webhook and mirror configuration includes start times, so compare only its presence.
         if bool(old) != bool(new) if name in (NOTIFICATION, REPLICATION) else old != new:
             differing.append(name)
     return sorted(differing)

@@ -16,10 +16,10 @@ BATCHES = 30
 """Pruning scans all blobs, so it runs at most this often in one retention period."""
 
 LATE_RUNS, LATE_SHARE = 3, 0.2
-"""Pruning may be late by so many usual intervals between runs, or this share of the retention."""
+"""Tolerated pruning delay, in typical backup intervals or as a fraction of the retention."""
 
 TURNOVER_FACTOR = 4
-"""A snapshot may free this many times as much data as any of the remaining ones will."""
+"""Pruning a snapshot is unusual if it frees this many times more than any retained one would."""
 
 
 class SnapshotUsage(NamedTuple):
@@ -55,7 +55,7 @@ def is_batch_due(expired: Mapping[int, int], keep_ms: int, now_ms: int) -> bool:
 def explain_unusual_timing(
     times: Sequence[int], expired: Mapping[int, int], keep_ms: int, now_ms: int
 ) -> str:
-    """Return why this is much more history than a regular run deletes, or ""."""
+    """Explain why pruning would delete unusually many snapshots, or return ""."""
     interval_ms = median_low(new - old for old, new in pairwise(times))
     share = LATE_SHARE if len(expired) > 1 else 1
     late_ms = now_ms - min(expired.values())
@@ -71,10 +71,8 @@ def explain_unusual_timing(
 
 
 def explain_unusual_loss(expired: Sequence[SnapshotUsage], kept: Sequence[SnapshotUsage]) -> str:
-    """Return why this is much more data than a regular run deletes, or "".
-
-    `kept` begins with the newest snapshot.
-    """
+    """Explain why pruning would delete unusually much data, or return "". `kept` is newest
+    first."""
     files = max(kept[0].files, median_low(each.files for each in kept))
     size = max(kept[0].size, median_low(each.size for each in kept))
     turnover = max((each.last_copy_size for each in kept[1:]), default=0)

@@ -20,13 +20,13 @@ from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRec
 
 DAY_MS = 86_400_000
 KEEP_MS = 30 * DAY_MS
-"""The usual time for which a snapshot stays after the next one was made."""
+"""Default retention of a snapshot, counted from the creation of the next one."""
 
 PAGE_VERSIONS, PAGE_SMALL_BYTES, PAGE_LARGE_BYTES = 1000, 8 << 20, 256 << 20
-"""A page is full with so many versions, or with so many bytes of small or of large files."""
+"""Page limits: number of versions, bytes of small files, and bytes of large files."""
 
 SMALL_BYTES = 64 * 1024
-"""A file up to this size is most likely stored in a bundle."""
+"""Files up to this size are usually packed together into one blob."""
 
 INDEX_PAGES = 1000
 
@@ -35,58 +35,57 @@ _MS = timedelta(milliseconds=1)
 
 
 class PageEntry(msgspec.Struct, frozen=True, gc=False):
-    """A page in an index. It has the records behind those of the page before, up to `last`."""
+    """An index entry for a page, which covers the keys after the previous page up to `last`."""
 
     last: str
     piece: StoredPiece
     versions: int
     size: int
-    """The bytes of the contents."""
+    """Total content size in bytes."""
 
     gaps: int = 0
-    """The records that have a problem."""
+    """Number of records that could not be read from the cluster."""
 
 
 class StoredPage(msgspec.Struct, frozen=True):
-    """The content of a page."""
-
     needs: list[StoredPiece]
-    """The blobs that its records name."""
+    """The content blobs that the page's records reference."""
 
     records: bytes
     """A list of `SavedRecord`, compressed by zlib."""
 
 
 class BucketState(msgspec.Struct, frozen=True):
-    """A bucket with its files."""
+    """A bucket's configuration and file lists in a snapshot."""
 
     bucket: SavedBucket
     indexes: tuple[StoredPiece, ...] = ()
-    """Each has a list of `PageEntry`. A page whose `last` is not above all before it is ignored."""
+    """Blobs with lists of `PageEntry`. A page is ignored unless its `last` exceeds all earlier
+    ones."""
 
     position: str = ""
-    """The position in the bucket's feed before the pages were made, "" if there is none."""
+    """The change feed position taken before the bucket was read, or ""."""
 
     compared_ms: int = 0
     """The last time at which all records were compared with the cluster."""
 
     problem: str = ""
-    """The reason why the bucket was not read to its end. The rest is as in the snapshot before."""
+    """Why the bucket was not fully read. The remainder comes from the previous snapshot."""
 
 
 class BackupState(msgspec.Struct, frozen=True):
-    """The result of one run."""
+    """A snapshot, or the checkpoint of an unfinished backup."""
 
     time_ms: int
-    """The beginning of the run."""
+    """When the backup started."""
 
     keep_ms: int
     catalog: Catalog
-    """It has no buckets."""
+    """Cluster-wide configuration. The buckets are stored in `buckets` instead."""
 
     buckets: tuple[BucketState, ...]
     is_checkpoint: bool = False
-    """True in the file `unfinished`, which must not pass for a result."""
+    """True in the file `unfinished`, so that it cannot be mistaken for a snapshot."""
 
 
 def name_state(time_ms: int) -> str:
@@ -105,7 +104,7 @@ def time_of_state(name: str) -> int | None:
 
 
 def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
-    """Yield the records page by page. A page is cut in half when it is full, so it can grow."""
+    """Group records into pages. Full pages are split in half to leave space for growth."""
     page: list[SavedRecord] = []
     filled, half, half_filled = 0.0, 0, 0.0
     for record in records:
@@ -130,7 +129,7 @@ def _share_of_page(record: SavedRecord) -> float:
 
 
 def pieces_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
-    """Return the blobs that have the contents of these records, each once."""
+    """Return the distinct content blobs that these records reference."""
     found: dict[StoredPiece, None] = {}
     for record in records:
         for version in record.versions:
@@ -154,6 +153,6 @@ def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
 
 
 def has_file_in(keys: Sequence[str], after: str, until: str | None) -> bool:
-    """Return True if one of these sorted files may have a record above `after`, up to `until`."""
+    """Return True if any of these sorted keys may have a record in (`after`, `until`]."""
     at = bisect_left(keys, after.partition("\0")[0])
     return at < len(keys) and (until is None or keys[at] <= until)

@@ -1,4 +1,4 @@
-"""Checks that clients get the restored files when they ask for them by name."""
+"""Checks that restored files are visible to a GET without a version id."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def find_obstacles(
         current = file
         if other is not None and other.key == file.key and other.rank >= file.rank:
             current = other
-        # Another content under the same version id is reported when the record is sent.
+        # Different content under the same version id is reported when the record is uploaded.
         if current.version_id != file.version_id and current.content != file.content:
             yield file.key, "marker" if current.is_deleted else "version"
         elif lifecycle and _is_expired(current, lifecycle, now_ms):

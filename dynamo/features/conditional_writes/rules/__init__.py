@@ -1,1 +1,1 @@
-"""The rules of conditional writes, without I/O."""
+"""Paxos logic for conditional writes that needs no I/O."""

@@ -1,7 +1,7 @@
-"""The ballots of conditional writes: those that a node tries, and those that an owner has promised.
+"""Generates Paxos ballots and tracks promises.
 
-A ballot is a number. An owner promises each number only once for a key. So two nodes that try the
-same one cannot both get a majority, and ballots need not name their node.
+An owner promises each ballot only once per key. Two proposers with the same ballot therefore cannot
+both get a majority, so ballots need no node id.
 """
 
 from __future__ import annotations
@@ -15,18 +15,17 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RecordId
 
 KEYS_MAX = 10_000
-"""Keys whose promises an owner remembers one by one."""
+"""Maximum keys with individually tracked promises. Evicting one raises the floor for all keys."""
 
 AHEAD = 10_000 << LOGICAL_BITS
-"""The distance by which ballots rise in ten seconds."""
+"""Ten seconds, in ballot units."""
 
 
 @attrs.define
 class BallotClock:
-    """The source of a node's ballots.
+    """Generates clock-based ballots, so that later attempts nearly always have higher ones.
 
-    They rise with the time, so that a later attempt nearly always has a higher one. If another node
-    is ahead, this clock stays ahead by as much.
+    After seeing a ballot from a faster clock, it keeps that offset.
     """
 
     _last: int = 0
@@ -39,14 +38,14 @@ class BallotClock:
         return self._last
 
     def observe(self, wall_ms: int, ballot: int) -> None:
-        """Note a ballot that an owner has promised to somebody else."""
+        """Advance past another proposer's ballot."""
         self._last = max(self._last, ballot)
         self._lead = max(self._lead, ballot - (wall_ms << LOGICAL_BITS))
 
 
 @attrs.define
 class Promises:
-    """The highest ballot that an owner has promised for each key. It never falls."""
+    """The highest ballot that an owner has promised for each key. It never decreases."""
 
     floor: int = 0
     """A ballot that counts as promised for all keys."""
@@ -62,12 +61,12 @@ class Promises:
         return max(self.floor, self._by_key.get(record_id, 0))
 
     def promise(self, record_id: RecordId, ballot: int) -> None:
-        """Refuse lower ballots for a key from now on."""
+        """Reject lower ballots for this key from now on."""
         self._by_key[record_id] = max(ballot, self._by_key.pop(record_id, 0))
         self.highest = max(self.highest, ballot)
         if len(self._by_key) > KEYS_MAX:
             self.promise_all(self._by_key.popitem(last=False)[1])
 
     def promise_all(self, ballot: int) -> None:
-        """Refuse lower ballots for all keys from now on."""
+        """Reject lower ballots for all keys from now on."""
         self.floor, self.highest = max(self.floor, ballot), max(self.highest, ballot)

@@ -1,13 +1,12 @@
-"""Proposals: what the owners of a file vote on before a conditional write is stored.
+"""Builds the Paxos proposals for conditional writes.
 
-The conditional writes of a file are decided one after another, each by Paxos (Lamport, "Paxos Made
-Simple", 2001). A *ballot* numbers one attempt. The file's own record notes the ballot of the last
-decision in its context. A proposal with a higher ballot is *open*: it may have been decided, so the
-next attempt must complete it. All others are closed.
+A file's conditional writes are decided in sequence (Lamport, "Paxos Made Simple", 2001). Its record
+stores the last decided ballot in its context. A proposal with a higher ballot is *open*: it may
+have been chosen, so the next round must complete it.
 
-Plain writes take no part in this. A conditional version gets the place directly behind its base, so
-a plain write at the same moment is simply the later one (Burke, Cheng and Lloyd, "Gryff", 2020).
-docs/internals/features/conditional-writes.md explains the whole protocol.
+Plain writes bypass Paxos. A conditional version is ordered directly after the version it read, so a
+concurrent plain write comes later (Burke, Cheng and Lloyd, "Gryff", 2020). See
+docs/internals/features/conditional-writes.md.
 """
 
 from __future__ import annotations
@@ -24,12 +23,10 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import DECIDED, REFUSAL_BYTES, Position, Record, Version
 
 BALLOT_STEP = 2
-"""All ballots are even. That leaves a place between a version and its conditional successor for the
-delete marker of a lifecycle rule."""
+"""Ballots are even, so a lifecycle delete marker fits between a version and its successor."""
 
 FIRST: Position = (0, "", 0)
-"""The place that a file follows if nothing is known of it. It lies before all plain writes, because
-any of them may be under way."""
+"""The base position for a new file. It precedes all plain writes, since any may be in flight."""
 
 _MARKS: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
@@ -44,18 +41,17 @@ def open_proposal(known: Record, accepted: Iterable[Proposal]) -> Proposal | Non
 
 
 def has_place(known: Record) -> bool:
-    """Return False if the record is a tombstone from a time when its bucket kept siblings.
+    """Return False for a tombstone written while the bucket kept siblings.
 
-    Nobody knows the stamps of the versions that it has deleted, so no place is certainly later.
+    The timestamps of its deleted versions are unknown, so nothing can be ordered after them.
     """
     return bool(known.versions) or known.context.keys() <= {DECIDED}
 
 
 def place_behind(known: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
-    """Return the place directly behind the version in a file's own record, even if that is deleted.
+    """Return the position in the version order directly after `known` and `newest`.
 
-    In a bucket with versioning, it is also behind the `newest` version of all. Without a `ballot`,
-    the place lies before that of any conditional write that is still to come.
+    Tombstones count too. Without a `ballot`, the position precedes all future conditional writes.
     """
     places = [version.place for version in known.versions]
     if newest is not None:
@@ -73,9 +69,9 @@ def propose_version(
     versioning: Versioning = "",
     newest: FileVersion | None = None,
 ) -> Proposal:
-    """Return `blank` with a new version, which follows the current one directly.
+    """Fill the proposal `blank` with a version ordered directly after the current one.
 
-    `known` is the file's own record. `newest` is its newest version if the bucket has versioning.
+    `known` is the file's main record, and `newest` its latest version in a versioned bucket.
     """
     ballot = blank.ballot
     if versioning:
@@ -90,16 +86,16 @@ def propose_version(
 
 
 def propose_refusal(blank: Proposal, write: bytes, refusal: Refusal, stamp: int) -> Proposal:
-    """Return `blank` with the note that a request is refused, so that no try of it is stored."""
+    """Fill the proposal `blank` with a rejection, so that no attempt of the request can commit."""
     refused = Record({}, (), {refusal_id(write, refusal): stamp})
     return msgspec.structs.replace(blank, record=refused)
 
 
 def refusal_id(write: bytes, refusal: Refusal) -> bytes:
-    """Return the id under which `Record.replaced` remembers that a request was refused."""
+    """Return the id under which `Record.replaced` records a rejected request."""
     return _MARKS[refusal] + write[: REFUSAL_BYTES - 1]
 
 
 def earlier_refusal(record: Record, write: bytes) -> Refusal | None:
-    """Return why another try of a request was refused, or None if the record knows of none."""
+    """Return why an earlier attempt of a request was rejected, or None."""
     return next((each for each in _MARKS if refusal_id(write, each) in record.replaced), None)

@@ -1,1 +1,1 @@
-"""The HTTP client for targets outside the cluster: treq, with the limits that it lacks."""
+"""The outbound HTTP client for webhooks and mirrors: treq with time and size limits."""

@@ -1,8 +1,7 @@
-"""The only HTTP client with which a node calls anything but a member.
+"""The HTTP client for all requests that leave the cluster.
 
-It is treq, on Twisted's agent and pool. It calls only URLs that an operator has allowed, and never
-a port of this cluster (`tcp`). It follows no redirect, keeps no cookie, unpacks no body, and
-gives up on a target that is slow (`limits`).
+It calls only URLs configured by an operator, and never this cluster's ports (`tcp`). Redirects,
+cookies and decompression are disabled, and slow targets time out (`limits`).
 """
 
 from __future__ import annotations
@@ -42,19 +41,16 @@ IDLE_S = 30
 """Seconds after which an unused connection is closed."""
 
 IDLE_MAX = 256
-"""Unused connections to one target. No target gets more requests at once."""
+"""Maximum idle connections per target, equal to the highest allowed concurrency."""
 
 _ANY_ORIGIN = b"http://target"
-"""Stands for the origin while treq has a URL. treq refuses IPv6 addresses and names with `_`."""
+"""Placeholder origin passed to treq, which rejects IPv6 literals and hostnames with `_`."""
 
 _NO_PROXIES = Proxies()
 
 
 class HttpClients:
-    """Makes the clients of all targets of a node.
-
-    `own_ports` has the host and the port of everything on which a member listens (`OwnPorts`).
-    """
+    """Creates a node's outbound clients, which must not connect to `own_ports`."""
 
     def __init__(
         self, reactor: Any, own_ports: Iterable[tuple[str, int]], proxies: Proxies = _NO_PROXIES
@@ -64,18 +60,17 @@ class HttpClients:
         self._pools: WeakKeyDictionary[_Pool, None] = WeakKeyDictionary()
 
     def make_client(self, url: str, *, ca: str = "", timeout_s: float = TIMEOUT_S) -> TargetClient:
-        """Return the client for a URL that an operator has allowed.
+        """Return a client for a URL. Raise `ValueError` if the URL or `ca` is invalid.
 
-        `ca` has the authorities to trust in place of the system's, in the PEM format. The target
-        may be silent for `timeout_s` while it takes a request, and has as long for its whole
-        answer. Raises `ValueError` if the URL or `ca` is not valid.
+        `ca` (PEM) replaces the system trust store. `timeout_s` limits both upload stalls and the
+        total response time.
         """
         pool = _Pool(self.reactor)
         self._pools[pool] = None
         return TargetClient(self, pool, parse_url(url), ca, timeout_s)
 
     def close(self) -> None:
-        """End all requests, and close all connections."""
+        """Abort all requests, and close all connections."""
         for pool in list(self._pools):
             for exchange in list(pool.running):
                 exchange.fail(DeliveryFailed("This node is shutting down.", is_down=True))
@@ -105,12 +100,11 @@ class TargetClient:
         answer_s: float | None = None,
         ahead: int = 0,
     ) -> TargetAnswer:
-        """Return the answer to a request, whatever its status. Raise `DeliveryFailed` without one.
+        """Return the response, whatever its status. Raise `DeliveryFailed` if there is none.
 
-        `path` is encoded, and includes the query. The client adds `Host` and `Content-Length`.
-        `length` is that of a body that comes in pieces. These are taken as fast as the target reads
-        them, and their errors are passed on. `answer_s` replaces the time for the whole answer.
-        `ahead` is described at `RequestLimits`.
+        `path` is encoded and includes the query. `Host` and `Content-Length` are added. A streamed
+        `body` needs `length`, is read with backpressure, and propagates its errors. `answer_s`
+        overrides the response timeout. For `ahead`, see `RequestLimits`.
         """
         connector = self._find_connector()
         fields = _make_headers(connector, headers)
@@ -126,7 +120,7 @@ class TargetClient:
                 answer = await self._send(connector, exchange, method, path, fields, producer)
                 break
             except ClosedEarly:
-                # The target may have closed its idle connections just when the request left.
+                # The target may have closed an idle connection just as it was reused.
                 if not (exchange.is_on_old_connection and isinstance(body, bytes)):
                     raise
                 self._pool.closeCachedConnections()
@@ -166,7 +160,6 @@ class TargetClient:
             del self._pool.running[exchange]
 
     def close_idle(self) -> None:
-        """Close the connections that no request uses."""
         self._pool.closeCachedConnections()
 
     def _find_connector(self) -> TargetConnector:
@@ -199,8 +192,7 @@ def _make_headers(connector: TargetConnector, given: Mapping[bytes, bytes]) -> H
 @implementer(IAgent)
 @attrs.frozen
 class _Verbatim:
-    """The agent below treq. It keeps treq from asking for gzip, unpacking it and reading cookies,
-    for which treq has no options."""
+    """An agent wrapper that disables treq's gzip and cookie handling, which have no options."""
 
     agent: IAgent
     url: TargetUrl
@@ -215,7 +207,7 @@ class _Verbatim:
     ) -> Deferred[IResponse]:
         assert headers is not None
         accepted = headers.getRawHeaders(b"accept-encoding", [])
-        headers.setRawHeaders(b"accept-encoding", accepted[:1])  # treq has added the second.
+        headers.setRawHeaders(b"accept-encoding", accepted[:1])  # Drop the gzip that treq added.
         uri = self.url.origin.encode() + uri.removeprefix(_ANY_ORIGIN)
         return self.agent.request(method, uri, headers, bodyProducer).addCallback(self._hide)
 
@@ -242,7 +234,7 @@ class _Endpoint:
 
 
 class _Pool(HTTPConnectionPool):
-    """The connections to one target. It tells each exchange which of them it has got."""
+    """A connection pool for one target that tells each request which connection it uses."""
 
     maxPersistentPerHost = IDLE_MAX
     cachedConnectionTimeout = IDLE_S

@@ -1,4 +1,4 @@
-"""The way to one target: directly or through a proxy, with or without TLS."""
+"""Connects to a target, directly or through a proxy, with or without TLS."""
 
 from __future__ import annotations
 
@@ -23,16 +23,14 @@ from dynamo.features.deliveries.rules.proxies import Proxy
 from dynamo.text.urls import TargetUrl
 
 TUNNEL_S = 15.0
-"""Seconds that a proxy has to connect to a target."""
+"""Timeout for a proxy's CONNECT response."""
 
 _Connect = Callable[[IProtocolFactory], Coroutine[Any, Any, Any]]
-"""Connects a protocol of a factory, and returns it."""
+"""Opens a connection for a factory, and returns its protocol."""
 
 
 @attrs.frozen
 class TargetConnector:
-    """Makes the connections to one target."""
-
     tcp: TcpConnector
     clock: IReactorTime
     url: TargetUrl
@@ -43,11 +41,11 @@ class TargetConnector:
 
     @property
     def forwarder(self) -> Proxy | None:
-        """The proxy if it gets the requests themselves. For https it only passes bytes on."""
+        """The forward proxy for plain HTTP, or None. HTTPS uses a CONNECT tunnel instead."""
         return self.proxy if self.tls_creator is None else None
 
     async def connect(self, factory: IProtocolFactory) -> Any:
-        """Return a protocol of the factory, on a `GuardedTransport`. Raise `DeliveryFailed`."""
+        """Connect the factory's protocol over a `GuardedTransport`, or raise `DeliveryFailed`."""
         connect: _Connect = partial(self.tcp.connect, self.url)
         if self.proxy is not None:
             await self.tcp.refuse_own_port(self.url)
@@ -60,7 +58,7 @@ class TargetConnector:
     async def _secure(
         self, connect: _Connect, tls_creator: TlsCreator | None, factory: IProtocolFactory
     ) -> Any:
-        """Connect a protocol of the factory. With `tls_creator`, put TLS below it."""
+        """Connect the factory's protocol, over TLS if `tls_creator` is given."""
         if tls_creator is None:
             return await connect(factory)
         tls = await connect(TLSMemoryBIOFactory(tls_creator, True, factory, self.clock))
@@ -90,7 +88,7 @@ class TargetConnector:
 
 
 def explain_refusal(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFailed:
-    """Return the error for a proxy that has answered with a status, or with 0 not at all."""
+    """Return the error for a proxy's failure status. Status 0 means no response."""
     why = f"The proxy {proxy.url.authority} "
     if status == 407:
         why += "rejected the credentials" if proxy.authorization else "requires a password"
@@ -114,7 +112,7 @@ class _Tunnel(Protocol):
     _opened: Deferred[int] | None = None
 
     def open(self, target: TargetUrl, authorization: bytes) -> Deferred[int]:
-        """Return the status of the proxy's answer, or 0 if there is none."""
+        """Send CONNECT, and return the proxy's status, or 0 if it does not respond."""
         authority = target.host_and_port.encode()
         login = b"Proxy-Authorization: %b\r\n" % authorization if authorization else b""
         self.transport.write(

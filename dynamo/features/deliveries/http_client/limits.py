@@ -1,8 +1,7 @@
-"""The limits on one request to a target, which nobody can trust to answer soon or briefly.
+"""Time and size limits for requests to untrusted targets.
 
-Twisted's client waits for ever, reads headers without end, and closes a connection politely. So
-each connection has a `GuardedTransport` below the HTTP protocol, by which its `LimitedRequest` sees
-and ends it.
+Twisted's client has no response timeout or header limit, and only closes gracefully. A
+`GuardedTransport` below the HTTP protocol lets `LimitedRequest` monitor and abort the connection.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ from dynamo.features.deliveries.http_client.tls import Untrusted
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 
 HEAD_BYTES_MAX = 64 * 1024
-"""Bytes of an answer before its body."""
+"""Maximum size of the response headers."""
 
 PIECE_BYTES = 128 * 1024
-"""Bytes of a body that the target has to take within its timeout."""
+"""Request body bytes that the target must read within each timeout."""
 
 
 class TargetAnswer(NamedTuple):
-    """The answer of a target."""
+    """An HTTP response from a webhook or mirror target."""
 
     status: int
     headers: dict[bytes, bytes]
@@ -40,34 +39,32 @@ class TargetAnswer(NamedTuple):
 
     body: bytes
     is_cut: bool
-    """True if the body was too long or too slow, or broke off. `body` is its beginning."""
+    """True if `body` is truncated, because of a size limit, timeout or lost connection."""
 
 
 class ClosedEarly(DeliveryFailed):
-    """A connection that ended before the status of an answer."""
+    """The connection closed before a response status arrived."""
 
 
 class NoAnswer(DeliveryFailed):
-    """A request whose time is over. The target may still work on it."""
+    """The request timed out. The target may still be processing it."""
 
 
 class RequestLimits(NamedTuple):
-    """The time and the bytes that a target may take."""
-
     piece_s: float
-    """Seconds for each piece of the request."""
+    """Timeout for sending each `PIECE_BYTES` of the request."""
 
     answer_s: float
-    """Seconds for the whole answer."""
+    """Timeout for the whole response."""
 
     answer_bytes: int
 
     ahead: int = 0
-    """Other requests that the target may do first. Their time does not count."""
+    """Number of requests that the target may serve first. Their duration extends the timeout."""
 
 
 class GuardedTransport(ProtocolWrapper):
-    """The transport of Twisted's HTTP protocol."""
+    """A transport wrapper that reports received bytes and disconnects to the current request."""
 
     exchange: LimitedRequest | None = None
     """The request that uses the connection, None while it is idle."""
@@ -78,16 +75,16 @@ class GuardedTransport(ProtocolWrapper):
     def dataReceived(self, data: bytes) -> None:
         exchange = self.exchange
         if exchange is None:
-            self.loseConnection()  # Nobody has asked for these bytes.
+            self.loseConnection()  # Unsolicited data.
         elif not self.is_closed:
             super().dataReceived(data)
             exchange.count_head(len(data))
 
     def pauseProducing(self) -> None:
-        """Go on reading, or a refusal that comes in the middle of an upload would stay unread."""
+        """Keep reading, so that an error response during an upload is noticed."""
 
     def loseConnection(self) -> None:
-        """Close at once, because a polite close waits for the target."""
+        """Abort the connection, because a graceful close would wait for the target."""
         if not self.is_closed:
             self.is_closed = True
             self.transport.abortConnection()  # type: ignore[union-attr]
@@ -100,7 +97,7 @@ class GuardedTransport(ProtocolWrapper):
 
 
 class LimitedRequest(Protocol):
-    """One request and its answer. As a protocol, it receives the body of the answer."""
+    """Enforces the limits on one request, and collects the response body."""
 
     def __init__(self, clock: IReactorTime, limits: RequestLimits) -> None:
         self._clock, self.limits = clock, limits
@@ -117,32 +114,31 @@ class LimitedRequest(Protocol):
         self._body = bytearray()
 
     def make_producer(self, body: bytes | AsyncIterable[bytes], length: int) -> IBodyProducer:
-        """Return the producer of the request's body."""
         self._upload = _Upload(self, body, length)
         return self._upload
 
     def follow(self, responding: Deferred[Any]) -> Deferred[TargetAnswer]:
-        """Return the answer of the request that treq has begun. Cancel it to end the request."""
+        """Return a Deferred for the full response. Cancelling it aborts the request."""
         self._responding = responding
         responding.addCallbacks(lambda response: response.deliverBody(self), self._explain)
         return self._done
 
     def use(self, guard: GuardedTransport) -> None:
-        """Take the connection that the pool has given to the request."""
+        """Attach the pooled connection, and start the timeout."""
         self._guard, self.is_on_old_connection = guard, bool(guard.uses)
         guard.exchange = self
         guard.uses += 1
         self.allow(self.limits.answer_s)
 
     def allow(self, seconds: float | None) -> None:
-        """Give the target this time from now on. With None, the time does not count."""
+        """Restart the timeout with this duration, or suspend it if None."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if seconds is not None and not self._is_over:
             self._timer = self._clock.callLater(seconds, self._end_late, seconds)
 
     def note_other_answer(self, took_s: float) -> None:
-        """Add the time of another request, behind which this one may have waited."""
+        """Extend the timeout by the duration of a request that this one may have queued behind."""
         timer = self._timer
         if self._ahead and not self._status and timer is not None and timer.active():
             self._ahead -= 1
@@ -153,18 +149,18 @@ class LimitedRequest(Protocol):
         self._cut(NoAnswer(f"No response within {seconds:g} seconds."))
 
     def count_head(self, size: int) -> None:
-        """End the request if bytes come and come, but no answer."""
+        """Count received bytes, and abort if the response headers are too large."""
         self._head_bytes += size
         if not self._status and self._head_bytes > HEAD_BYTES_MAX:
             self.fail(DeliveryFailed("The response headers are too large.", is_down=True))
 
     def note_head(self, response: IResponse) -> None:
-        """Keep the status and the headers as the target has sent them."""
+        """Save the response status and the unmodified headers."""
         self._status = response.code
         self._headers = {name.lower(): v[-1] for name, v in response.headers.getAllRawHeaders()}
 
     def note_loss(self, reason: Failure) -> None:
-        """Fail if the connection has ended before an answer."""
+        """Fail the request if the connection was lost before a response."""
         if not self._status:
             self.fail(explain_loss(reason))
 
@@ -192,7 +188,7 @@ class LimitedRequest(Protocol):
             self.fail(failure)
 
     def _cut(self, error: DeliveryFailed) -> None:
-        """End the request with as much of the answer as there is, or else with `error`."""
+        """Finish with the partial response, or fail with `error` if there is none."""
         if self._status:
             self._finish(is_cut=True)
         else:
@@ -214,12 +210,12 @@ class LimitedRequest(Protocol):
             if closes:
                 self._guard.loseConnection()
         elif self._responding is not None:
-            self._responding.cancel()  # It still connects.
+            self._responding.cancel()  # The connection is still being established.
 
 
 @implementer(IBodyProducer)
 class _Upload:
-    """The body of a request. It is read as fast as the target takes it."""
+    """Produces a request body with backpressure."""
 
     def __init__(
         self, exchange: LimitedRequest, body: bytes | AsyncIterable[bytes], length: int
@@ -229,14 +225,14 @@ class _Upload:
         self._is_stopped = False
         self._writing: Deferred[None] | None = None
         self._resumed: Deferred[None] | None = None
-        """Fires when the target has taken what was written. None if there is room already."""
+        """Fires when the transport resumes this producer. None unless paused."""
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
         written: Deferred[None] = Deferred()
 
         def end(failure: Failure | None) -> None:
             if self._is_stopped:
-                return  # The interface forbids to fire `written` now.
+                return  # IBodyProducer forbids firing `written` after a stop.
             if failure is None:
                 self._exchange.allow(self._exchange.limits.answer_s)
                 written.callback(None)
@@ -250,7 +246,7 @@ class _Upload:
         if isinstance(self._body, bytes):
             await self._write_pieces(consumer, self._body)
             return
-        self._exchange.allow(None)  # The time that this node needs to read a file does not count.
+        self._exchange.allow(None)  # Time spent reading the local file does not count.
         async for data in self._body:
             await self._write_pieces(consumer, data)
             self._exchange.allow(None)
@@ -277,7 +273,7 @@ class _Upload:
 
 
 def explain_loss(reason: Failure) -> DeliveryFailed:
-    """Return the error for a connection that has ended before an answer."""
+    """Return the error for a connection lost before a response."""
     if isinstance(reason.value, Untrusted):
         return DeliveryFailed(reason.value.why, is_down=True)
     if reason.check(SSL.Error):

@@ -1,4 +1,4 @@
-"""The ports of this cluster, to which no delivery may connect."""
+"""This cluster's own ports, which webhooks and mirrors must not connect to."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dynamo.kernel.settings import Address, Settings
 
 @attrs.frozen
 class OwnPorts:
-    """The addresses of all members, as far as this node knows them at each iteration."""
+    """Iterates over the currently known addresses of all members."""
 
     settings: Settings
     view: ClusterView

@@ -1,7 +1,7 @@
-"""Connects to targets and proxies, but never to a port of this cluster.
+"""Connects to targets and proxies, but never to this cluster's own ports (SSRF protection).
 
-A member could take the request for that of a trusted client. So a name is looked up here, and the
-connection goes to the very address that was checked.
+A member could mistake such a request for a trusted client's. Hostnames are resolved here, so the
+connection uses exactly the address that was checked.
 """
 
 from __future__ import annotations
@@ -26,27 +26,24 @@ from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, rea
 from dynamo.text.urls import TargetUrl
 
 CONNECT_S = 5.0
-"""Seconds to look up a name, and again to connect to each of its addresses."""
+"""Timeout for DNS resolution, and for connecting to each address."""
 
 NAME_S = 2.0
-"""Seconds for which the addresses of a name are used again."""
+"""How long DNS results are cached."""
 
 ADDRESSES_MAX = 4
-"""Addresses of one name that are tried."""
+"""Maximum addresses tried per hostname."""
 
 
 class TcpConnector:
-    """Makes the TCP connections of all targets of a node.
-
-    `own_ports` has the host and the port of everything on which a member listens (`OwnPorts`).
-    """
+    """Opens outbound TCP connections to any address except `own_ports`."""
 
     def __init__(self, reactor: Any, own_ports: Iterable[tuple[str, int]]) -> None:
         self._reactor, self._own_ports = reactor, own_ports
         self._look_ups: dict[str, _LookUp] = {}
 
     async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:
-        """Return the protocol of a connection to the first address of a URL that takes one."""
+        """Connect to the first reachable address of a URL, and return the protocol."""
         listeners = await self._find_listeners(url.port)
         why = f"The hostname {url.host} cannot be resolved."
         for address in await self._resolve(url.host):
@@ -70,9 +67,9 @@ class TcpConnector:
         raise DeliveryFailed(why, is_down=True)
 
     async def refuse_own_port(self, url: TargetUrl) -> None:
-        """Raise `DeliveryFailed` if this node can tell that a URL leads to a member.
+        """Raise `DeliveryFailed` if a proxied URL is known to point at a member.
 
-        This is for a URL that a proxy calls. Only the proxy may be able to find its name.
+        This is best effort, since possibly only the proxy can resolve the hostname.
         """
         listeners = await self._find_listeners(url.port)
         for address in await self._resolve(url.host) if listeners else ():
@@ -86,7 +83,7 @@ class TcpConnector:
         return [address for host in hosts for address in await self._resolve(host)]
 
     async def _resolve(self, host: str) -> list[IpAddress]:
-        """Return the addresses of a host, or none if the name is not found in time."""
+        """Return a host's IP addresses, or an empty list if resolution fails or times out."""
         if (address := read_ip(host)) is not None:
             return [address]
         look_up = self._look_ups.get(host)
@@ -98,10 +95,9 @@ class TcpConnector:
 
 @implementer(IResolutionReceiver)
 class _LookUp:
-    """The search for the addresses of a name, which all connections to that name share.
+    """A DNS lookup shared by all connections to one hostname.
 
-    A search takes one of few threads, and cannot be stopped. So a name server that hangs must not
-    get a new one for each try.
+    Lookups occupy a thread and cannot be cancelled, so retries must not start new ones.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -111,7 +107,6 @@ class _LookUp:
         self.good_until = inf
 
     async def wait(self) -> list[IpAddress]:
-        """Return the addresses, or none if the name is not found in time."""
         if self.good_until == inf:
             done: Deferred[None] = Deferred(self._waiting.pop)
             self._waiting[done] = None
@@ -119,7 +114,7 @@ class _LookUp:
         return list(self._addresses)[:ADDRESSES_MAX]
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Do nothing, because a search cannot be stopped."""
+        """Do nothing, because a lookup cannot be cancelled."""
 
     def addressResolved(self, address: Any) -> None:
         if (found := read_ip(address.host)) is not None:

@@ -1,7 +1,7 @@
-"""The TLS of connections to targets: a trusted authority must have certified the target's host.
+"""TLS certificate and hostname verification for outbound connections.
 
-Twisted's own check of the host lets a certificate pass if it cannot read one of its names, such as
-`*.localhost`. The certificates that nodes make themselves have such names.
+Twisted's hostname check accepts a certificate if it cannot parse one of its names, such as the
+`*.localhost` in node-generated certificates.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _CAUSES = {
     26: "It is not a server certificate. Use one that allows serverAuth.",
     **dict.fromkeys((66, 67, 68), "Its key or its signature is too weak. Get a new one."),
 }
-"""The meanings of OpenSSL's codes for a refused certificate."""
+"""Explanations of OpenSSL's certificate verification codes."""
 
 
 class Untrusted(SSL.Error):
-    """A certificate that is refused, with the reason."""
+    """A certificate verification failure, with the reason."""
 
     def __init__(self, why: str) -> None:
         super().__init__([("", "", "certificate verify failed")])  # Twisted reads this form.
@@ -40,7 +40,7 @@ class Untrusted(SSL.Error):
 
 @implementer(IOpenSSLClientConnectionCreator)
 class TlsCreator:
-    """Makes TLS connections to one host. Without `ca`, it trusts the system's authorities."""
+    """Creates TLS connections to one host. Without `ca`, it uses the system trust store."""
 
     def __init__(self, host: str, ca: str) -> None:
         self._host = host.removesuffix(".").lower()
@@ -75,7 +75,7 @@ class TlsCreator:
         try:
             extensions = shown.to_cryptography().extensions
             names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        except Exception:  # What cannot be read proves nothing.
+        except Exception:  # Reject certificates that cannot be parsed.
             return False
         if (address := read_ip(self._host)) is not None:
             return address in names.get_values_for_type(x509.IPAddress)

@@ -1,1 +1,1 @@
-"""The rules by which changes are sent to targets outside the cluster, without I/O."""
+"""Webhook and mirror delivery logic that needs no I/O."""

@@ -1,4 +1,4 @@
-"""The addresses of targets, and which of them a node must not call."""
+"""IP address checks that keep outbound requests away from the cluster's own listeners."""
 
 from __future__ import annotations
 
@@ -8,10 +8,7 @@ IpAddress = IPv4Address | IPv6Address
 
 
 def read_ip(host: str) -> IpAddress | None:
-    """Return the IP address that a host stands for, or None if it is a name.
-
-    An IPv4 address that is written as one of IPv6 becomes the former.
-    """
+    """Parse an IP literal, unwrapping IPv4-mapped addresses. Return None for a hostname."""
     try:
         address = ip_address(host.partition("%")[0])
     except ValueError:
@@ -20,12 +17,12 @@ def read_ip(host: str) -> IpAddress | None:
 
 
 def can_reach(listener: IpAddress, called: IpAddress, caller: IpAddress) -> bool:
-    """Return True if a connection from `caller` to `called` may end at a listener on that port.
+    """Return True if a connection from `caller` to `called` could reach `listener`.
 
-    A listener on all interfaces is one of the caller's machine.
+    A wildcard listener is assumed to be on the caller's machine.
     """
     if called.is_unspecified:
-        return True  # The system takes this for an address of its own.
+        return True  # The OS treats the unspecified address as localhost.
     if listener.is_unspecified:
         return called.is_loopback or called == caller
     return called == listener

@@ -1,14 +1,11 @@
-"""The changes that a worker has read and its target has not accepted, and when to try which.
+"""Retry queues and backoff for undelivered changes.
 
-A change waits in one of three lanes: new ones, those that have failed, and those that have failed
-again and again. Each lane makes its own pauses, so a file that the target always refuses does not
-hold up the others.
+New, failed and repeatedly rejected changes have separate queues with independent backoff, so one
+bad file cannot block the rest. If a failure is attributable to specific files (`Backlog.refuse`),
+each backs off individually instead, longer for larger files.
 
-If a target says which files it has not taken (`Backlog.refuse`), no lane pauses for that. Each of
-these files rests by itself instead, and the longer the larger it is.
-
-`Backlog.position` and `Backlog.set_aside` are stored together. Each change that the target lacks is
-behind that position or among those changes. So a change that has failed lets the position pass.
+`position` and the retry list `set_aside` are checkpointed together. Every undelivered change is
+after the position or in that list, so the position can advance past failed changes.
 """
 
 from __future__ import annotations
@@ -25,33 +22,32 @@ from dynamo.bounds import backoff
 from dynamo.features.feed.rules.changes import Change
 
 FAILURES_FREE = 2
-"""Failures in a row after which a lane makes no pause yet."""
+"""Consecutive failures before a queue starts to back off."""
 
 PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 5.0
-"""The first and the longest pause of a lane. Each is twice as long as the one before."""
+"""Initial and maximum exponential backoff of a queue."""
 
 PAUSE_REFUSED_S = 0.1
-"""The longest pause of the first two lanes while a target refuses files, because it may accept the
-next one."""
+"""Maximum backoff for new and failed changes while the target is up, as the next may succeed."""
 
 TRIES_REFUSED = 8
-"""Failures after which a file counts as refused."""
+"""Failures after which a file is reported as rejected."""
 
 QUICK_RESTS_S = (0.2, 1.0)
-"""The rests after the first refusals of a file. After one more it counts as refused."""
+"""Delays before a file's first retries. If they fail too, it is reported as rejected."""
 
 SMALL_BYTES = 64 * 1024
-"""Size of the largest file that costs about as much as its request."""
+"""Up to this size, a transfer's cost is dominated by request overhead."""
 
 REST_SMALL_S, REST_MAX_S = 15.0, 7 * 86400.0
-"""The longest rest of such a file, and of any file."""
+"""Maximum backoff for a small file, and for any file."""
 
 RETRIES_BESIDE_NEW = 2
-"""Refused files that are tried at once while new changes wait."""
+"""Maximum concurrent retries of rejected files while new changes are queued."""
 
 
 def rest_s(tries: int, size: int) -> float:
-    """Return the seconds for which a file rests when it has been refused so often."""
+    """Return the backoff for a file of this size after `tries` rejections."""
     if tries <= len(QUICK_RESTS_S):
         return QUICK_RESTS_S[tries - 1]
     weight = size / SMALL_BYTES
@@ -63,7 +59,7 @@ def rest_s(tries: int, size: int) -> float:
 
 @attrs.define(eq=False)
 class _Page:
-    """The position behind a page of the feed, and the number of changes that keep it back."""
+    """The position after a feed page, and the number of the page's outstanding changes."""
 
     next: str
     since_ms: int
@@ -73,7 +69,7 @@ class _Page:
 @attrs.define(eq=False)
 class _Lane:
     pause_max_s: float
-    """The longest pause while the target is up."""
+    """Maximum backoff while the target is up."""
 
     waiting: deque[_File] = attrs.field(factory=deque)
     sending: int = 0
@@ -84,7 +80,7 @@ class _Lane:
 
     @property
     def due(self) -> float:
-        """The time of the next try. A lane that fails tries only one change at a time."""
+        """Time of the next attempt. A failing queue makes only one attempt at a time."""
         is_probing = self.sending and self.failures > FAILURES_FREE
         return self.not_before if self.waiting and not is_probing else inf
 
@@ -94,39 +90,39 @@ class _File:
     change: Change
     lane: _Lane
     page: _Page | None
-    """The page that this file keeps back, None if the file is set aside."""
+    """The feed page whose checkpoint this file blocks, or None if it is in the retry list."""
 
     successes: int
-    """The successes of all files at the time of this one's last failure."""
+    """The backlog's success count when this file last failed."""
 
     tries: int = 0
     is_sending: bool = False
     newer: tuple[Change, _Page] | None = None
-    """A change that has come while `change` is being sent."""
+    """A newer change that arrived while `change` was in flight."""
 
     is_refused: bool = False
 
     has_changed: bool = False
-    """True if the file has changed since the target has last refused it."""
+    """True if the file has changed since it was last rejected."""
 
     rests_until: float | None = None
 
 
 class Backlog:
-    """The waiting changes of one delivery, at most one for each file."""
+    """The undelivered changes for one target and bucket, at most one per file."""
 
     def __init__(
         self, position: str, since_ms: int, set_aside: Iterable[Change] = (), refused: int = 0
     ) -> None:
-        """`refused` is the number of the first changes in `set_aside` that count as refused."""
+        """Resume from a checkpoint. The first `refused` changes of `set_aside` were rejected."""
         self.position, self.since_ms = position, since_ms
-        """The position from which another worker would go on, and its `ChangePage.since_ms`."""
+        """The feed position to checkpoint, and its `ChangePage.since_ms`."""
         self._new, self._again = _Lane(PAUSE_REFUSED_S), _Lane(PAUSE_REFUSED_S)
         self._refused = _Lane(PAUSE_MAX_S)
         self._rested = _Lane(0.0)
         self._lanes = (self._again, self._refused, self._rested, self._new)
         self._resting: list[tuple[float, str]] = []
-        """A heap. It may have entries of files whose rests have ended early."""
+        """Heap of (retry time, key). It may contain stale entries."""
         self._pages: deque[_Page] = deque()
         self._successes = 0
         self._files = {each.key: _File(each, self._again, None, 0, 1) for each in set_aside}
@@ -145,43 +141,43 @@ class Backlog:
 
     @property
     def unrefused(self) -> int:
-        """The number of changes that do not count as refused."""
+        """The number of queued changes, excluding repeatedly rejected ones."""
         return len(self._files) - self._refused_count
 
     @property
     def keeping_back(self) -> int:
-        """The number of changes that are not set aside."""
+        """The number of changes that block the checkpoint position."""
         return len(self._files) - self._set_aside
 
     @property
     def set_aside(self) -> list[Change]:
-        """The changes that have to be stored with `position`, the refused ones first."""
+        """The retry list to checkpoint with `position`, rejected changes first."""
         files = [file for file in self._files.values() if file.page is None]
         return [file.change for file in sorted(files, key=lambda file: not file.is_refused)]
 
     @property
     def refused(self) -> list[str]:
-        """The keys of the files that have failed again and again."""
+        """The keys of repeatedly rejected files."""
         return [key for key, file in self._files.items() if file.is_refused]
 
     @property
     def oldest_ms(self) -> int | None:
-        """The time of the oldest change that waits, None if there is none."""
+        """The time of the oldest queued change, or None."""
         return min((file.change.time_ms for file in self._files.values()), default=None)
 
     @property
     def due(self) -> float:
-        """The time from which `take` returns something. It is infinite while no try is due."""
+        """When `take` will next return changes, or infinity if nothing is scheduled."""
         resting = self._resting
         while resting and not self._is_resting(*resting[0]):
             heappop(resting)
         return min(*(lane.due for lane in self._lanes), resting[0][0] if resting else inf)
 
     def add(self, changes: Iterable[Change], position: str, since_ms: int) -> None:
-        """Add the changes of the next page, and the position behind it."""
+        """Queue a feed page's changes. `position` is the position after that page."""
         pages = self._pages
         while len(pages) > 1 and not pages[-1].open:
-            done = pages.pop()  # So a slow file does not let the pages behind it pile up.
+            done = pages.pop()  # Merge finished pages, so they do not pile up behind a slow file.
             pages[-1].next, pages[-1].since_ms = done.next, done.since_ms
         page = _Page(position, since_ms, 1)
         pages.append(page)
@@ -200,7 +196,7 @@ class Backlog:
         self._release(page)
 
     def add_missed(self, changes: Iterable[Change]) -> None:
-        """Add changes that are on no page of the feed. They are set aside from the start."""
+        """Queue changes found by the audit. They go straight into the checkpointed retry list."""
         for change in changes:
             if change.key not in self._files:
                 file = self._files[change.key] = _File(change, self._new, None, self._successes)
@@ -208,10 +204,10 @@ class Backlog:
                 self._set_aside += 1
 
     def take(self, now: float, count: int, bytes_max: float = inf) -> list[Change]:
-        """Return up to `count` changes to send now. Call `succeed` or `fail` with them.
+        """Return up to `count` changes to send. Follow with `succeed`, `refuse` or `fail`.
 
-        A change that has failed comes alone, because it may have made a whole batch fail. So does
-        one of a file with more than `bytes_max` bytes, for which the others would have to wait.
+        Retries are not batched, since one bad change can fail a batch. Neither are files above
+        `bytes_max`, which would delay the others.
         """
         while self._resting and self._resting[0][0] <= now:
             until, key = heappop(self._resting)
@@ -235,7 +231,7 @@ class Backlog:
         return []
 
     def succeed(self, changes: Sequence[Change]) -> None:
-        """Note that the target has accepted what `take` has returned."""
+        """Record that the target accepted a batch from `take`."""
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
         lane.failures, lane.not_before = 0, -inf
@@ -246,10 +242,10 @@ class Backlog:
     def refuse(
         self, changes: Sequence[Change], sizes: Mapping[str, int | None], now: float, room: int
     ) -> int:
-        """Note that the files in `sizes` have failed, and that the target has accepted the others.
+        """Record that the files in `sizes` failed, and the rest of the batch was delivered.
 
-        A size is that of what the target has not taken, or None if the fault lies elsewhere. Return
-        the number of refused files that are forgotten, because only `room` may be set aside.
+        A size of None marks a local failure. Return the number of rejected files that were dropped
+        because the retry list has reached its capacity, `room`.
         """
         lane, forgotten = self._files[changes[0].key].lane, 0
         for change in changes:
@@ -274,9 +270,9 @@ class Backlog:
         return forgotten
 
     def fail(self, changes: Sequence[Change], now: float, *, is_down: bool, room: int) -> bool:
-        """Note that a try has failed. Return False if its file has counted as refused before.
+        """Record a failed attempt. Return False if the file was already marked as rejected.
 
-        `room` is the most changes that may be set aside.
+        `room` is the capacity of the retry list.
         """
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
@@ -284,7 +280,7 @@ class Backlog:
         for change in changes:
             file = self._files[change.key]
             self._end_try(file)
-            # A target that seems down, but accepts other files, fails because of this one.
+            # If the target seems down but accepts other files, this file is the cause.
             if not is_down or file.successes != self._successes:
                 is_stuck |= not self._blame(file, room)
             file.successes = self._successes
@@ -308,7 +304,7 @@ class Backlog:
     def _accept(self, file: _File) -> None:
         self._remove(file)
         if file.is_refused and not file.has_changed:
-            # The target takes what it has refused, so it may take the others too.
+            # The target accepted a file that it had rejected, so retry the others now.
             resting, self._resting = self._resting, []
             for until, key in sorted(resting):
                 if self._is_resting(until, key):
@@ -332,7 +328,7 @@ class Backlog:
         self._mark(file, is_refused=file.tries > len(QUICK_RESTS_S))
         file.lane = self._refused if file.is_refused and not file.has_changed else self._rested
         if file.is_refused:
-            file.change = msgspec.structs.replace(file.change, version=None)  # It takes room.
+            file.change = msgspec.structs.replace(file.change, version=None)  # Saves memory.
         file.rests_until = now + rest_s(1 if file.has_changed else file.tries, size)
         heappush(self._resting, (file.rests_until, file.change.key))
 
@@ -344,7 +340,7 @@ class Backlog:
         file.lane.waiting.append(file)
 
     def _try_soon(self, file: _File) -> None:
-        """Note that a file has changed. The target may accept the new content."""
+        """Retry a changed file early, since the target may accept its new content."""
         file.has_changed = True
         if file.rests_until is not None:
             file.lane = self._rested
@@ -366,7 +362,7 @@ class Backlog:
             self._set_aside += 1
 
     def _blame(self, file: _File, room: int) -> bool:
-        """Move a file to the lane for its failures. Return False if there is no room for it."""
+        """Move a failed file to a retry queue. Return False if the retry list is full."""
         if file.page is not None and self._set_aside >= room:
             return False
         self._put_aside(file)
@@ -388,7 +384,7 @@ class Backlog:
 
 
 def _join(older: Change, newer: Change) -> Change:
-    """Return the change that stands for two changes of a file."""
+    """Coalesce two changes to the same file."""
     if newer.is_minor and not older.is_minor:
         return msgspec.structs.replace(newer, is_minor=False)
     return newer

@@ -1,7 +1,6 @@
-"""Deliveries: what is sent where, which member sends it, and how far it has come.
+"""The configuration, status and member assignment of deliveries.
 
-A *target* is a webhook or another store that an operator has allowed. A *delivery* sends
-the changes of one bucket to one target.
+A *delivery* sends one bucket's changes to one *target*: a webhook or a mirror's remote.
 """
 
 from __future__ import annotations
@@ -16,45 +15,45 @@ Kind = Literal["webhook", "copy"]
 
 
 BEHIND_S = 10.0
-"""A delivery that is further behind is of interest to all members."""
+"""Lag above which a delivery's status is shared with other members."""
 
 KEYS_SHOWN = 5
-"""Files that the state of a delivery names as examples."""
+"""Maximum example keys in a delivery status."""
 
 GAP_SHOWN_MS = 86_400_000
-"""The time for which a gap, or a loss of copies, is of interest to all members."""
+"""How long a feed gap or a loss of files on the target stays reported."""
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
-    """The order to send the changes of a bucket to a target, as the bucket's documents give it."""
+    """The configuration for sending one bucket's changes to one target."""
 
     kind: Kind
     target: str
-    """The name that the operator has given to the target."""
+    """The name of the webhook or remote."""
 
     title: str = ""
-    """The name under which people know the target, if that is another one."""
+    """The target's display name, if different."""
 
     id: str
-    """Names the stored progress among those of the bucket and the kind. A delivery with a new id
-    begins at `start`. So the id must change with `target`, `prefix` and `with_minor`."""
+    """The checkpoint id, unique per bucket and kind. A new id restarts at `start`, and is required
+    when `target`, `prefix` or `with_minor` changes."""
 
     start: str
     """The position in the feed at which the delivery begins."""
 
     created_ms: int
-    """The time of the order, in milliseconds since the epoch."""
+    """Creation time, in Unix milliseconds."""
 
     prefix: str = ""
     with_minor: bool = False
-    """This and `prefix` are the arguments of `Feed.read`."""
+    """Passed to `Feed.read`, like `prefix`."""
 
     rules: str = ""
-    """All else that the kind needs to know. If it changes, a new sender goes on from there."""
+    """Opaque sender configuration. A change restarts the sender from the same checkpoint."""
 
 
 class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a delivery, as people see it. Times are milliseconds since the epoch, or 0."""
+    """The status of a webhook or mirror. Times are Unix milliseconds, or 0."""
 
     bucket: str
     kind: Kind
@@ -62,39 +61,39 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     id: str
 
     title: str = ""
-    """The name under which people know the target. If it is empty, they are shown `target`."""
+    """The target's display name. If empty, use `target`."""
 
     state: Literal["current", "sending", "failing", "unserved", "unknown"]
-    """`current`: nothing waits. `failing`: the last try has failed. `unserved`: no member that is
-    up has the target in its configuration. `unknown`: the member that sends has not answered."""
+    """`current`: no backlog. `failing`: the last attempt failed. `unserved`: no live member has the
+    target configured. `unknown`: the assigned member did not respond."""
 
     address: str = ""
     """The address of the target, without secrets."""
 
     member: str = ""
-    """The member that sends."""
+    """The member that runs this delivery."""
 
     waiting: int = 0
-    """Changes that were read from the feed, and that the target has not accepted yet."""
+    """Number of changes read from the feed but not yet delivered."""
 
     has_more: bool = False
-    """True if more changes wait in the feed, which nobody has counted."""
+    """True if the feed has further changes that `waiting` does not include."""
 
     behind_s: float = 0.0
-    """The age of the oldest change that waits."""
+    """Age of the oldest undelivered change, in seconds."""
 
     sent: int = 0
-    """Changes that the target has accepted."""
+    """Number of delivered changes."""
 
     failed: int = 0
-    """Tries that have failed."""
+    """Number of failed attempts."""
 
     last_success_ms: int = 0
     failing_since_ms: int = 0
-    """The first failure since the last success, 0 unless the state is `failing`."""
+    """Time of the first failure since the last success, or 0 unless the state is `failing`."""
 
     last_error: str = ""
-    """A sentence about the last failure. It stays after a success."""
+    """The last error message. A success does not clear it."""
 
     last_error_ms: int = 0
 
@@ -102,50 +101,50 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """True if the delivery fails because this cluster cannot read the bucket's feed."""
 
     refused: int = 0
-    """Files that have failed again and again. They are still tried, and the others pass them."""
+    """Number of repeatedly rejected files. They are still retried, and do not block others."""
 
     refused_keys: tuple[str, ...] = ()
-    """The first few of these files."""
+    """Example keys of rejected files."""
 
     gap_ms: int = 0
-    """The last time when the feed no longer had the position. All files that had changed were sent
-    then, but the target may have missed deletes."""
+    """When the feed position last expired. Changed files were then resent, but the target may have
+    missed deletes."""
 
     has_more_refused: bool = False
-    """True if more files are refused than a mirror counts. Its audit finds them again."""
+    """True if more files were rejected than `refused` counts. The mirror's audit retries them."""
 
     mirror: str = ""
     """The id of the mirror, "" for a webhook."""
 
     held: int = 0
-    """Files whose copies may be the last ones. The mirror leaves them until somebody decides. Its
-    state is `failing` meanwhile, even if `failing_since_ms` is 0."""
+    """Number of files skipped until an operator decides, because the target may have the last copy.
+    Meanwhile the state is `failing`, even if `failing_since_ms` is 0."""
 
     held_keys: tuple[str, ...] = ()
-    """The first few of these files."""
+    """Example keys of the files counted in `held`."""
 
     has_more_held: bool = False
-    """True if there may be more of them."""
+    """True if `held` may be an undercount."""
 
     is_stopped: bool = False
-    """True if this side has lost some of them. The mirror then replaces and deletes no copy."""
+    """True if the source has lost files. The mirror then overwrites and deletes nothing."""
 
     missed_ms: int = 0
-    """The last time when the other store lacked copies that it had got. They are sent again."""
+    """When replicated files were last found missing on the target. They are sent again."""
 
     omissions: tuple[str, ...] = ()
-    """The things that some copies lack, because the other store does not keep them."""
+    """Kinds of metadata that some copies lack, because the target does not support them."""
 
 
 def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:
-    """Return True if somebody may have to look after a delivery."""
+    """Return True if a delivery may need an operator's attention."""
     gap_ms = max(status.gap_ms, status.missed_ms)
     has_gap = bool(gap_ms) and now_ms - gap_ms < GAP_SHOWN_MS
     return status.state == "failing" or status.behind_s > BEHIND_S or status.refused > 0 or has_gap
 
 
 def sending_order(members: Sequence[str], bucket_id: bytes, delivery: Delivery) -> list[str]:
-    """Return the members in the order in which they take a delivery. All nodes get the same."""
+    """Rank the members that may run a delivery. All nodes compute the same order."""
     names = sorted(members)
     digest = blake2b(bucket_id + f"{delivery.kind}/{delivery.id}".encode(), digest_size=4).digest()
     first = int.from_bytes(digest) % max(1, len(names))

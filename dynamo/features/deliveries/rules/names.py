@@ -1,4 +1,4 @@
-"""The names of targets that were given by their address alone."""
+"""Generates names for webhooks and remotes that were added by URL."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hashlib import blake2b
 
 
 def name_target(url: str, used_for: str) -> str:
-    """Return a name that shows the host of a URL, and nothing that may be secret."""
+    """Derive a name from the URL's host and a hash, without exposing secrets."""
     address = url.split("://")[-1].partition("/")[0].partition("?")[0].rpartition("@")[2]
     host = re.sub(r"[^A-Za-z0-9.]+", "-", address)
     digest = blake2b(f"{url} {used_for}".encode(), digest_size=3).hexdigest()

@@ -1,7 +1,7 @@
-"""The problems that every kind of target can have.
+"""Health checks common to webhooks and mirrors.
 
-A target has each problem once, however many buckets are sent to it. All nodes say the same
-sentence, so numbers that change stand only in what the problem means.
+Each problem is reported once per target, across all buckets. Its summary must be identical on all
+nodes, so changing numbers appear only in the details.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
 from dynamo.text.phrases import NAMES_MAX, spoken_count, spoken_names, spoken_time
 
 FAILS_S = 5.0
-"""Seconds for which a target must have failed. A single failure is no problem."""
+"""How long a target must keep failing before it is reported."""
 
 BEHIND_S = 300.0
-"""Seconds for which a change must have waited at a target that works."""
+"""Lag at which a working target is reported as behind."""
 
 
 REFUSED_FEW = 3
-"""If a target has refused more files than these, and taken none since, it fails as a whole."""
+"""A target that rejects more files than this, with no success since, counts as failing."""
 
 MATTERS = ("stopped", "holds", "fails", "waits", "unserved", "refuses", "behind", "gap")
-"""The ends of the problems' codes, the most pressing first. All others come after these."""
+"""Problem code suffixes, most urgent first. Unlisted ones sort last."""
 
 Statuses = Sequence[DeliveryStatus]
 Words = tuple[str, str, str]
-"""The matter with a target, its meaning, and the remedy."""
+"""A problem's summary, details and remedy."""
 
 
 Describe = Callable[[Statuses, "TargetWords"], Words]
@@ -37,7 +37,7 @@ Describe = Callable[[Statuses, "TargetWords"], Words]
 
 @attrs.frozen(kw_only=True)
 class TargetWords:
-    """The name of a kind of targets, and the advice for its problems."""
+    """The noun and the remedies used in problem reports for one type of target."""
 
     noun: str
     if_failing: str
@@ -80,18 +80,18 @@ def once_per_target(
 
 
 def by_matter(problems: Iterable[Problem]) -> list[Problem]:
-    """Return problems in the order of `MATTERS`, whatever the kinds of their targets are."""
+    """Sort problems by urgency, regardless of target type."""
     ranks = {matter: rank for rank, matter in enumerate(MATTERS)}
     return sorted(problems, key=lambda each: ranks.get(each.code.partition("_")[2], len(ranks)))
 
 
 def is_recent(time_ms: int, now: float) -> bool:
-    """Return True if a gap or a loss at this time is still reported. 0 stands for none."""
+    """Return True if an incident at this time is still reported. 0 means no incident."""
     return time_ms > 0 and now - time_ms / 1000 < GAP_SHOWN_MS / 1000
 
 
 def spoken_examples(names: Sequence[str], count: int) -> str:
-    """Return the first few of `count` names."""
+    """Format a few example names out of `count`."""
     if count <= NAMES_MAX:
         return spoken_names(names)
     shown = sorted(names)[: NAMES_MAX - 1]
@@ -99,7 +99,7 @@ def spoken_examples(names: Sequence[str], count: int) -> str:
 
 
 def _is(delivery: DeliveryStatus, state: str) -> bool:
-    """Return True if a delivery has a state, and not only because of the files that are refused."""
+    """Return True if a delivery is in `state` for a reason other than rejected files."""
     refused = min(delivery.refused, REFUSED_FEW) if state == "failing" else delivery.refused
     only_refused = 0 < delivery.waiting <= refused and not delivery.has_more
     return delivery.state == state and not only_refused
@@ -145,12 +145,11 @@ def _gap(found: Statuses, words: TargetWords) -> Words:
 
 
 def name_buckets(found: Statuses) -> str:
-    """Return the names of the buckets of some deliveries, in words."""
     return spoken_names({delivery.bucket for delivery in found})
 
 
 def _waiting(found: Statuses) -> str:
-    """Return a sentence on the changes that wait."""
+    """Describe the size and age of the backlog."""
     count = sum(delivery.waiting for delivery in found)
     if not count:
         return f"Changes to {name_buckets(found)} are pending."

@@ -14,21 +14,16 @@ from dynamo.text.urls import TargetUrl, parse_url
 
 
 class Proxy(NamedTuple):
-    """An HTTP proxy."""
-
     url: TargetUrl
     variable: str
-    """The name of the variable that has named it."""
+    """The environment variable that configured this proxy."""
 
     authorization: bytes
     """The value of `Proxy-Authorization`, or b"" without a user and a password."""
 
 
 def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
-    """Return the proxy for a target, or None to call it directly.
-
-    Raise `ValueError` with a sentence if the variable is not valid.
-    """
+    """Return the proxy for a target, or None. Raise `ValueError` if its variable is invalid."""
     text = proxies.https if target.scheme == "https" else proxies.http
     entries = re.findall(r"[^\s,]+", proxies.exceptions.lower())
     if not text or any(_is_excepted(target, entry) for entry in entries):
@@ -40,7 +35,7 @@ def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
         if is_local:
             return None
         raise
-    # On another machine, such an address would mean that machine.
+    # A remote proxy would resolve a loopback address to its own machine.
     return None if is_local and not _is_loopback(proxy.url.host) else proxy
 
 
@@ -60,7 +55,7 @@ def _parse_proxy(text: str, variable: str) -> Proxy:
 
 
 def _is_excepted(target: TargetUrl, entry: str) -> bool:
-    """Return True if an entry of `no_proxy` names a target: its domain, address or network."""
+    """Return True if a `no_proxy` entry matches the target's domain, address or network."""
     if found := re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", entry):
         if int(found[2]) != target.port:
             return False

@@ -1,1 +1,1 @@
-"""The rules of the feed of changes. docs/internals/features/feed.md explains them."""
+"""Change feed logic that needs no I/O (docs/internals/features/feed.md)."""

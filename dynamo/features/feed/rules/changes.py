@@ -1,4 +1,4 @@
-"""The changes and pages that a reader of a bucket's feed gets."""
+"""The change feed's interface for consumers."""
 
 from __future__ import annotations
 
@@ -11,18 +11,17 @@ from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.record import Version
 
 EXPIRED = "::expired"
-"""The metadata of a delete marker that a lifecycle rule has made, and the note on a version that
-one has deleted."""
+"""Metadata key that marks a delete marker or tombstone as created by a lifecycle rule."""
 
 EVERYTHING = "0"
-"""The position of a reader that begins with all files that are there."""
+"""The initial position that reports all existing files."""
 
 PAGE_MAX = 1000
-"""Changes on one page."""
+"""Maximum changes per page."""
 
 
 class PositionExpired(CallersFault):
-    """A position in a feed from which a reader cannot go on. `why` is a sentence."""
+    """The feed cannot be resumed from this position."""
 
     code = "position_expired"
     http_status = 410
@@ -50,32 +49,32 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     """The time of the change, in milliseconds since the epoch."""
 
     order: int
-    """Of two changes of a file, the newer one has the higher number. It is below 2**53."""
+    """A sequence number below 2**53 that increases with each change to the same file."""
 
     is_minor: bool = False
-    """True if only tags, locks, rights or older versions of the file have changed."""
+    """True if only tags, locks, ACLs or noncurrent versions have changed."""
 
     is_expired: bool = False
-    """True if a lifecycle rule has deleted the file. A bucket with siblings cannot tell that."""
+    """True if a lifecycle rule deleted the file. Always False in buckets with siblings."""
 
     unread_ms: int = 0
-    """The time from which on the change may stand for earlier writes of the file too."""
+    """Writes since this time may have been coalesced into this change."""
 
     author: Author | None = None
     """The author of the current version or of the delete. None if that is not known."""
 
 
 class ChangePage(msgspec.Struct, frozen=True):
-    """Some changes, at most one for each file, and the position behind them."""
+    """A page with at most one change per file, and the position after it."""
 
     changes: tuple[Change, ...]
     next: str
 
     has_more: bool
-    """True if the reader should ask again at once."""
+    """True if more changes are available immediately."""
 
     since_ms: int
-    """The time from which on changes may still be unread, in milliseconds since the epoch."""
+    """Changes since this time, in Unix milliseconds, may still be unread."""
 
     is_complete: bool = False
     """True if all members have answered, and all their logs are read to the end."""
@@ -94,11 +93,11 @@ class Feed(Protocol):
         prefix: str = "",
         with_minor: bool = False,
     ) -> ChangePage:
-        """Return the changes behind the position `after`, and wait up to `wait_s` for the first.
+        """Return the changes after a position, waiting up to `wait_s` for the first.
 
-        With None the page is empty, and its position is now. A position is good on every node, but
-        only with the same `prefix` and `with_minor`.
+        `after=None` starts at the current position. Positions are valid on every node, but only
+        with the same `prefix` and `with_minor`.
 
-        Raises `NoSuchBucket`, `BadRequest` for a text that is no position, and `PositionExpired`.
-        Raises `Unavailable` while too few members answer.
+        Raises `NoSuchBucket`, `BadRequest` (malformed position), `PositionExpired` and
+        `Unavailable`.
         """

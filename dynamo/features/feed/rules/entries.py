@@ -1,7 +1,7 @@
-"""The entries of a member's log, and the changes of a record that get one.
+"""Change log entries, and which record updates produce one.
 
-An entry only names a file. It says that the member's copy has changed, and not how. Its number is
-the time in microseconds, or a little more, so that no number is ever used again.
+An entry holds only the key of a file whose local replica changed. Its number is the time in
+microseconds, raised if necessary so that it is never reused.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dynamo.kernel.model.record import DECIDED, Record
 NUMBERS_A_MS = 1000
 
 Weight = Literal["major", "minor", "none"]
-"""The meaning of a change of a record to readers. Most readers skip minor ones."""
+"""The significance of a record update. Most consumers skip minor changes."""
 
 Entry = tuple[int, bytes, bool]
 """The number of an entry, the name of its file, and True if the change is minor."""
@@ -28,24 +28,24 @@ class LogRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The entries of one commit. The row is stored under the number of its last entry."""
 
     previous: int
-    """The number of the row before, so that a reader notices a gap."""
+    """The number of the previous row, for detecting gaps."""
 
     files: tuple[bytes, ...] = ()
     minor: tuple[int, ...] = ()
-    """The indexes in `files` of those whose change is minor."""
+    """Indexes in `files` of minor changes."""
 
     pulled: tuple[int, ...] = ()
-    """The indexes of those that the member has fetched with a partition from its other owners."""
+    """Indexes in `files` of changes received by partition transfer."""
 
     void: tuple[int, ...] = ()
-    """The indexes of those for which `is_void` holds."""
+    """Indexes in `files` of no-op deletes (`is_void`)."""
 
 
 class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
-    """The entries of a member's log behind a reader's position."""
+    """The entries of a member's log after a consumer's position."""
 
     is_continued: bool
-    """False if the log does not go on at that position. It then only tells its `last` number."""
+    """False if the log cannot be resumed at the requested offset. Only `last` is then valid."""
 
     last: int
     """The number up to which the entries are complete."""
@@ -59,13 +59,13 @@ class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
 
 
 def file_of(key: bytes) -> bytes:
-    """Return the file of which a record holds a version, or b"" if it holds something else."""
+    """Return the file key of a version's record, or b"" for internal records."""
     name, is_companion, rest = key.partition(b"\0")
     return b"" if is_companion and not rest.startswith(VERSION_MARK) else name
 
 
 def is_void(old: Record | None, new: Record) -> bool:
-    """Return True if a change deletes nothing, or if a rule removes a marker that hides nothing."""
+    """Return True for a delete of a missing file, or the removal of an expired delete marker."""
     if old is None or new.siblings():
         return False
     is_expired = any(text_of(version.notes, EXPIRED) for version in new.versions)
@@ -73,10 +73,10 @@ def is_void(old: Record | None, new: Record) -> bool:
 
 
 def weigh_change(old: Record | None, new: Record) -> Weight:
-    """Return the weight of a change from `old`, which is None if it was corrupt, to `new`.
+    """Classify a record update. `old` is None if the record was corrupt.
 
-    Each write that is new to the record counts, even if the file looks the same afterwards. Other
-    members may have shown another state in between. A refused write and a purge do not count.
+    Every new write counts, even without a visible effect, because other replicas may have exposed
+    an intermediate state. Rejected writes and tombstone purges do not count.
     """
     if old is None:
         return "major"

@@ -1,11 +1,11 @@
-"""The rules for a page of a feed: which files to look at and to report, and the next position.
+"""Decides which files a feed page looks up and reports, and computes the next position.
 
-The position keeps one promise. If a member's log is read up to some number, and has no later entry
-for a file, then the reader knows a state of this file that is at least as new as the member's copy.
-So an entry counts as read only when the file was looked at with the copy of its member.
+Invariant: if a member's log has no unread entry for a file, the consumer knows a state at least as
+new as that member's replica. An entry is therefore consumed only by a lookup that includes this
+replica.
 
-If that is not possible, the log waits at the file. The reader then *reads ahead* in this log with a
-second number, which promises nothing. So it gets later changes at once, and perhaps again later.
+If the lookup fails, the log blocks at that entry. A second, *read-ahead* offset then reports later
+changes promptly, at the cost of possible duplicates.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dynamo.features.feed.rules.replica_states import FileState
 
 
 class MemberNews(msgspec.Struct, frozen=True, array_like=True):
-    """The entries and files that a member has behind a reader's position."""
+    """A member's log entries and scanned keys after a consumer's position."""
 
     log: LogExcerpt
 
@@ -33,29 +33,29 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
     """The member's time, by which it numbers its entries."""
 
     order: int
-    """The highest order that the member has seen (`dynamo.features.feed.rules.sequencers`)."""
+    """The highest sequence number that the member has seen (see `sequencers`)."""
 
     files: tuple[bytes, ...] = ()
-    """The next files of a pass, in order."""
+    """The next keys of a full scan, sorted."""
 
     has_more_files: bool = False
 
     resolved_ms: int = 0
-    """The time before which all writes that this member took or kept have reached their owners."""
+    """Watermark: all earlier writes that this member coordinated or hinted are on their owners."""
 
 
 class FileFinding(NamedTuple):
-    """The result of a look at a file."""
+    """The result of looking up a changed file."""
 
     state: FileState | None
     """None if there is nothing to report."""
 
     heard: Collection[str]
-    """The members whose copies the reader knows with that."""
+    """The members whose replicas the lookup included."""
 
 
 class _Step(NamedTuple):
-    """An entry of a member's log, or a file of the pass."""
+    """A log entry or scanned key to process."""
 
     number: int
     member: str
@@ -64,17 +64,17 @@ class _Step(NamedTuple):
 
 
 ARRIVAL_MS = 60_000
-"""The time that a write is given to reach a log, as long as that cannot be proven."""
+"""Assumed maximum delay before a write is logged, used while the watermark lags."""
 
 _PASS = ""
-"""Stands for the pass where a member is named."""
+"""Placeholder member name for steps of the full scan."""
 
 
 class PageWork:
-    """The work on one page. Call `next_files` and `take` in turn until no files are left.
+    """Builds one feed page. Alternate `next_files` and `take` until no files are left.
 
-    `news` is what the members that answer have said, and `members` are all. A page that
-    `is_ahead` passes over the files whose state cannot be found.
+    `news` holds the replies of those `members` that responded. With `is_ahead`, unreadable files
+    are skipped.
     """
 
     def __init__(
@@ -88,38 +88,38 @@ class PageWork:
         is_ahead: bool = False,
     ) -> None:
         self._is_ahead = is_ahead
-        # A deleted file may have older versions, which a reader of minor changes wants.
+        # Consumers of minor changes also want the noncurrent versions of deleted files.
         self._skips_deleted = not with_minor
-        # A mirror compares what it is told with its target, so a repeat does no harm there.
+        # Mirrors compare each change with their target, so duplicates are harmless.
         self._takes_repeats = with_minor
         self._before, self._news, self._members, self._room = position, news, members, limit
         self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
-        """The logs that go on at the reader's position."""
+        """The logs that can be resumed at the consumer's position."""
         self._passing = [name for name in self.logs if tag_of(name) in position.passing]
         tags = {tag(name) for name in members for tag in (tag_of, ahead_tag_of)}
         self._departed = {tag: n for tag, n in position.read.items() if tag not in tags}
-        """The marks of members that have left. They stay until all else is read."""
+        """Log offsets of members that have left, kept until everything else is read."""
         ends = {name for name, log in self.logs.items() if log.is_at_end}
         is_whole = ends >= members and not (is_ahead or self._passing or self._departed)
         self._has_all_entries = is_whole
         self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
-        """For each file, the members that have an entry for it, or name it in the pass."""
+        """For each file, the members that logged it or returned it in the full scan."""
         self._written: set[bytes] = set()
-        """The files with an entry that was not pulled."""
+        """Files with a log entry that did not come from a partition transfer."""
         self._changed: set[bytes] = set()
-        """The files with an entry that is not void."""
+        """Files with a log entry that is not a no-op delete."""
         self._steps = deque(self._entries() + self._files_of_pass())
         self._taken: list[_Step] = []
         self._findings: dict[bytes, FileFinding] = {}
         self._unread: dict[str, _Step] = {}
-        """The first step of each member, and of the pass, that could not be done."""
+        """The first blocked step of each log and of the full scan."""
         self._passed = position.passed
         self.reports: dict[bytes, tuple[FileState, bool]] = {}
         """The state of each file to report, and True if all its changes are minor."""
         self.has_moved = False
 
     def _entries(self) -> list[_Step]:
-        """Return the entries of all logs by their time, so that those of a change are close."""
+        """Merge all logs by time, so that the entries for one write are adjacent."""
         steps = []
         for name, log in self.logs.items():
             pulled, void = set(log.pulled), set(log.void)
@@ -133,7 +133,7 @@ class PageWork:
         return sorted(steps)
 
     def _files_of_pass(self) -> list[_Step]:
-        """Return the next files, as far as each member of the pass has named its own."""
+        """Return the next scanned keys, up to the point that all scanned members have reached."""
         lists = [(name, self._news[name]) for name in self._passing]
         ends = [news.files[-1] for _, news in lists if news.has_more_files]
         self._passing_holders: defaultdict[bytes, set[str]] = defaultdict(set)
@@ -147,12 +147,12 @@ class PageWork:
 
     @property
     def strangers(self) -> list[str]:
-        """The members that have answered, and whose files need a pass."""
+        """The responding members whose logs cannot be resumed, and that need a full scan."""
         return [name for name in self._news if name not in self.logs]
 
     @property
     def youngest_ms(self) -> int | None:
-        """The age of the youngest entry if all logs are at their ends, else None."""
+        """The age of the newest entry if all logs are read to the end, else None."""
         if not all(log.is_at_end for log in self.logs.values()):
             return None
         ages = [
@@ -163,7 +163,7 @@ class PageWork:
         return min(ages, default=None)
 
     def next_files(self, count: int) -> list[bytes] | None:
-        """Return up to `count` files to look at, or None if the page is complete."""
+        """Return up to `count` files to look up, or None if the page is complete."""
         if not self._steps or not self._room:
             return None
         files: dict[bytes, None] = {}
@@ -178,7 +178,7 @@ class PageWork:
         return list(files)
 
     def take(self, findings: Mapping[bytes, FileFinding]) -> None:
-        """Take what was found of those files. If one is missing, its members wait at it."""
+        """Apply lookup results. A missing result blocks the logs that contain that file."""
         self._findings.update(findings)
         taken, self._taken = self._taken, []
         for at, step in enumerate(taken):
@@ -199,7 +199,7 @@ class PageWork:
         return self._passing_holders[step.file].issubset(finding.heard)
 
     def _report(self, step: _Step, state: FileState | None) -> bool:
-        """Count a step as done. Return False if the page has no room for its file."""
+        """Consume a step, and report its file if needed. Return False if the page is full."""
         is_first = step.member == _PASS and self._before.is_first_pass
         if state is not None and not (is_first and state.is_deleted and self._skips_deleted):
             known = self.reports.get(step.file)
@@ -214,22 +214,22 @@ class PageWork:
         return True
 
     def is_read(self, member: str, file: bytes) -> bool:
-        """Return True if the reader had read all that a member's news says of a file."""
+        """Return True if a member has no unread log entry or pending scan for this file."""
         log = self.logs.get(member)
         if log is None or not log.is_at_end or member in self.holders[file]:
             return False
         return member not in self._passing or file <= self._before.passed
 
     def has_only_moved(self, file: bytes, state: FileState) -> bool:
-        """Return True if a file is named only because members have got a state that is no news."""
+        """Return True if a file appears only because of rebalancing, without a new write."""
         before = self._before
         is_old = state.is_dated and state.touched_ms < max(before.skipped_ms, before.resolved_ms)
         return is_old and file not in self._written and not self._takes_repeats
 
     def is_void(self, file: bytes, owners: Set[str]) -> bool:
-        """Return True if all that was logged of a file are deletes of nothing, on all owners.
+        """Return True if all owners logged only no-op deletes for this file.
 
-        The page must have all entries of all logs, also of members that have just left.
+        This requires the complete logs of all members, including any that just left.
         """
         is_void = file not in self._changed and owners <= self.holders[file]
         return is_void and self._has_all_entries and not self._takes_repeats
@@ -237,14 +237,11 @@ class PageWork:
     def is_known(
         self, state: FileState, witnesses: Set[str], suffice: Callable[[Set[str]], bool]
     ) -> bool:
-        """Return True if the reader has been told a state, so that it need not be repeated.
+        """Return True if a state was already reported to the consumer.
 
-        The `witnesses` have exactly this state, and the reader has read all their entries for it.
-        `suffice` tells if members are a majority of the owners.
-
-        One witness proves nothing if it had the state before the reader began. Nor does it if the
-        version has notes, because a minor change may have hidden another one from it. Both doubts
-        end when the state has reached all its owners.
+        `witnesses` are members with exactly this state and no unread entries for it. One is enough,
+        unless the state predates the consumer or has attributes (a minor change may have masked
+        another). Then a majority (`suffice`) is needed until the state is below the watermark.
         """
         has_notes = state.version is not None and bool(state.version.notes)
         is_resolved = state.touched_ms < self._before.resolved_ms and not self._takes_repeats
@@ -254,22 +251,22 @@ class PageWork:
 
     @property
     def unread_ms(self) -> int:
-        """The time from which on the reader may not have been told of a write."""
+        """The time since which writes may not have been reported to the consumer."""
         before = self._before
         return max(before.skipped_ms, before.resolved_ms, before.since_ms - ARRIVAL_MS)
 
     @property
     def is_held_up(self) -> bool:
-        """True if a member or the pass waits at a file."""
+        """True if a log or the full scan is blocked by an unreadable file."""
         return bool(self._unread)
 
     @property
     def is_complete(self) -> bool:
-        """True if the page has done all entries of all members."""
+        """True if the page has consumed all entries of all members."""
         return self._has_all_entries and not (self._unread or self._steps)
 
     def place_ahead(self, behind: Position) -> Position:
-        """Return where the logs that wait are read ahead. `behind` is the result of `finish`."""
+        """Return the read-ahead position for blocked logs. `behind` is the result of `finish`."""
         read = {
             tag_of(name): behind.read.get(ahead_tag_of(name), behind.read[tag_of(name)])
             for name in self._unread
@@ -278,18 +275,18 @@ class PageWork:
         return msgspec.structs.replace(behind, read=read, passing=frozenset())
 
     def finish_ahead(self, behind: Position, order: int) -> tuple[Position, bool]:
-        """Return `behind` with what this page has read ahead, and True if it has left some."""
+        """Return `behind` with updated read-ahead offsets, and whether more entries remain."""
         reached, has_more = self.finish(order, behind.since_ms)
         marks = {ahead_tag_of(name): reached.read[tag_of(name)] for name in self._news}
         return msgspec.structs.replace(behind, read=behind.read | marks, order=order), has_more
 
     def finish(self, order: int, now_ms: int) -> tuple[Position, bool]:
-        """Return the position behind the page, and True if more can be read at once."""
+        """Return the position after the page, and whether more is available immediately."""
         before, unread = self._before, dict(self._unread)
         for step in self._steps:
             unread.setdefault(step.member, step)
         tags = {tag_of(name) for name in self._members if name not in self._news}
-        # The pass goes on without a member that is silent, which gets one of its own later.
+        # An unresponsive member drops out of the current scan, and is scanned later.
         read = {tag: n for tag, n in before.read.items() if tag in tags - before.passing}
         times = [now_ms]
         for name, log in self.logs.items():
@@ -304,7 +301,7 @@ class PageWork:
             ahead = before.read.get(ahead_tag_of(name), 0)
             if ahead > read.get(tag_of(name), ahead):
                 read[ahead_tag_of(name)] = ahead
-        # Until its pass has ended, a member may have a tombstone of any age that is still unread.
+        # Until its scan ends, a member may have unreported tombstones of any age.
         since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
         more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
         more += [_PASS] if passing else []
@@ -325,12 +322,12 @@ class PageWork:
         return position, any(name not in self._unread for name in more)
 
     def _resolve(self, now_ms: int) -> int:
-        """Return `Position.resolved_ms` for a reader that has read all that the news name."""
+        """Return the watermark for a consumer that has read all logs to the end."""
         times = [self._news[name].resolved_ms if name in self.logs else 0 for name in self._members]
         return max(self._before.resolved_ms, min([now_ms, *times]))
 
     def _last_before(self, step: _Step) -> int:
-        """Return the number up to which the log of a step's member is read."""
+        """Return the log offset just before this step."""
         entries = self.logs[step.member].entries
         earlier = [number for number, _, _ in entries if number < step.number]
         return earlier[-1] if earlier else self._before.read[tag_of(step.member)]

@@ -1,4 +1,4 @@
-"""The position of a reader in a feed, and the text that the reader keeps of it."""
+"""A consumer's position in the change feed, and its encoding as an opaque cursor."""
 
 from __future__ import annotations
 
@@ -17,71 +17,69 @@ _MARK_BYTES = TAG_BYTES + _NUMBER_BYTES
 _CHECK_BYTES = 4
 
 ORDER_MAX = 2**53
-"""Orders stay below this, because JavaScript reads no higher number exactly."""
+"""Upper bound on sequence numbers, so that JavaScript can represent them exactly."""
 
 
 class Scope(msgspec.Struct, frozen=True, array_like=True):
-    """The changes that a reader wants."""
+    """A consumer's filter on the change feed."""
 
     prefix: bytes = b""
     with_minor: bool = False
 
 
 class Position(msgspec.Struct, frozen=True):
-    """All that a reader has been told. Members are named by their tags (`tag_of`)."""
+    """A consumer's progress through all logs. Members are identified by `tag_of`."""
 
     bucket_id: bytes
 
     began: int
-    """A stamp above that of all that the members had when the reader began."""
+    """A timestamp above every write that existed when the consumer started."""
 
     since_ms: int
-    """The time from which on entries may be unread."""
+    """Entries since this time may be unread."""
 
     order: int = 0
-    """The highest order that the reader may have got."""
+    """The highest sequence number that the consumer may have received."""
 
     read: dict[bytes, int] = {}
-    """For each member, the number up to which its log is read. A member that is missing here may
-    have any file in a state that the reader does not know. While a log waits at a file, a second
-    number says how far the reader has read ahead (`ahead_tag_of`)."""
+    """The offset in each member's log. A member without one needs a full scan. Blocked logs also
+    have a read-ahead offset (`ahead_tag_of`)."""
 
     passing: frozenset[bytes] = frozenset()
-    """Members whose logs are read, but not yet all files that they had before."""
+    """The members whose full scan is in progress."""
 
     passed: bytes = b""
-    """The last file that the pass through these members has reached."""
+    """The last key that the full scan has reached."""
 
     is_first_pass: bool = False
-    """True if the reader has begun with all files, and this pass brings them."""
+    """True during the initial scan of a consumer that requested all existing files."""
 
     skipped_ms: int = 0
-    """The time at which the reader began, 0 if it has asked for all files."""
+    """When the consumer started, or 0 if it requested all existing files."""
 
     resolved_ms: int = 0
-    """The time before which all writes have reached their owners, and their entries are read."""
+    """Watermark: all earlier writes have reached their owners and been consumed."""
 
 
 @lru_cache(maxsize=4096)
 def tag_of(member: str) -> bytes:
-    """Return the short name of a member in positions."""
+    """Return the short hash that identifies a member in a position."""
     return hashlib.blake2b(member.encode(), digest_size=TAG_BYTES).digest()
 
 
 def ahead_tag_of(member: str) -> bytes:
-    """Return the tag of the number up to which a member's log is read ahead. No member has it."""
+    """Return the tag for a member's read-ahead offset, distinct from all member tags."""
     return tag_of("\0" + member)
 
 
 _TIMES = ahead_tag_of(""), ahead_tag_of("\0")
-"""The tags of `skipped_ms` and `resolved_ms` in the text. Release 0.3 drops them, as it does those
-of members that have left."""
+"""Pseudo-member tags for `skipped_ms` and `resolved_ms`. Release 0.3 drops them as departed."""
 
 _Packed = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
 
 
 def encode_position(position: Position, scope: Scope) -> str:
-    """Return a position as a text that needs no quoting in a URL."""
+    """Encode a position as a URL-safe cursor."""
     marks: tuple[list[bytes], list[bytes]] = [], []
     times = zip(_TIMES, (position.skipped_ms, position.resolved_ms), strict=True)
     for tag, number in (*position.read.items(), *times):
@@ -101,7 +99,7 @@ def encode_position(position: Position, scope: Scope) -> str:
 
 
 def decode_position(text: str, scope: Scope) -> Position:
-    """Return the position in a text. Raises `BadRequest` if it has none of this scope."""
+    """Decode a cursor. Raise `BadRequest` if it is malformed or belongs to another scope."""
     try:
         whole = base64.b64decode(text + "==", altchars=b"-_")
         data = whole[:-_CHECK_BYTES]

@@ -1,4 +1,4 @@
-"""The members' copies of a file, and the state of the file that follows from them."""
+"""Derives a file's current state from its replicas."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import EMPTY, REFUSAL_BYTES, Record, Version
 
 VERSIONS = b"\0" + VERSION_MARK
-"""Stands between the name of a file and the id of a version, in the key of the version's record."""
+"""Separates the file key from the version id in a record key."""
 
 
 class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The records that tell which version of a file is the current one, without content."""
+    """The records that determine a file's current version, without content."""
 
     own: Record = EMPTY
     versions: tuple[tuple[str, Record], ...] = ()
@@ -31,7 +31,6 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return {file: self.own, **others}
 
     def has_same_versions(self, other: FileRecords) -> bool:
-        """Return True if both know the same."""
         if len(self.versions) != len(other.versions) or not self.own.has_same_versions(other.own):
             return False
         pairs = zip(self.versions, other.versions, strict=True)
@@ -48,29 +47,28 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return (NULL, null[0]) if null else None
 
     def is_expired(self, current: Version | None) -> bool:
-        """Return True if a lifecycle rule has deleted the file, whose `current` version is this."""
+        """Return True if a lifecycle rule deleted the file."""
         records = (self.own, *(record for _, record in self.versions))
         deleted = (version for record in records for version in record.versions)
         last = current or max(deleted, key=lambda version: version.stamp, default=None)
         return last is not None and (EXPIRED in last.meta or bool(text_of(last.notes, EXPIRED)))
 
     def author(self, current: Version | None) -> Author | None:
-        """Return who has made the `current` version, or has deleted the file. None if not known."""
+        """Return who wrote the current version or deleted the file, or None if unknown."""
         if current is not None:
             return author_of(current)
         if self.is_expired(None):
             return Author(LIFECYCLE_RULE)
-        # A version that was deleted by its id does not say by whom.
+        # Deletes by version id do not record their author.
         stamp = self.last_stamp()
         return next((author_of(v) for v in self.own.versions if v.stamp == stamp), None)
 
     def state(self, version_id: str, current: Version | None) -> FileState:
-        """Return the state of the file, whose `current` version has this id."""
         stamp = max(self.last_stamp(), 0 if current is None else current.stamp)
         return FileState(version_id, current, stamp, self.is_expired(current), self.author(current))
 
     def last_stamp(self) -> int:
-        """Return the stamp of the last write or delete, 0 if there is none."""
+        """Return the timestamp of the last write or delete, or 0."""
         stamp = last_stamp(self.own)
         for _, record in self.versions:
             stamp = max(stamp, last_stamp(record))
@@ -78,16 +76,16 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FileCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A member's copy of a file."""
+    """One member's replica of a file."""
 
     records: FileRecords | None
     """None if a record is corrupt."""
 
     counts: bool = False
-    """True if the member has missed nothing that it knows of, so that it is part of a quorum."""
+    """True if the replica counts towards a quorum: the member knows of no missing data."""
 
     is_unchanged: bool = False
-    """True if the member's log has no entry for the file behind the number that it was asked."""
+    """True if the member's log has no entry for the file after `FeedLook.after`."""
 
 
 class FileState(msgspec.Struct, frozen=True, gc=False):
@@ -96,7 +94,7 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
     version_id: str
     version: Version | None
     stamp: int
-    """The stamp of the last change, 0 if it is not known."""
+    """The timestamp of the last change, or 0 if unknown."""
 
     is_expired: bool = False
     author: Author | None = None
@@ -107,22 +105,21 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_dated(self) -> bool:
-        """False if the stamp may be older than the last change, as that of an expiry can be."""
+        """False if the timestamp may predate the last change, as with lifecycle expiration."""
         return bool(self.stamp) and not (self.is_deleted and self.version_id == NULL)
 
     @property
     def touched_ms(self) -> int:
-        """The time of the last change, also of a note.
+        """The time of the last change, including attribute changes.
 
-        A mirror stores a version under its old stamp, and only a note says when it has come. The
-        stamp of a retention is no time.
+        Mirrored versions keep their original timestamp, so only an attribute shows their arrival.
+        Retention timestamps are not real times, and are ignored.
         """
         notes = () if self.version is None else self.version.notes
         return wall_ms_of(max([self.stamp, *(n.stamp for n in notes if n.name != RETENTION)]))
 
 
 def merge_records(copies: Sequence[FileRecords], *, latest: bool) -> FileRecords:
-    """Return all that the copies know together."""
     own, versions = EMPTY, dict[str, Record]()
     for copy in copies:
         own = own.merge(copy.own, latest=latest)
@@ -132,7 +129,7 @@ def merge_records(copies: Sequence[FileRecords], *, latest: bool) -> FileRecords
 
 
 def up_to_first_live(versions: Iterable[tuple[str, Record]]) -> tuple[tuple[str, Record], ...]:
-    """Return the first of a file's versions, up to one that is not deleted."""
+    """Return the leading versions, up to and including the first one that is not deleted."""
     found = []
     for version in versions:
         found.append(version)
@@ -142,9 +139,9 @@ def up_to_first_live(versions: Iterable[tuple[str, Record]]) -> tuple[tuple[str,
 
 
 def last_stamp(record: Record) -> int:
-    """Return the stamp of a record's last write or delete, 0 if it has none.
+    """Return the timestamp of a record's last write or delete, or 0.
 
-    A delete in a bucket with siblings has one only if it has an id.
+    In a bucket with siblings, only deletes with a write id have a timestamp.
     """
     stamp = 0
     for write, made in record.replaced.items():
@@ -158,5 +155,5 @@ def last_stamp(record: Record) -> int:
 
 
 def is_deleted_since(key: bytes, tombstone: Record, since_ms: int) -> bool:
-    """Return True if a tombstone is that of a file or a version that was deleted after a time."""
+    """Return True if a tombstone belongs to a file or version deleted after `since_ms`."""
     return bool(file_of(key)) and last_stamp(tombstone) > since_ms << LOGICAL_BITS

@@ -1,8 +1,7 @@
-"""The orders of a page. They lie above those of all pages that have ended before.
+"""Allocates sequence numbers (`Change.order`) above those of all completed pages.
 
-Each member remembers the highest order that it has seen in a look, and a later look at the same
-file asks one of these members. A member that restarts forgets it. So orders also follow the time,
-in microseconds, which has passed them by then.
+Members remember the highest number seen in a lookup, and later lookups of the same file reach one
+of them. Numbers also track the clock in microseconds, so they survive member restarts.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from dynamo.features.feed.rules.page import MemberNews
 from dynamo.kernel.hosts import host_of
 
 RAISE_MAX = 1000 * NUMBERS_A_MS
-"""The most by which a page raises what members remember. A reader may have made up its position."""
+"""Limit on how far one page raises the members' sequence number, since cursors can be forged."""
 
 
 def take_orders(news: Mapping[str, MemberNews], after: int, count: int) -> tuple[int, int]:
-    """Return the first of `count` orders above `after`, and the order for members to remember.
+    """Allocate `count` sequence numbers. Return the first, and the one for members to remember.
 
-    A single clock that is ahead does not count, because no other would ever pass its orders.
+    The median clock is used, since other nodes would never catch up with a single fast clock.
     """
     times = {host_of(name): each.now_ms for name, each in news.items()}
     known = max(median_low(times.values()) * NUMBERS_A_MS, *(each.order for each in news.values()))

@@ -1,25 +1,24 @@
-"""The documents that tell if somebody listens to a bucket. Only then the members keep its feed."""
+"""Determines whether a bucket has feed consumers. Members keep change logs only if it does."""
 
 from __future__ import annotations
 
 from dynamo.kernel.model.bucket import BucketProperties
 
 LISTENED = "listened"
-"""Name of the bucket's document with the time until which a reader may come back, in milliseconds
-since the epoch."""
+"""Bucket configuration key for the expiry of the feed subscription, in Unix milliseconds."""
 
 NOTIFICATION = "notification"
 REPLICATION = "replication"
-"""Names of the bucket's documents with its webhooks, and with its copies in other stores."""
+"""Bucket configuration keys for webhooks and mirrors."""
 
 
 def listened_until_ms(properties: BucketProperties) -> int:
-    """Return the time until which a reader may come back, 0 if there never was one."""
+    """Return when the feed subscription expires, or 0 if the feed was never read."""
     text = properties.document(LISTENED)
     return int(text) if text.isdecimal() else 0
 
 
 def is_listened(properties: BucketProperties, now_ms: int) -> bool:
-    """Return True if a reader may still ask for the changes of a bucket."""
+    """Return True if a bucket has a webhook, a mirror or an unexpired feed subscription."""
     has_targets = bool(properties.document(NOTIFICATION) or properties.document(REPLICATION))
     return has_targets or listened_until_ms(properties) > now_ms

@@ -1,1 +1,1 @@
-"""The logs that a member keeps for the readers of feeds."""
+"""A member's on-disk change logs."""

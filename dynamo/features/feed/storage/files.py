@@ -1,5 +1,4 @@
-"""Reads the files that logs name. Copies that are held for other nodes have no entries, and are
-left out."""
+"""Reads local replicas for the change feed. Hints are neither logged nor returned."""
 
 from __future__ import annotations
 
@@ -13,11 +12,11 @@ from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 
 VERSIONS_MAX = 100
-"""Records of one file that are read to find its current version."""
+"""Maximum records read to find a file's current version."""
 
 
 def read_file(view: View, bucket_id: bytes, file: bytes) -> FileRecords:
-    """Return the owned records that tell the current version of a file. Raises `Corrupt`."""
+    """Return the local records that determine a file's current version. Raises `Corrupt`."""
     own = record_rows.load_owned(view, bucket_id, file).strip()
     return FileRecords(own, newest_versions(view, bucket_id, file))
 
@@ -40,7 +39,7 @@ def newest_versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[st
 def next_files(
     view: View, bucket_id: bytes, after: bytes, prefix: bytes, limit: int
 ) -> list[bytes]:
-    """Return up to `limit` names behind `after` of which this member owns records, in order."""
+    """Return up to `limit` sorted keys of locally owned files after `after`."""
     files: list[bytes] = []
     start = max(after + b"\1", prefix)
     while len(files) < limit:

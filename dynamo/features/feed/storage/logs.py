@@ -1,8 +1,7 @@
-"""This member's log of each bucket that somebody listens to (`dynamo.features.feed.rules.entries`).
+"""Stores this member's change log for each bucket that has consumers.
 
-Table `feeds` has a row for each commit that changed files of the bucket, written in that commit.
-Its key is the bucket id and the number of its last entry. Behind these rows lies the *head*, with
-the number of the last one. A bucket without a head has no log, and its changes cost nothing.
+Each commit that changes files also writes a row to the `feeds` table, keyed by bucket id and last
+entry number. A final *head* row points to the latest row. Buckets without a head are not logged.
 """
 
 from __future__ import annotations
@@ -38,27 +37,24 @@ from dynamo.kernel.storage.state.store_format import raise_format
 FEEDS = "feeds"
 FEED_ROW = RowCodec(LogRow, FEEDS)
 FORMAT = 5
-"""The format of a store with logs. Earlier releases would change records without an entry."""
+"""The store format required for change logs. Earlier releases would write without logging."""
 
 SCANNED_MAX = 5000
-"""Entries after which a read of a log ends, however few of them the reader wants."""
+"""Maximum entries scanned per read, however few match the filter."""
 
 DROPPED_MAX = 1000
-"""Rows that one job deletes."""
+"""Maximum rows deleted per transaction."""
 
 _HEAD = b"\xff" * 8
 
 
-# Writing, inside a job.
+# Writing, inside a transaction.
 
 
 def append_changes(
     txn: Transaction, changes: Iterable[tuple[RecordChange, bool]], now_ms: int
 ) -> None:
-    """Add the changes of a whole commit to the logs of their buckets.
-
-    Each comes with its `CommitEffects.is_pulled`.
-    """
+    """Log a commit's changes, each paired with its `CommitEffects.is_pulled` flag."""
     by_bucket: dict[bytes, list[tuple[RecordChange, bool]]] = defaultdict(list)
     for change in changes:
         by_bucket[change[0][0]].append(change)
@@ -87,7 +83,7 @@ def append_changes(
 def _is_old_version_deleted(
     view: View, bucket_id: bytes, key: bytes, old: Record | None, new: Record
 ) -> bool:
-    """Return True if a change has deleted a version of a file that has a newer one."""
+    """Return True if a change deleted a noncurrent version."""
     if old is None or new.siblings():
         return False
     file, is_companion, name = key.partition(VERSIONS)
@@ -101,7 +97,7 @@ def _is_old_version_deleted(
 
 
 def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
-    """Begin a bucket's log, or go on behind a damaged end. Return the number of its last row."""
+    """Create a bucket's log, or continue after a corrupt tail. Return the last row's number."""
     raise_format(txn, FORMAT)
     return sound_end(txn, bucket_id) or _append(txn, bucket_id, now_ms, LogRow(0))
 
@@ -116,7 +112,6 @@ def _append(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) ->
 
 
 def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
-    """Delete rows that `old_rows` or `all_rows` has named."""
     for row in rows:
         txn.delete(FEEDS, row)
 
@@ -130,14 +125,14 @@ def logged_buckets(view: View) -> Iterator[bytes]:
 
 
 def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
-    """Return the first rows of a log that are older than a time, but never its last one."""
+    """Return a batch of log rows older than `before_ms`, always sparing the last row."""
     stop = min(max(before_ms, 0) * NUMBERS_A_MS, _last_number(view, bucket_id))
     rows = view.scan(FEEDS, bucket_id, _row(bucket_id, stop))
     return [row for row, _ in islice(rows, DROPPED_MAX)]
 
 
 def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
-    """Return the head of a log, without which it has ended, and its first rows."""
+    """Return a batch of rows for dropping a log, starting with the head, which stops logging."""
     rows = view.scan(FEEDS, bucket_id, after_prefix(bucket_id))
     return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
 
@@ -155,10 +150,10 @@ def sound_end(view: View, bucket_id: bytes) -> int:
 def read_log(
     view: View, bucket_id: bytes, after: int, scope: Scope, limit: int
 ) -> LogExcerpt | None:
-    """Return up to `limit` entries behind the number `after`.
+    """Return up to `limit` entries after the offset `after`.
 
-    Return None if entries behind it may be missing. They may be too old, or damaged. The number may
-    also be of a log that was lost with its disk.
+    Return None if there may be a gap, because entries expired, are corrupt or were lost with a
+    disk.
     """
     end, last = _last_number(view, bucket_id), after
     if not after or after > end:

@@ -1,1 +1,1 @@
-"""The verbs that copy buckets to other stores."""
+"""The `dynamo mirror` and `dynamo remote` commands."""

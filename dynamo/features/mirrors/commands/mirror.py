@@ -1,4 +1,4 @@
-"""The verbs `dynamo mirror add`, `ls`, `rm`, `resume`, `verify` and `wait`."""
+"""`dynamo mirror add`, `ls`, `rm`, `resume`, `verify` and `wait`."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ from dynamo.text.phrases import names, printable, span, spoken_count
 Json = Mapping[str, Any]
 
 ADD_S = 300.0
-"""Seconds for which a node may try the other store."""
+"""Request timeout for adding a mirror, which probes the target."""
 
 PAGE_S = 86400.0
-"""Seconds for which a node may verify one page. A repair may send large files."""
+"""Request timeout for verifying one page. A repair may upload large files."""
 
 POLL_S = 0.5
 QUIET_S = 2.0
-"""Seconds for which nothing must have waited. The latest writes need a moment to reach the feed."""
+"""How long a mirror must be idle to count as caught up, since the change feed lags slightly."""
 
 _DELETES = {"all": True, "markers": "markers", "none": False}
 _ABOUT_DELETES = {
@@ -52,7 +52,7 @@ _ABOUT_DELETES = {
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Copy buckets to other S3 stores, continuously."""
+    """Replicate buckets to other S3 stores."""
 
 
 @command.command("add")
@@ -70,13 +70,13 @@ def command() -> None:
 def add(
     session: Session, place: str, target: str, no_deletes: bool, deletes: str | None, **options: Any
 ) -> None:
-    """Copy all files of a bucket to another store, and from now on each change.
+    """Replicate a bucket's existing files and future changes to another store.
 
-    URL is the address of its S3 API, such as https://backup.example.com:9001. It needs the admin
-    token, and a key for that store in DYNAMO_REMOTE_KEY (ID.SECRET). A bucket's owner can give the
-    name of a remote instead. The bucket there has the same name unless you add another one.
+    URL is the target's S3 endpoint, such as https://backup.example.com:9001. Using a URL requires
+    the admin token, and the target's access key in DYNAMO_REMOTE_KEY (ID.SECRET). A bucket owner
+    can use a named remote instead. The target bucket defaults to the source bucket's name.
 
-    Run it again to change the key or an option. What you do not name stays as it is.
+    Run the command again to change the key or an option. Omitted options are unchanged.
     """
     if no_deletes and deletes not in (None, "none"):
         raise click.UsageError("Give either --no-deletes or --deletes.")
@@ -125,7 +125,7 @@ def _name_deletes(mirror: Json) -> str:
 
 
 def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
-    """Store a remote for one mirror, if its store can be used. Return its name."""
+    """Test and store a remote restricted to one mirror. Return its name."""
     name = name_target(remote["url"], only_for)
     try:
         client.ask("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
@@ -145,7 +145,7 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
 @click.argument("bucket", type=BUCKET_NAME, default="")
 @with_cluster
 def listed(session: Session, bucket: str) -> None:
-    """List the mirrors, and how far behind they are."""
+    """List mirrors and their replication lag."""
     client = session.client()
     mirrors = _find_all(client, bucket)
     states = _read_states(client, mirrors)
@@ -178,10 +178,10 @@ def listed(session: Session, bucket: str) -> None:
 @click.argument("mirror_id", metavar="[ID]", default="")
 @with_cluster
 def remove(session: Session, bucket: str, mirror_id: str) -> None:
-    """End a mirror. The copies stay. ID is needed if the bucket has several."""
+    """Remove a mirror, keeping the target's files. ID is required if the bucket has several."""
     client = session.client()
     mirror = _choose_one(client, bucket, mirror_id)
-    # It was there a moment ago. So if it is gone now, an earlier try has ended it.
+    # A 409 means that an earlier attempt of this request already removed the mirror.
     answer = client.ask("DELETE", path_of(mirror), accept=(409,))
     session.print_or_say(answer, "The mirror was removed. Files on the target are kept.")
 
@@ -196,10 +196,10 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
 def resume(
     session: Session, bucket: str, mirror_id: str, fetch: bool, overwrite: bool, yes: bool
 ) -> None:
-    """Let a mirror go on that holds copies, because they may be the last ones.
+    """Resume a mirror whose target has data that the source lacks.
 
-    Both options show how many files they concern, and ask. Without one, the mirror only looks at
-    all files now, and tries the refused ones again.
+    --fetch and --overwrite show the number of affected files and ask for confirmation. With
+    neither, the mirror rescans all files and retries rejected ones.
     """
     if fetch and overwrite:
         raise click.UsageError("Give either --fetch or --overwrite.")
@@ -229,10 +229,10 @@ def resume(
 def verify(
     session: Session, bucket: str, mirror_id: str, content: bool, repair: bool, yes: bool
 ) -> None:
-    """Compare a bucket with its mirrors, file by file, and list what differs.
+    """Compare a bucket with its mirror targets, and list the differences.
 
-    The exit status is 1 if anything still differs. A file that is just being copied may be listed.
-    A repair first shows how many copies it would overwrite and delete, and asks.
+    Exits with status 1 if differences remain. Files still being replicated may be listed. --repair
+    shows how many files it would overwrite or delete, and asks for confirmation.
     """
     client, sums = session.client(PAGE_S), VerifiedSums()
     mirrors, depth = _choose(client, bucket, mirror_id), "content" if content else "headers"
@@ -263,7 +263,7 @@ def verify(
 )
 @with_cluster
 def wait(session: Session, bucket: str, timeout: float) -> None:
-    """Wait until the mirrors of a bucket, or of all, have nothing left to copy."""
+    """Wait until all mirrors, or those of BUCKET, have caught up."""
     timing, client = session.timing, session.client()
     began = busy_at = timing.now()
     glances: list[tuple[Json, list[Json]]] = []
@@ -300,7 +300,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
 
 def _glance(client: NodeClient, mirror: Json) -> list[Json]:
     """Return the differences that the first page of both listings shows."""
-    # A node of release 0.3 cannot do this, and neither can a key that may not read the files.
+    # Release 0.3 returns 400, and a key without read permission gets 403.
     path, body = f"{path_of(mirror)}/verify", {"depth": "listing"}
     return list(
         client.ask("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
@@ -308,7 +308,7 @@ def _glance(client: NodeClient, mirror: Json) -> list[Json]:
 
 
 def _tell_of_extras(mirror: Json, found: list[Json]) -> str:
-    """Return a text that begins with a space if the other bucket has files which this one lacks."""
+    """Return a sentence, with a leading space, about files that exist only on the target."""
     if not (keys := [each["key"] for each in found if each["difference"] in ("extra", "kept")]):
         return ""
     command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
@@ -319,7 +319,7 @@ def _tell_of_extras(mirror: Json, found: list[Json]) -> str:
 
 
 def _waits_for(mirror: Json, state: Json | None) -> str:
-    """Return what a mirror has not done yet, or "". Raise `Failure` if waiting does not help."""
+    """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
     name = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
         return printable(f"{name} is not running.")
@@ -337,7 +337,7 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
 
 
 def _find_all(client: NodeClient, bucket: str) -> list[Json]:
-    """Return the mirrors of a bucket, or with "" of all."""
+    """Return the mirrors of a bucket, or of all buckets if `bucket` is empty."""
     if bucket:
         client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries")
     mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
@@ -345,7 +345,7 @@ def _find_all(client: NodeClient, bucket: str) -> list[Json]:
 
 
 def _choose(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
-    """Return the mirror with an id, or with "" all of a bucket. Raise `Failure` for none."""
+    """Return a bucket's mirrors, optionally filtered by id. Raise `Failure` if there are none."""
     wanted = [m for m in _find_all(client, bucket) if mirror_id in ("", m["id"], m["remote"])]
     if not wanted:
         raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", NOT_THERE)
@@ -361,7 +361,7 @@ def _choose_one(client: NodeClient, bucket: str, mirror_id: str) -> Json:
 
 
 def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str], Json]:
-    """Return the state of each mirror that is switched on, by its `_name`."""
+    """Return the status of each enabled mirror, by (bucket, delivery id)."""
     return {
         (bucket, each["id"]): each
         for bucket in dict.fromkeys(mirror["bucket"] for mirror in mirrors)

@@ -1,4 +1,4 @@
-"""The verbs `dynamo remote add`, `ls` and `rm`."""
+"""`dynamo remote add`, `ls` and `rm`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 
 def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb the options that describe a remote, for `read_remote`."""
+    """Add the options that `read_remote` takes to a subcommand."""
     limit = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
     ca = "CA certificate of the target, if the nodes do not already trust it."
     for option in (
@@ -37,7 +37,7 @@ def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def read_remote(url: str, region: str | None, ca: str | None, limit: int | None) -> dict[str, Any]:
-    """Return the body that describes a remote. It has only what the user has named."""
+    """Build the request body for a remote from the options that the user set."""
     body: dict[str, Any] = {"url": url}
     if key := _read_key():
         body |= {"key_id": key.id, "secret": key.secret}
@@ -52,7 +52,7 @@ def read_remote(url: str, region: str | None, ca: str | None, limit: int | None)
 
 
 def _read_key() -> StoreKey | None:
-    """Return the key for the other store. Ask for it unless the variable has it."""
+    """Read the target's access key from the environment, or prompt for it."""
     text, token = (os.environ.get(name, "").strip("\ufeff \t\r\n") for name in _VARIABLES)
     if not text and sys.stdin.isatty():
         question = "Access key for the target (ID.SECRET; leave empty for no change)"
@@ -70,13 +70,13 @@ def _read_key() -> StoreKey | None:
 
 
 def rate(bytes_per_second: int | None) -> str:
-    """Return the limit of a bandwidth in words."""
+    """Format a bandwidth limit."""
     return f"{size(bytes_per_second)}/s" if bytes_per_second else MISSING
 
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Name other S3 stores to which the owners of buckets may mirror them."""
+    """Manage the remote S3 stores that bucket owners can mirror to."""
 
 
 @command.command("add")
@@ -85,11 +85,11 @@ def command() -> None:
 @with_remote
 @with_cluster
 def add(session: Session, name: str, url: str, **options: Any) -> None:
-    """Allow a store for all buckets, or give a remote another address, key or limit.
+    """Add a remote for all buckets, or change its URL, access key or bandwidth limit.
 
-    URL is the address of its S3 API. The key for it is taken from DYNAMO_REMOTE_KEY (ID.SECRET), or
-    you are asked. A temporary key also needs DYNAMO_REMOTE_SESSION_TOKEN. Each owner of a bucket
-    can then write wherever that key can.
+    URL is the S3 endpoint. The access key is read from DYNAMO_REMOTE_KEY (ID.SECRET) or prompted
+    for. Temporary credentials also need DYNAMO_REMOTE_SESSION_TOKEN. Every bucket owner can then
+    write wherever that key can.
     """
     body = read_remote(url, **options)
     answer = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)
@@ -123,7 +123,7 @@ def listed(session: Session) -> None:
 @with_yes
 @with_cluster
 def remove(session: Session, name: str, yes: bool) -> None:
-    """Forget a remote and its key. The copies there stay."""
+    """Remove a remote and its access key. Replicated files are kept."""
     client = session.client()
     if all(each["name"] != name for each in client.ask("GET", "/v1/remotes").json()["remotes"]):
         raise Failure(f"There is no remote {printable(name)}.", NOT_THERE)

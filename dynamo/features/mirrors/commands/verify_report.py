@@ -1,4 +1,4 @@
-"""Compares a bucket with a mirror for the commands, and puts what differs into words."""
+"""Runs a mirror verification for the CLI, and formats the results."""
 
 from __future__ import annotations
 
@@ -27,14 +27,13 @@ _DIFFERENCES = {
 
 
 def path_of(mirror: Json) -> str:
-    """Return the path of a mirror in the API."""
     return f"/v1/buckets/{quoted(mirror['bucket'])}/mirrors/{quoted(mirror['id'])}"
 
 
 def compare(
     session: Session, client: NodeClient, mirror: Json, depth: str, *, repair: bool = False
 ) -> Iterator[Json]:
-    """Yield the pages of a verification, and show how far it is."""
+    """Yield the result pages of a verification while showing a progress bar."""
     path, files = f"{path_of(mirror)}/verify", 0
     body = {"after": "", "repair": repair} | ({} if depth == "headers" else {"depth": depth})
     pages = paginate(lambda at: client.ask("POST", path, body=body | at), parameter="after")
@@ -47,14 +46,13 @@ def compare(
 
 
 def explain_difference(found: Json) -> str:
-    """Return a line about a file that differs."""
     text = f"{found['key']} {_DIFFERENCES.get(found['difference'], 'differs')}"
     reason = found["reason"] or ("It may be the last copy." if found.get("risk") else "")
     return printable(text + (": repaired" if found["mended"] else f": {reason}" if reason else ""))
 
 
 def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
-    """Return the question to ask before a repair, or "" if it would only add copies."""
+    """Return the confirmation prompt for a repair, or "" if it would only add files."""
     counts, files = Counter[str](), 0
     for page in compare(session, client, mirror, "headers"):
         files += page["files"]
@@ -67,7 +65,7 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
 
 
 def describe_decision(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
-    """Return the question to ask before a decision, or "" if it would concern no file."""
+    """Return the confirmation prompt for --fetch or --overwrite, or "" if no file is affected."""
     field = "risk" if decision == "fetch" else "held"
     pages = compare(session, client, mirror, "listing")
     counts = Counter(
@@ -104,7 +102,7 @@ def _name_harm(overwritten: int, deleted: int) -> str:
 
 @attrs.define
 class VerifiedSums:
-    """The sums of a verification."""
+    """Totals over all pages of a verification."""
 
     files: int = 0
     mended: int = 0
@@ -115,7 +113,6 @@ class VerifiedSums:
     unread: int = 0
 
     def add(self, page: Json) -> None:
-        """Count a page."""
         left = [each for each in page["differences"] if not each["mended"]]
         self.files += page["files"]
         self.mended += len(page["differences"]) - len(left)
@@ -126,7 +123,7 @@ class VerifiedSums:
         self.unread += page.get("unread", 0)
 
     def sum_up(self, *, has_read: bool, has_repaired: bool) -> str:
-        """Return the last line."""
+        """Return the summary line of `dynamo mirror verify`."""
         sentences = [f"Compared {spoken_count(self.files, 'file')}{' with contents' * has_read}."]
         if self.mended:
             sentences.append(f"Repaired {self.mended}.")

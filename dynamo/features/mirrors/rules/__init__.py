@@ -1,1 +1,1 @@
-"""The rules of mirrors, without I/O."""
+"""Replication logic that needs no I/O."""

@@ -1,7 +1,7 @@
-"""The findings of a mirror about the other bucket, and the name at which its audit goes on.
+"""The persistent state of a mirror's audit.
 
-An *audit* goes through the listings of both buckets, round after round. It notices copies that are
-missing, and copies that this side does not know (`dynamo.features.mirrors.rules.last_copies`).
+The audit repeatedly compares the source and target listings, to find missing copies and copies
+unknown to the source (see `last_copies`).
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from dynamo.features.mirrors.rules.last_copies import BlindSpot, Risk
 
 HELD_MAX = 1000
-"""Held files whose names a mirror remembers. It finds the others again in each round."""
+"""Maximum conflicting keys stored. Each audit round rediscovers the rest."""
 
 
 class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """The stored state of a mirror's audit. Times are by the clock here, unless it says there."""
+    """Audit results and cursor. Times use the source's clock unless stated otherwise."""
 
     spots: tuple[BlindSpot, ...] = ()
 
@@ -24,38 +24,40 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     """See `OverwriteGuard`. It is None while members of release 0.3 may send for the mirror."""
 
     makes_offers: bool = False
-    """True if the copies since then were made by offers, and not with labels."""
+    """True if the native protocol, not plain S3, has been used since `foreign_after_ms`."""
 
     keeps_labels: bool | None = None
-    """None until a copy was read back."""
+    """Whether the target preserves the metadata that identifies source versions. None if
+    untested."""
 
     held: dict[str, Risk] = {}
-    """The files whose copies stay until somebody decides, each with the reason."""
+    """Conflicting files that await an operator's decision, each with the reason."""
 
     has_more_held: bool = False
 
     resumed_ms: int = 0
-    """`MirrorRule.resumed_ms` when the last round for it began."""
+    """The last `MirrorRule.resumed_ms` for which an audit round was started."""
 
     caught_up_ms: int = 0
-    """The time at which the mirror had read all files that the feed named at its beginning."""
+    """When the mirror finished its initial scan of the bucket."""
 
     missed_ms: int = 0
-    """The last time at which copies were missing that had been made."""
+    """When the audit last found replicated files missing on the target."""
 
     omissions: tuple[str, ...] = ()
-    """The things that some copies were sent without."""
+    """Kinds of metadata that were omitted from some copies."""
 
     cursor: str = ""
-    """The name behind which the round goes on."""
+    """The key after which the audit continues."""
 
     @property
     def is_stopped(self) -> bool:
-        """True if this side has lost files, so that no copy is replaced or deleted."""
+        """True if the source has lost files, which suspends overwrites and deletes on the
+        target."""
         return "lost" in self.held.values()
 
     def hold(self, key: str, risk: Risk) -> None:
-        """Note why a file is held, or with "" that it is not."""
+        """Record a file's conflict, or clear it if `risk` is empty."""
         if not risk:
             self.held.pop(key, None)
             self.has_more_held &= bool(self.held)
@@ -68,9 +70,9 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
                 self.held[key] = risk
 
     def pass_page(self, last: str | None, risks: set[Risk]) -> None:
-        """Go on behind the name `last`, or with None begin the next round.
+        """Advance the audit cursor to `last`, or start the next round if it is None.
 
-        `risks` are those of the copies on this page that nobody has decided on.
+        `risks` are the unresolved conflicts on the page just checked.
         """
         spots = []
         for spot in self.spots:

@@ -1,8 +1,7 @@
-"""Mirrors and remotes, as they are stored.
+"""The stored configuration of mirrors and remotes.
 
-A *remote* is another S3 store that an operator has named, with a key for it. Each is an entry of
-the table of buckets (`dynamo.features.access.rules.entries`). A *mirror* copies the files of a
-bucket into a bucket of a remote. The mirrors of a bucket are one of its documents.
+A *remote* is an S3 endpoint with credentials, stored in the bucket table. A *mirror* replicates a
+bucket to a bucket on a remote, and is part of the source bucket's configuration.
 """
 
 from __future__ import annotations
@@ -21,39 +20,39 @@ from dynamo.features.mirrors.rules.last_copies import Deletes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
 MIRRORS_MAX = 20
-"""Mirrors of one bucket."""
+"""Maximum mirrors per bucket."""
 
 Decision = Literal["fetch", "overwrite"]
-"""The ways to go on if the other side is ahead: bring its files here, or give them up."""
+"""How to resolve conflicts when the target is ahead: import its files, or discard them."""
 
 _REMOTE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _BUCKET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
 
 
 class Remote(msgspec.Struct, frozen=True, kw_only=True):
-    """Another S3 store."""
+    """A remote S3 endpoint and its credentials."""
 
     url: str
     """The scheme, the host and the port."""
 
     region: str = "us-east-1"
     key_id: str = ""
-    """The id of the access key, "" if the store needs none."""
+    """The access key id, or "" for anonymous access."""
 
     secret: bytes = b""
-    """The secret of that key, encrypted (`dynamo.features.encryption.rules.sealing`)."""
+    """The secret key, encrypted by `dynamo.features.encryption.rules.sealing`."""
 
     ca: str = ""
-    """The certificates of the authorities to trust, in PEM. "" stands for those of the system."""
+    """CA certificates in PEM format, or "" for the system trust store."""
 
     bytes_per_s: int = 0
     """The bandwidth that each mirror may use, 0 for no limit."""
 
     only_for: str = ""
-    """The only mirror that may use the remote, as `BUCKET/BUCKET THERE`. With "", all may."""
+    """Restricts the remote to one mirror, as `SOURCE_BUCKET/TARGET_BUCKET`. Empty allows all."""
 
     bucket_id: bytes = b""
-    """The id of the first of these buckets. Somebody else may make one with its name later."""
+    """The id of the source bucket in `only_for`, since another user could reuse its name."""
 
     def is_for(self, bucket: Bucket, bucket_there: str) -> bool:
         """Return True if a mirror between these two buckets may use the remote."""
@@ -62,7 +61,7 @@ class Remote(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The order to copy a bucket's files to a remote."""
+    """A rule that replicates a bucket's files to a remote."""
 
     id: str
     remote: str
@@ -82,49 +81,46 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     role: str = ""
     arn: str = ""
-    """This and the field above have no effect. S3 clients expect to get them back."""
+    """`role` and `arn` are stored only so that S3 clients can read them back."""
 
     begun_ms: int = 0
-    """The time at which the mirror began with all files, in milliseconds since the epoch."""
+    """When the mirror last started a full scan, in Unix milliseconds."""
 
     site: str = ""
-    """Names the bucket at the remote as it was found, "" if it was not found yet. If that bucket is
-    lost, the mirror begins again."""
+    """The target bucket's unique id, or "" if unknown. A change triggers a full scan."""
 
     deletes_since_ms: int = 0
-    """The time since which deletes are copied as now. It is 0 if release 0.3 has made the rule."""
+    """When the current delete policy took effect, or 0 for a rule created by release 0.3."""
 
     resumed_ms: int = 0
-    """The last time at which somebody has asked the mirror to look at all files."""
+    """When an operator last requested a rescan."""
 
     verified_ms: int = 0
-    """The last of these times at which a verification had just found all copies equal."""
+    """The last `resumed_ms` that followed a verification without differences."""
 
     decision: Decision | None = None
     decided_ms: int = 0
-    """`decision` holds for the copies that were there at this time, and may be the last ones."""
+    """`decision` applies only to target copies that existed at this time."""
 
     @property
     def deletes(self) -> Deletes:
-        """The deletes that are copied."""
         return "all" if self.copies_deletes else "markers" if self.copies_markers else "none"
 
     def resumed(self, now_ms: int, decision: Decision | None = None) -> MirrorRule:
-        """Return the rule after somebody has asked the mirror to look at all files."""
+        """Return the rule with a rescan requested, and optionally a conflict resolution."""
         rule = replace(self, resumed_ms=max(now_ms, self.resumed_ms + 1))
         return replace(rule, decision=decision, decided_ms=rule.resumed_ms) if decision else rule
 
     def with_deletes(self, deletes: Deletes) -> MirrorRule:
-        """Return the rule that copies these deletes."""
         return replace(self, copies_deletes=deletes == "all", copies_markers=deletes == "markers")
 
     @property
     def route(self) -> tuple[str, str, str]:
-        """The destination and the prefix. Two mirrors of a bucket never have the same."""
+        """(remote, target bucket, prefix), which is unique among a bucket's mirrors."""
         return self.remote, self.bucket, self.prefix
 
     def delivery_id(self, url: str) -> str:
-        """Return the name of the mirror's progress. With a new one, all files are looked at."""
+        """Return the id of the mirror's checkpoint. A new id causes a full scan."""
         told = [*self.route, url, self.copies_deletes, self.begun_ms]
         told += ["markers"] if self.copies_markers else []
         return blake2b(msgspec.json.encode(told), digest_size=8).hexdigest()
@@ -134,7 +130,6 @@ _mirrors = msgspec.json.Decoder(list[MirrorRule])
 
 
 def mirrors_of(properties: BucketProperties) -> list[MirrorRule]:
-    """Return the mirrors of a bucket."""
     text = properties.document(REPLICATION)
     return _mirrors.decode(text) if text else []
 
@@ -142,9 +137,9 @@ def mirrors_of(properties: BucketProperties) -> list[MirrorRule]:
 def replace_mirrors(
     properties: BucketProperties, wanted: Sequence[MirrorRule], now_ms: int
 ) -> dict[str, str]:
-    """Return the documents that give a bucket these mirrors. Those that it has go on.
+    """Return the configuration update that sets these mirrors. Existing ones keep their progress.
 
-    Raise `BadRequest` if the mirrors are too many, or if two of them are alike.
+    Raise `BadRequest` for duplicates or too many mirrors.
     """
     if len(wanted) > MIRRORS_MAX:
         raise bad_mirror(f"A bucket can have at most {MIRRORS_MAX} mirrors. Remove one first.")
@@ -168,7 +163,7 @@ def replace_mirrors(
 
 
 def _sparing(mirror: MirrorRule, mirrors: Sequence[MirrorRule]) -> set[tuple[object, ...]]:
-    """Return all that keeps a mirror from copying deletes."""
+    """Summarize the overlapping rules that restrict this mirror's delete replication."""
     return {
         (each.prefix, each.deletes, _rank(each) > _rank(mirror))
         for each in mirrors
@@ -179,7 +174,7 @@ def _sparing(mirror: MirrorRule, mirrors: Sequence[MirrorRule]) -> set[tuple[obj
 
 
 def choose_rule(mirror: MirrorRule, mirrors: Sequence[MirrorRule], key: str) -> MirrorRule:
-    """Return the rule that decides on the deletes of a file which `mirror` copies."""
+    """Return the highest-priority rule for a key, which sets its delete policy."""
     rivals = (
         each
         for each in mirrors
@@ -189,17 +184,16 @@ def choose_rule(mirror: MirrorRule, mirrors: Sequence[MirrorRule], key: str) -> 
 
 
 def _rank(mirror: MirrorRule) -> tuple[int, int]:
-    """Return the priority of a rule. Among equals, that which deletes least wins."""
+    """Return a rule's priority. On a tie, the rule that deletes least wins."""
     return mirror.priority or 0, ("all", "markers", "none").index(mirror.deletes)
 
 
 def note_site(
     properties: BucketProperties, destination: tuple[str, str], site: str, now_ms: int
 ) -> dict[str, str]:
-    """Return the documents which say that a destination is the bucket `site`, or with "" none.
+    """Return the configuration update, if any, that records a target bucket's id ("" if missing).
 
-    `destination` has the names of a remote and of its bucket. If a mirror had found another one
-    there, its copies are gone, and it begins again. The result is empty if nothing is new.
+    `destination` is (remote, bucket). Mirrors that knew a different id restart with a full scan.
     """
     before = mirrors_of(properties)
     after = [
@@ -218,7 +212,7 @@ def _documents(mirrors: Sequence[MirrorRule]) -> dict[str, str]:
 
 
 def make_mirror_id(route: tuple[str, str, str]) -> str:
-    """Return the id of a mirror to which its client has given none."""
+    """Derive a default id for a mirror."""
     return blake2b(msgspec.json.encode(route), digest_size=3).hexdigest()
 
 
@@ -230,7 +224,7 @@ def check_remote_name(name: str) -> str:
 
 
 def check_bucket_there(name: str) -> str:
-    """Return the name of a bucket at a remote. Raise `BadRequest` if no S3 store takes it."""
+    """Return the target bucket name, or raise `BadRequest` if it is invalid in S3."""
     if not _BUCKET_NAME.fullmatch(name):
         raise bad_mirror(
             f"{name!r} is not a valid S3 bucket name. Specify a target bucket with lowercase "
@@ -240,5 +234,4 @@ def check_bucket_there(name: str) -> str:
 
 
 def bad_mirror(detail: str) -> BadRequest:
-    """Return the error for a mirror or a remote that cannot be as a client wants it."""
     return BadRequest("bad_mirror", detail)

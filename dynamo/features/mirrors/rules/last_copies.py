@@ -1,10 +1,9 @@
-"""The rules by which a mirror tells a copy that it may replace from one that may be the last.
+"""Prevents a mirror from overwriting or deleting the last copy of some data.
 
-A copy may go if this side has had its original, and has replaced or deleted that since. Two kinds
-of copies lack this proof. The original of a *lost* one was here, but this side no longer knows it,
-as after it was put back from snapshots. A *foreign* one was stored there by somebody else.
-
-docs/internals/features/mirrors.md explains how both are recognized.
+A target copy may be replaced if the source once had that version and has superseded it. Two kinds
+of copy lack this proof. A *lost* one came from the source, which no longer knows it, as after a
+snapshot rollback. A *foreign* one was written to the target by another client. See
+docs/internals/features/mirrors.md.
 """
 
 from __future__ import annotations
@@ -18,52 +17,52 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 SPOTS_MAX = 16
-"""Blind spots that a mirror remembers. The shortest ones are forgotten first."""
+"""Maximum `BlindSpot` intervals per mirror. The shortest are dropped first."""
 
 ROUGH_MS = 2000
-"""The error of a time that is told in whole seconds, by a clock that is known in whole seconds."""
+"""Error margin for target times: both they and the clock offset have one-second resolution."""
 
 Risk = Literal["", "lost", "foreign"]
 
 Deletes = Literal["all", "markers", "none"]
-"""The deletes that a mirror copies. With `markers`, the copies of deleted versions stay."""
+"""Which deletes are replicated. With `markers`, the target keeps deleted versions."""
 
 Ruling = Literal["go", "hold", "wait", "kept", "extra"]
-"""The fate of a copy that differs.
+"""What to do with a target copy that differs from the source.
 
-`go`: it is replaced or deleted. `hold`: it may be the last one. `wait`: it could go, but the mirror
-has stopped. `kept`: such deletes are not copied. `extra`: nobody has asked to delete it.
+`go`: overwrite or delete it. `hold`: it may be the last copy. `wait`: the mirror is stopped.
+`kept`: such deletes are not replicated. `extra`: no source delete applies to it.
 """
 
 
 class Copy(NamedTuple):
-    """A version in the other bucket."""
+    """An object version in the target bucket."""
 
     etag: str
 
     stamp: int
-    """The stamp of its original, 0 if the other store does not tell it."""
+    """The source version's timestamp, or 0 if the target does not report it."""
 
     arrived_ms: int
-    """The time at which it was stored there, by the clock there. 0 if that is not known."""
+    """When the target stored the copy, by the target's clock, or 0 if unknown."""
 
     is_ours: bool
-    """True if it is known to have come from this bucket."""
+    """True if the copy is known to come from this source bucket."""
 
     id: str = NULL
-    """The id of its original."""
+    """The source version id."""
 
     id_there: str = ""
-    """The id by which it is read there, "" for the current version."""
+    """The target version id, or "" for the current version."""
 
     is_marker: bool = False
 
 
 class KnownState(NamedTuple):
-    """The state that this side has of the record that a copy stands for."""
+    """A summary of the source record that corresponds to a target copy."""
 
     stamp: int | None
-    """The stamp of the last write or delete. It is 0 if that has none, None without a record."""
+    """Timestamp of the last write or delete: 0 if it has none, None if there is no record."""
 
     etag: str | None = None
     """None if no version is left."""
@@ -72,24 +71,24 @@ class KnownState(NamedTuple):
     """True if the record shows that an older write may have won against a newer one."""
 
     is_reported: bool = False
-    """True if the feed has reported a delete without a stamp, and later than `deletes_since_ms`."""
+    """True if the feed reported a delete without a timestamp after `deletes_since_ms`."""
 
 
 class BlindSpot(msgspec.Struct, frozen=True):
-    """A time in which this side has sent nothing, as far as it knows."""
+    """An interval in which the source has no record of replicating. It may hide a rollback."""
 
     after_ms: int
-    """No state that was sent before is younger. It is 0 for the time before the mirror."""
+    """Start of the interval: the newest timestamp known to be sent, or 0 for a new mirror."""
 
     before_ms: int
-    """The end, by the clock there."""
+    """End of the interval, by the target's clock."""
 
     checked: str = ""
-    """The name up to which all copies from that time are known here."""
+    """The key up to which the audit found no unknown copies from this interval."""
 
 
 def add_spot(spots: tuple[BlindSpot, ...], new: BlindSpot) -> tuple[BlindSpot, ...]:
-    """Return the spots with a new one. It replaces one that it only prolongs."""
+    """Add an interval, replacing any with the same start."""
     others = [spot for spot in spots if spot.after_ms != new.after_ms]
     others.sort(key=lambda spot: spot.after_ms - spot.before_ms)
     return (*others[: SPOTS_MAX - 1], new)
@@ -97,21 +96,21 @@ def add_spot(spots: tuple[BlindSpot, ...], new: BlindSpot) -> tuple[BlindSpot, .
 
 @attrs.frozen(kw_only=True)
 class OverwriteGuard:
-    """All that decides whether a mirror replaces a copy. Times are by the clock here."""
+    """Decides whether a target copy may be replaced. Times use the source's clock by default."""
 
     spots: tuple[BlindSpot, ...] = ()
 
     foreign_after_ms: int | None = None
-    """From this time on, by the clock there, all of our copies can be recognized."""
+    """Target time since which all copies written by this mirror are identifiable."""
 
     drops_labels: bool = False
-    """True if the other store keeps nothing by which a copy could be recognized."""
+    """True if the target discards the metadata that identifies source versions."""
 
     offset_ms: int = 0
-    """The time by which the clock there is ahead."""
+    """How far the target's clock is ahead of the source's."""
 
     remembered_after_ms: int | None = None
-    """Each file that was written after this time has a record here, even if it is deleted."""
+    """Every file written after this time still has a source record or tombstone."""
 
     deletes: Deletes = "all"
 
@@ -122,18 +121,18 @@ class OverwriteGuard:
     """See `AuditFindings.caught_up_ms`."""
 
     is_two_way: bool = False
-    """True if clients are meant to write there too. The later write then wins."""
+    """True for bidirectional replication, where last-write-wins resolves conflicts."""
 
     is_stopped: bool = False
 
     released_ms: int = 0
-    """The copies that were there at this time may go, because somebody has decided so."""
+    """An operator has allowed overwriting the target copies that existed at this time."""
 
     is_repair: bool = False
-    """True if somebody has asked to replace and delete foreign copies."""
+    """True in a repair, which also overwrites and deletes other clients' files on the target."""
 
     def weigh(self, key: str, copy: Copy, here: KnownState) -> Risk:
-        """Return why a copy may be the last one of its content, or ""."""
+        """Return why the target may hold the last copy of this content, or ""."""
         if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == here.etag):
             return ""
         spots = [s for s in self.spots if key > s.checked and 0 < copy.arrived_ms < s.before_ms]
@@ -157,7 +156,7 @@ class OverwriteGuard:
             if since_ms is not None and written_ms > since_ms:
                 return "lost"
         elif copy.id != NULL and here.etag is None and here.stamp >= copy.stamp and copy.id_there:
-            return ""  # The tombstone is that of this very version.
+            return ""  # The source's tombstone is for exactly this version.
         elif copy.stamp > here.stamp and not here.may_step_back:
             return "lost"
         if any(0 < spot.after_ms < written_ms for spot in spots):
@@ -165,7 +164,8 @@ class OverwriteGuard:
         return "foreign" if any(not spot.after_ms for spot in spots) else ""
 
     def rule(self, key: str, copy: Copy, here: KnownState) -> tuple[Ruling, Risk]:
-        """Return what becomes of a copy that is not like `here`, and the risk that is left."""
+        """Return the action for a target copy that differs from the source, and the remaining
+        risk."""
         risk = self.weigh(key, copy, here)
         is_released = self.time_of(copy) <= self.released_ms
         is_asked = self.is_repair or (risk == "lost" and is_released)
@@ -189,15 +189,15 @@ class OverwriteGuard:
         return wall_ms_of(here.stamp) >= since_ms or here.is_reported or is_new_copy
 
     def time_of(self, copy: Copy) -> int:
-        """Return the time at which a copy, or else its original, was written."""
+        """Return when a target copy's content was written, by the source's clock."""
         if copy.is_ours or not copy.arrived_ms:
             return max(1, wall_ms_of(copy.stamp))
         return copy.arrived_ms - self.offset_ms
 
     def unasked_after_ms(self, key: str, here: KnownState) -> int | None:
-        """Return a time there after which all our copies of a file may go, if they are older.
+        """Return the target time after which this mirror's outdated copies are safe to overwrite.
 
-        None means that the mirror has to see the copy first.
+        None means that the mirror must inspect the copy first.
         """
         is_due = here.stamp is not None and wall_ms_of(here.stamp) >= self.deletes_since_ms
         if self.is_stopped or (here.etag is None and not (self.deletes == "all" and is_due)):

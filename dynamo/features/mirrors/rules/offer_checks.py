@@ -1,4 +1,4 @@
-"""The form and the rights that an offer needs. Its sender is a client, and no trusted member."""
+"""Validates incoming replicated versions. The sender is a client, not a trusted member."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.names import check_key
 
 HEADERS_BYTES_MAX = 32 * 1024
-"""Size of the metadata of a file. No API of this store takes as much."""
+"""Maximum metadata size of a replicated file, above the limit of every client API."""
 
 PIECES_MAX = 10_000
 
@@ -34,7 +34,7 @@ _META = re.compile(
     r"|::(?!checksum-|content-key|parts)[a-z-]{1,30}\n[\w -]{0,100}",
     re.DOTALL,
 )
-"""Matches the name of some metadata, a line feed, and its value."""
+"""Matches a valid metadata name and value, separated by a line feed."""
 
 _LOCKS = {
     RETENTION: re.compile(r"((GOVERNANCE|COMPLIANCE) [0-9]{1,15})?"),
@@ -51,7 +51,7 @@ _KEY_BYTES = (0, 32)
 
 
 def check_offer(offer: Offer, now_ms: int) -> None:
-    """Raise `BadRequest` unless this store could have made the state that an offer describes."""
+    """Raise `BadRequest` unless the offer describes a version that a cluster could have created."""
     check_key(offer.key)
     if not is_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
         raise bad_offer("The id or the ETag of the version is not valid.")
@@ -75,7 +75,7 @@ def check_offer(offer: Offer, now_ms: int) -> None:
 
 
 def list_actions(offer: Offer) -> list[str]:
-    """Return the actions of S3 by which a client would store what a valid offer describes."""
+    """Return the S3 actions that the sender needs permission for to store this offer."""
     if offer.is_deleted:
         return ["DeleteObject" if offer.version_id == NULL else "DeleteObjectVersion"]
     action = "DeleteObject" if DELETE_MARKER in offer.meta else "PutObject"
@@ -90,7 +90,7 @@ def _is_note(note: Document, latest: int) -> bool:
         return False
     if note.name == LEGAL_HOLD:
         return 0 <= note.stamp <= latest
-    # The stamp of a retention may lie far ahead, and those that replace it lie behind that.
+    # Retention timestamps are derived from the retain-until date, so they can be far in the future.
     highest = least_stamp(RETENTION, f"COMPLIANCE {_YEAR_10000_MS}")
     return 0 <= note.stamp <= highest and int(note.text.partition(" ")[2] or 0) < _YEAR_10000_MS
 
@@ -118,5 +118,4 @@ def _is_content(offer: Offer) -> bool:
 
 
 def bad_offer(detail: str) -> BadRequest:
-    """Return the error for an offer that cannot be taken."""
     return BadRequest("bad_offer", detail)

@@ -1,11 +1,8 @@
-"""The rules by which two clusters of this store come to the same state of a file.
+"""Messages and conflict resolution of the native cluster-to-cluster replication protocol.
 
-A mirror *offers* the state of each record of a changed file: a version or a delete, with the stamp
-and the version's id that it has at home. The receiver takes an offer only if it is newer than what
-it holds, and stores it under that same stamp. So all clusters choose the same winner, in whatever
-order offers arrive, and an offer that comes twice or comes back changes nothing.
-
-docs/internals/features/mirrors.md explains why this ends, and what could go wrong.
+The sender *offers* each version or delete with its original timestamp and version id. The receiver
+stores it under that timestamp if it is newer than its own. All clusters therefore converge, even if
+offers are reordered, duplicated or echoed. See docs/internals/features/mirrors.md.
 """
 
 from __future__ import annotations
@@ -24,44 +21,44 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
 RESOURCE = "dynamo-mirror"
-"""The sub-resource of a bucket at which it greets mirrors (GET), and takes their offers (POST)."""
+"""The S3 bucket subresource for the replication handshake (GET) and data (POST)."""
 
 COPIED = "copied"
-"""Name of the note on a copy. It names the sender, the state as it is stored, and the offer."""
+"""Attribute of a replicated version: its sender, and digests of the stored and offered states."""
 
 COPIED_NOTES = (TAGS, *LOCKS)
-"""Names of the notes that go with a version. Rights name keys of one cluster, so they stay."""
+"""The version attributes that are replicated. ACLs are not, since access keys are per cluster."""
 
 OFFERS_MAX = 128
-"""Offers in one request."""
+"""Maximum offers per request."""
 
 BODY_BYTES_MAX = 1024 * 1024
-"""Size of the largest content that an offer carries. Larger ones are uploaded in pieces."""
+"""Maximum inline content size. Larger content uses a multipart upload."""
 
 REQUEST_BYTES_MAX = 8 * 1024 * 1024
 
 
 class Greeting(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer of a bucket to a mirror that wants to copy to it."""
+    """The target bucket's response to the replication handshake."""
 
     site: str
-    """Names this life of the bucket among those of all clusters."""
+    """A globally unique id for this generation of the bucket."""
 
     keeps_latest: bool
     is_owner: bool
-    """True if the key of the mirror may configure the bucket, as it must to make offers."""
+    """True if the mirror's access key owns the bucket, which native replication requires."""
 
     has_versions: bool
     encrypts: bool
     has_mirrors: bool
-    """True if the bucket is copied to other stores itself, so that changes may come back."""
+    """True if the target bucket has mirrors too, so changes may replicate back."""
 
     now_ms: int = 0
-    """The time there. It is 0 from release 0.3, which replaces copies without asking."""
+    """The target's clock, or 0 from release 0.3, which overwrites without confirmation."""
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The state of a record. `Version` explains the fields that have no text here."""
+    """A version or delete to replicate. See `Version` for the undocumented fields."""
 
     key: str
     version_id: str
@@ -74,78 +71,77 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     notes: Documents = ()
 
     body: bytes | None = None
-    """The content as it is stored, None unless it is small and at hand."""
+    """The content as stored, or None if it is not sent inline."""
 
     content_id: str = ""
-    """Names a content that is uploaded in pieces. The reply then names the upload."""
+    """Identifies content that is sent by multipart upload. The reply carries the upload id."""
 
     pieces: int = 0
-    """The number of those pieces."""
+    """Number of parts in that multipart upload."""
 
     part_list: bytes = b""
-    """The stored list of the parts in which a client has uploaded the file."""
+    """The encoded part list of the client's original multipart upload."""
 
     content_key: bytes = b""
-    """The key of a content that is encrypted under the sender's key. The receiver uses its own."""
+    """The data key of SSE-S3 content. The receiver wraps it with its own cluster key."""
 
     over: int | None = None
-    """The stamp of a state that the offer is to replace, even if that is newer."""
+    """Timestamp of a target version to overwrite, even if that version is newer."""
 
     is_forced: bool = False
-    """True if that state is to be replaced even if it seems to be the same."""
+    """True to overwrite the version named by `over` even if it appears identical."""
 
     is_careful: bool = False
-    """True if any other version is replaced only as `needs_asking` allows."""
+    """True if overwriting other versions is subject to `needs_asking`."""
 
     unasked_after_ms: int | None = None
 
 
 class Offers(msgspec.Struct, frozen=True, kw_only=True):
-    """The body of a request."""
+    """The body of a replication request."""
 
     site: str
-    """Names the sending bucket."""
+    """The globally unique id of the source bucket."""
 
     offers: list[Offer]
     is_trial: bool = False
-    """True if the receiver is to change nothing."""
+    """True for a dry run."""
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The answer to an offer."""
+    """The receiver's result for one `Offer`."""
 
     verdict: Literal["has", "stored", "wants", "asks", "newer", "refused"]
-    """`wants`: the offer would be taken, but its content is missing, or this is a trial. `asks`: it
-    would replace a version that the sender has to name."""
+    """`wants`: acceptable, but the content is missing or this is a dry run. `asks`: the sender must
+    confirm the overwrite with `Offer.over`."""
 
     stamp: int = 0
     has_file: bool = False
-    """This and `stamp` describe what the receiver holds."""
+    """True if the receiver has a live version, whose timestamp is `stamp`."""
 
     is_yours: bool = False
-    """True if that state has come from the same sender."""
+    """True if the receiver's version came from this sender."""
 
     etag: str = ""
     is_marker: bool = False
     arrived_ms: int = 0
-    """The time at which that state was stored there."""
+    """When the receiver stored its version."""
 
     has_other_notes: bool = False
-    """True if it has other tags or locks than the offer."""
+    """True if the receiver's tags or object locks differ from the offered ones."""
 
     has_mirrors: bool | None = None
     """`Greeting.has_mirrors` at this moment. None from release 0.3."""
 
     upload_id: str = ""
     lacking: tuple[int, ...] = ()
-    """The numbers of the pieces that this upload still needs."""
+    """Part numbers that the multipart upload still needs."""
 
     reason: str = ""
-    """A sentence about a refusal."""
+    """Why the offer was rejected."""
 
 
 Step = Literal["nothing", "keep newer", "join notes", "replace"]
-"""The things that a receiver can do with an offer."""
 
 
 def make_offer(key: str, version_id: str, version: Version) -> Offer:
@@ -163,10 +159,10 @@ def make_offer(key: str, version_id: str, version: Version) -> Offer:
 
 
 def judge(held: Version | None, offer: Offer, sender: str) -> Step:
-    """Return what to do with an offer from the site `sender`, if a record shows `held`.
+    """Decide how to apply an offer from `sender`, given the locally stored version `held`.
 
-    A conditional write counts by its own stamp here. Its place (`Version.follows`) rests on what
-    its cluster held at the time, and may lie before a tombstone that only the other one still has.
+    Conditional writes are ranked by timestamp, not by `Version.follows`. That position is local to
+    one cluster, and could precede a tombstone that only the other cluster still has.
     """
     if held is None:
         return "replace"
@@ -184,7 +180,7 @@ def judge(held: Version | None, offer: Offer, sender: str) -> Step:
 
 
 def needs_asking(held: Version, offer: Offer, sender: str, *, has_mirrors: bool) -> bool:
-    """Return True if the sender has to decide whether its offer replaces a live version."""
+    """Return True if the sender must confirm before its offer overwrites a live version."""
     if not offer.is_careful or offer.over == held.stamp:
         return False
     if offer.unasked_after_ms is None:
@@ -193,7 +189,7 @@ def needs_asking(held: Version, offer: Offer, sender: str, *, has_mirrors: bool)
 
 
 def describe_held(held: Version, offer: Offer, sender: str) -> Reply:
-    """Return the reply `has` with all that the receiver tells about its state."""
+    """Return a `has` reply that describes the receiver's stored version."""
     names = {TAGS, *(note.name for note in offer.notes)}
     return Reply(
         "has",
@@ -214,26 +210,27 @@ def arrived_ms(held: Version) -> int:
 
 
 def stamp_for(held: Version | None, offer: Offer) -> int:
-    """Return the stamp under which an offer replaces `held`. It is its own, unless that loses."""
+    """Return the timestamp to store an offer under: its own, raised if needed to beat `held`."""
     if held is None or _rank(held) < (offer.stamp, offer.etag, offer.is_deleted):
         return offer.stamp
     return held.stamp + 1
 
 
 def notes_for(offer: Offer, sender: str, stamp: int, now: int) -> Documents:
-    """Return the notes of a copy that is stored under `stamp`. `now` is a stamp too."""
+    """Return the attributes to store with a replicated version. `now` is a hybrid timestamp."""
     text = _copied_text(sender, (stamp, offer.etag, offer.is_deleted), offer)
     removed = [Document(REMOVED, now, "")] if offer.is_deleted else []
     return join_documents(offer.notes, [Document(COPIED, now, text)], removed)
 
 
 def is_from(held: Version, site: str) -> bool:
-    """Return True if `site` has sent this version or delete. Its notes may have changed since."""
+    """Return True if this version or delete was replicated from `site`, ignoring later tag
+    changes."""
     return text_of(held.notes, COPIED).startswith(f"{site} {_digest(_rank(held))} ")
 
 
 def is_echo(version: Version, offer: Offer, receiver: str) -> bool:
-    """Return True if the site `receiver` has itself sent all that the offer of a version says."""
+    """Return True if an offer would only send back what `receiver` itself has sent."""
     return text_of(version.notes, COPIED) == _copied_text(receiver, _rank(version), offer)
 
 

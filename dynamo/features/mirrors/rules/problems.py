@@ -1,4 +1,4 @@
-"""The problems of mirrors, as `dynamo status` names them."""
+"""Mirror health checks for `dynamo status`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _WORDS = TargetWords(
 
 
 def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
-    """Yield the problems of the deliveries to mirrors. `now` is in seconds since the epoch."""
+    """Yield the health problems of all mirrors. `now` is in Unix seconds."""
     mirrors = [each for each in deliveries if each.kind == "copy"]
     yield from (_holds(each) for each in mirrors if each.held)
     yield from target_problems(mirrors, now, _WORDS)
@@ -68,7 +68,7 @@ def _lost_copies(found: Statuses, words: TargetWords) -> Words:
 
 
 def explain_holding(status: DeliveryStatus) -> str:
-    """Return what it means that a mirror holds files."""
+    """Explain to the operator which files a mirror skips as conflicts, and why."""
     files = "at least " * status.has_more_held + spoken_count(status.held, "file")
     which = f"{files} of {status.bucket}: {spoken_examples(status.held_keys, status.held)}."
     if status.is_stopped:
@@ -84,7 +84,7 @@ def explain_holding(status: DeliveryStatus) -> str:
 
 
 def offer_ways_out(status: DeliveryStatus) -> str:
-    """Return a text with the two commands that end the holding."""
+    """Return advice with the two commands that resolve a mirror's conflicts."""
     command = _resume_command(status)
     return (
         f"To import these files, run `{command} --fetch`. To discard them, run `{command} "
@@ -93,5 +93,4 @@ def offer_ways_out(status: DeliveryStatus) -> str:
 
 
 def _resume_command(status: DeliveryStatus) -> str:
-    """Return the command that lets a mirror go on, without its decision."""
     return f"dynamo mirror resume {shlex.quote(status.bucket)} {shlex.quote(status.mirror)}"

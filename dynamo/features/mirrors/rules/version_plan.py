@@ -1,7 +1,7 @@
-"""The plan that brings the versions of a file into a store that gives them ids of its own.
+"""Plans how to replicate a version history to an S3 target that assigns its own version ids.
 
-Such a store can only add a version on top, or delete one. Each copy has a *label* in its metadata
-that names its original. Delete markers have no metadata, so one is as good as another.
+Such a target can only append or delete versions. A *label* in each copy's metadata identifies its
+source version. Delete markers have no metadata, so they are interchangeable.
 """
 
 from __future__ import annotations
@@ -10,30 +10,30 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 MARKER = "marker"
-"""Stands for the label of a delete marker."""
+"""Placeholder label for a delete marker."""
 
 FOREIGN = ""
-"""Stands for the label of a version that has to stay, such as one that no mirror has made."""
+"""Placeholder label for a target version that must be kept, such as another client's."""
 
 EXPIRY_MIN_MS = 86_400_000
-"""The age before which no lifecycle rule of the other store can end a version."""
+"""Minimum age at which the target's lifecycle rules can expire a version."""
 
 
 class VersionPlan(NamedTuple):
-    """The steps that make the other store's history of a file like this one's."""
+    """The changes that make the target's version history match the source's."""
 
     added: list[str]
     """The labels of the versions to add, in this order."""
 
     removed: list[int]
-    """The positions of the versions there to delete afterwards."""
+    """Indexes of the target versions to delete afterwards."""
 
 
 def fit_markers(here: Sequence[str], there: Sequence[str], *, has_tried: bool) -> list[str]:
-    """Return `here` without the delete markers that the other store has not kept.
+    """Return the source history without the delete markers that the target has dropped.
 
-    Some stores keep no marker that hides nothing: one below all versions, or on top of another.
-    `has_tried` is True if they have also been sent those that lie on top.
+    Some providers drop markers that precede all versions or follow another marker. `has_tried` is
+    True once the trailing markers have been sent.
     """
     runs_there, fitted = dict(_runs(there)), list[str]()
     for at, (above, count) in enumerate(_runs(here)):
@@ -44,7 +44,7 @@ def fit_markers(here: Sequence[str], there: Sequence[str], *, has_tried: bool) -
 
 
 def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
-    """Yield each label and the number of markers directly below it. None stands for the top."""
+    """Yield each label with the count of delete markers before it, then None with the rest."""
     count = 0
     for label in (*labels, None):
         if label == MARKER:
@@ -57,21 +57,21 @@ def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
 def plan_versions(
     here: Sequence[str], there: Sequence[str], *, copies_deletes: bool, fills_past: bool = False
 ) -> VersionPlan:
-    """Return the plan for two lists of labels, each with the oldest version first.
+    """Plan the changes from the source (`here`) and target (`there`) labels, both oldest first.
 
-    Unless `fills_past`, versions older than all copies are left out, because the other store may
-    let old versions expire.
+    Versions older than the target's oldest are skipped unless `fills_past`, because its lifecycle
+    rules may have expired them.
     """
     wanted = [label for label in here if copies_deletes or label != MARKER]
     if not fills_past:
         copied = set(there) - {MARKER}
         oldest = next((at for at, label in enumerate(wanted) if label in copied), 0)
-        # Delete markers below the oldest copy stay, as far as they are still there.
+        # Keep existing delete markers that precede the oldest copy.
         below = there[: there.index(wanted[oldest])].count(MARKER) if oldest else 0
         wanted = [MARKER] * min(below, wanted[:oldest].count(MARKER)) + wanted[oldest:]
     if copies_deletes and not wanted and FOREIGN in there:
         wanted = [MARKER]
-    # The current version has to lie above all that stays there.
+    # The current version must come after every version that the target keeps.
     stays = [at for at, label in enumerate(there) if label == FOREIGN or not copies_deletes]
     top = stays[-1] - (there[stays[-1]] != FOREIGN) if stays else -1
     kept: list[int] = []

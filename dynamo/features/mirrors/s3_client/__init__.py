@@ -1,1 +1,1 @@
-"""Requests to another S3 store, and what this node learns about that store."""
+"""The S3 client for mirror targets, with detection of provider quirks."""

@@ -1,4 +1,4 @@
-"""The requests by which a mirror finds, makes and sets up its bucket in another store."""
+"""Probes, creates and configures a mirror's target bucket."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import can_lock
 
 _PROBE_NAME = "dynamo-probe"
-"""The name of the uploads that a new mirror begins and aborts."""
+"""Key of the multipart uploads that are started and aborted to test a new target."""
 
 _ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
 async def greet(target: RemoteBucket, resource: str) -> TargetAnswer | None:
-    """Return the greeting of a cluster or the listing of another store. None means no bucket."""
+    """Send the handshake, which plain S3 treats as a listing. Return None if there is no bucket."""
     listing = {"list-type": "2", "max-keys": "1"} | (
         {"prefix": target.prefix} if target.prefix else {}
     )
@@ -39,7 +39,7 @@ async def greet(target: RemoteBucket, resource: str) -> TargetAnswer | None:
 
 
 async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
-    """Return True if a bucket keeps versions. If `source` does, ask it to."""
+    """Return True if the target is versioned. Try to enable versioning if the source has it."""
     lacking = (400, 403, 405, 409, 501)
     answer = await target.ask("GET", query={"versioning": ""}, accept=lacking)
     status = xml_in(answer).findtext("Status") if answer.status == 200 else "unknown"
@@ -51,7 +51,7 @@ async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
 
 
 async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
-    """Return a sentence for each thing that copies in a store of another kind will lack."""
+    """Return a sentence for each feature that a plain S3 target cannot replicate."""
     limits, probes, key = [], StoreProbes(target), f"{target.prefix}{_PROBE_NAME}"
     if versioning_of(source.properties) and not has_versions:
         limits.append(f"Only current versions are copied. {await _explain_versioning(target)}")
@@ -86,7 +86,7 @@ async def _explain_versioning(target: RemoteBucket) -> str:
 
 
 async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
-    """Make the bucket, with object lock if `source` has it and the store can."""
+    """Create the target bucket, with object lock if the source has it and the target allows it."""
     region = target.signer.region
     where = f"<LocationConstraint>{region}</LocationConstraint>"
     text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
@@ -96,7 +96,7 @@ async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
         body = make_payload(b"" if region == USUAL_REGION else text.encode())
         await send("make", partial(ask, body=body), locks)
     except StoreRefused as error:
-        # Ceph takes any region in a signature, but here only the name of a zone group.
+        # Ceph accepts any signing region, but only a zone group as LocationConstraint.
         if error.store_code != "InvalidLocationConstraint":
             raise
         await send("make", ask, locks)

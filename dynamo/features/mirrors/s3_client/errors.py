@@ -1,4 +1,4 @@
-"""Explains the errors of other stores, and what an operator can do about them."""
+"""Classifies S3 errors from a mirror's target, and adds advice for the operator."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _STATUS_OF_CODE = {
     "NoSuchUpload": 404,
     "AccessDenied": 403,
 }
-"""The status of an error that comes after a status of 200 was sent. Others count as 400."""
+"""Effective HTTP status of errors embedded in a 200 response. The default is 400."""
 
 _OF_TOKEN = ("ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired")
 _OF_ALL_FILES = frozenset(
@@ -34,14 +34,14 @@ _OF_ALL_FILES = frozenset(
         *("AllAccessDisabled", "AccountProblem", "UserSuspended", "NotEntitled"),
     )
 )
-"""The codes of errors that any other file would get too."""
+"""Error codes that affect the whole target rather than one file."""
 
 _ONLY_DENIED = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
 _NEW_KEY = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
 
 
 class StoreRequest(NamedTuple):
-    """A request, as far as it explains a refusal."""
+    """The request details needed to explain an error response."""
 
     method: str = ""
     key: str = ""
@@ -55,7 +55,7 @@ _UNKNOWN = StoreRequest()
 
 
 class StoreRefused(DeliveryFailed):
-    """An answer with an error."""
+    """An error response from the target."""
 
     def __init__(self, answer: TargetAnswer, asked: StoreRequest = _UNKNOWN) -> None:
         self.asked = asked
@@ -67,9 +67,9 @@ class StoreRefused(DeliveryFailed):
         self.region = _find_region(answer, self.said)
         text = f"The target returned {answer.status} {self.store_code}".strip()
         text += f": {self.said.rstrip('.')}." if self.said else "."
-        is_busy = "cap exceeded" in self.said  # B2 says so when an account is at its limit.
+        is_busy = "cap exceeded" in self.said  # Backblaze B2's message for an exhausted quota.
         is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
-        # Garage tells it only in words.
+        # Garage mentions a bad signature only in the message, not in the code.
         self.is_about_signature = (
             status == 403 and "signature" in f"{self.store_code} {self.said}".lower()
         )
@@ -102,14 +102,14 @@ class StoreRefused(DeliveryFailed):
             )
         if code == "MetadataTooLarge":
             return "Reduce the metadata of the source file."
-        # Other words name another cause, such as a lock, a KMS key or a full account.
+        # A more specific message indicates another cause, such as a lock, KMS or a quota.
         if self.status == 403 and asked.key_id and _ONLY_DENIED.fullmatch(self.said):
             return _name_right(asked) if code in ("AccessDenied", "") else ""
         return ""
 
 
 def is_error(body: bytes) -> bool:
-    """Return True if a document is an error. A store that has sent status 200 may end so."""
+    """Return True if a body is an S3 error document, which can follow status 200."""
     return bool(re.match(rb"\s*(<\?xml[^>]*>\s*)?<Error[\s>]", body))
 
 
@@ -144,7 +144,7 @@ def _find_region(answer: TargetAnswer, said: str) -> str:
 
 
 def _find(body: bytes, name: bytes) -> str:
-    """Return the text of an element in an error, as far as people can read it."""
+    """Return the printable text of an element in an S3 error document."""
     found = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
     text = unescape(found[1].decode("utf-8", "replace")) if found else ""
     return "".join(sign if sign.isprintable() else " " for sign in text)

@@ -1,4 +1,4 @@
-"""Spells the value of a header in ASCII, for stores that take nothing else."""
+"""Encodes header values for S3 providers that accept only ASCII."""
 
 from __future__ import annotations
 
@@ -13,19 +13,17 @@ META = b"x-amz-meta-"
 _PLAIN = re.compile(rb"([!-~]+( [!-~]+)*)?")
 _FILE_NAME = re.compile(rb'\bfilename\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^;]*))', re.IGNORECASE)
 _WORD_CHARS = 11
-"""Characters of up to 4 bytes that fit into an encoded word, which has at most 75 signs."""
+"""Number of 4-byte characters that fit in a 75-character RFC 2047 encoded word."""
 
 
 def is_plain(value: bytes) -> bool:
-    """Return True if all stores sign and keep a value in the same way."""
+    """Return True if all providers sign and store this header value unchanged."""
     return bool(_PLAIN.fullmatch(value))
 
 
 def spell_plainly(name: bytes, value: bytes) -> bytes:
-    """Return a plain value that means the same.
-
-    Metadata is encoded by RFC 2047, as AWS and R2 document, and the name of a file by RFC 8187.
-    """
+    """Encode a header in ASCII: RFC 2047 for metadata (as on AWS and R2), RFC 8187 for
+    filenames."""
     if is_plain(value):
         return value
     if name.startswith(META):
@@ -39,18 +37,18 @@ def spell_plainly(name: bytes, value: bytes) -> bytes:
 
 
 def is_same_text(name: bytes, here: bytes, there: bytes) -> bool:
-    """Return True if the value that a store gives back means what `here` does."""
+    """Return True if the source and target values of a header are equivalent."""
     if there in (here, spell_plainly(name, here)):
         return True
     if name.startswith(META):
         return _decode(there) == _decode(here)
-    # Stores write lists and parameters with or without spaces, and some change the case.
+    # Providers normalize whitespace and case in these headers differently.
     is_list = name in (b"content-type", b"content-encoding", b"content-language", b"cache-control")
     return is_list and there.replace(b" ", b"").lower() == here.replace(b" ", b"").lower()
 
 
 def read_text(name: bytes, value: bytes) -> str:
-    """Return the text of a header that a store gives back."""
+    """Decode a header value returned by the target."""
     text = (_decode(value) if name.startswith(META) else value).decode(errors="replace")
     return re.sub("[\r\n\0]", " ", text)
 

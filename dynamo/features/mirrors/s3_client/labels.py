@@ -1,4 +1,4 @@
-"""The headers of a copy in another store, and the label among them that names its original."""
+"""Builds and compares the headers of target copies. A *label* identifies the source version."""
 
 from __future__ import annotations
 
@@ -15,34 +15,34 @@ from dynamo.kernel.model.record import Version
 from dynamo.rest.write_headers import STORED
 
 LABEL = META + b"dynamo-original"
-"""The metadata that names the original of a copy."""
+"""The metadata header that identifies a copy's source version."""
 
 _CACHING = b"cache-control"
 _DIRECTIVE = re.compile(rb"(?:^|, ?)dynamo-original=([!-+\--~]+)$")
-"""The label of a copy whose metadata is full. Caches ignore the directive (RFC 9111 §5.2.3)."""
+"""Fallback for `LABEL` if metadata is full. Caches ignore unknown directives (RFC 9111 §5.2.3)."""
 
 _INLINE = re.compile(r'inline; filename="?(.*?)"?')
 _NEVER_CACHE = b"max-age=0, no-cache, no-store"
 
 
 def label_of(original: Original) -> str:
-    """Return the text that names a version among all that its file has ever had."""
+    """Return an id that is unique among all versions that a file has ever had."""
     version = original.version
     return f"{version.stamp:x}-{version.etag[:8]}" if original.id == NULL else original.id
 
 
 def write_label(original: Original) -> bytes:
-    """Return the label as a copy has it, with the bucket that has sent it."""
+    """Return the `LABEL` header value: the ids of the source version and source bucket."""
     return (label_of(original) + (original.sender and f".{original.sender}")).encode()
 
 
 def label_in(head: TargetAnswer) -> str:
-    """Return the label in the answer to a HEAD, or "" if the copy has none."""
+    """Return the source version's id from a target's HEAD response, or ""."""
     return _read_label(head).partition(".")[0]
 
 
 def sender_in(head: TargetAnswer) -> str:
-    """Return the bucket that has sent a copy, or "" if its label names none."""
+    """Return the source bucket's id from a target's HEAD response, or ""."""
     return _read_label(head).partition(".")[2]
 
 
@@ -52,7 +52,7 @@ def _read_label(head: TargetAnswer) -> str:
 
 
 def decoded_headers(head: TargetAnswer) -> dict[str, str]:
-    """Return the headers of a copy as its original had them: decoded, and without the label."""
+    """Return a target copy's decoded headers, without those that replication added."""
     return {
         name.decode(errors="replace"): read_text(name, value)
         for name, value in _without_directive(head.headers).items()
@@ -61,7 +61,7 @@ def decoded_headers(head: TargetAnswer) -> dict[str, str]:
 
 
 def move_label(headers: Headers) -> Headers:
-    """Return the headers with the label in Cache-Control, where it does not count as metadata."""
+    """Move the `LABEL` header into Cache-Control, which the metadata size limit does not cover."""
     moved = dict(headers)
     directives = (moved.get(_CACHING), b"dynamo-original=" + moved.pop(LABEL))
     return moved | {_CACHING: b", ".join(filter(None, directives))}
@@ -87,7 +87,7 @@ def _without_directive(headers: Headers) -> dict[bytes, bytes]:
 
 
 def is_copy_of(original: Original, head: TargetAnswer) -> bool:
-    """Return True if the answer to a HEAD describes a copy of this version, tags aside."""
+    """Return True if a HEAD response matches this source version, ignoring tags."""
     version, size = original.version, b"%d" % original.version.size
     if label_in(head) == label_of(original):
         return head.headers.get(b"content-length", size) == size
@@ -95,10 +95,10 @@ def is_copy_of(original: Original, head: TargetAnswer) -> bool:
 
 
 def differing_headers(original: Original, head: TargetAnswer) -> list[str]:
-    """Return the headers in which a copy differs from what `headers_of` sends, extra ones too."""
+    """Return the names of the headers that are changed, missing or extra on the target."""
     here, there = headers_of(original.version), _without_directive(head.headers)
     extra = {name for name in there if name.startswith(META) or name in STORED} - {LABEL, *here}
-    # In the copy of another version, what looks like a default may have been sent with it.
+    # On a copy of another version, an apparent provider default may have been set explicitly.
     if label_in(head) in ("", label_of(original)):
         extra = {name for name in extra if not _is_default(original.key, name, there[name])}
     changed = {

@@ -1,4 +1,4 @@
-"""The pages in which another store lists its files."""
+"""Builds and parses S3 listing requests to a mirror's target."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element
 
 PAGE = 250
-"""Entries on one page of a listing."""
 
 
 class Listed(NamedTuple):
@@ -23,21 +22,21 @@ class Listed(NamedTuple):
 
 
 class StorePage(NamedTuple):
-    """One answer to a listing. It may be empty although more follow."""
+    """One listing response. It may be empty even if more pages follow."""
 
     entries: list[Listed]
     next: dict[str, str] | None
-    """The parameters that ask for the next page, None if this is the last."""
+    """Query parameters for the next page, or None on the last page."""
 
 
 def make_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
-    """Return the parameters that all pages of a listing have."""
+    """Return the query parameters common to all pages of a listing."""
     kind = {"versions": ""} if with_versions else {"list-type": "2"}
     return {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url", **kind}
 
 
 def mark_start(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
-    """Return the parameters that begin a listing behind a file or one of its versions."""
+    """Return the query parameters that start a listing after a key or version."""
     marks = {"key-marker": key, "version-id-marker": version_id}
     return {
         n: text for n, text in (marks if with_versions else {"start-after": key}).items() if text
@@ -45,7 +44,6 @@ def mark_start(key: str, version_id: str, *, with_versions: bool) -> dict[str, s
 
 
 def read_page(root: Element, *, with_versions: bool) -> StorePage:
-    """Return the page that the XML of an answer has."""
     decode = unquote_plus if root.findtext("EncodingType") == "url" else str
     entries = [
         Listed(
@@ -67,6 +65,6 @@ def read_page(root: Element, *, with_versions: bool) -> StorePage:
         return StorePage(entries, mark_start(decode(key), version_id, with_versions=True))
     if token := root.findtext("NextContinuationToken"):
         return StorePage(entries, {"continuation-token": token})
-    # A store that knows only the first kind of listing ignores `start-after`.
+    # Providers that support only ListObjects v1 ignore `start-after`.
     marker = decode(root.findtext("NextMarker", "")) or (entries[-1].key if entries else "")
     return StorePage(entries, {"marker": marker})

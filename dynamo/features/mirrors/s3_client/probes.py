@@ -1,8 +1,8 @@
-"""Finds out if another store would keep a file as it is sent, before the file is sent.
+"""Tests, before uploading, whether the target would store a file faithfully.
 
-Some stores answer 200, but store `/a` or `a//b` under another name, where it would replace the copy
-of another file. Some ignore the wish to encrypt. A probe begins an upload in parts, whose answer
-shows both, and aborts it. So it leaves no file behind.
+Some providers silently normalize keys such as `/a` or `a//b`, overwriting another file, or ignore
+encryption headers. A probe detects both by starting and aborting a multipart upload, which leaves
+no object behind.
 """
 
 from __future__ import annotations
@@ -30,44 +30,42 @@ _NEEDS_ENCRYPTION = "The file is encrypted, so the target must support SSE-S3."
 _KMS_KEY = ENCRYPTION + b"-aws-kms-key-id"
 
 _ALWAYS_ENCRYPT = (".r2.cloudflarestorage.com", ".storage.googleapis.com")
-"""The hosts of stores that encrypt all files, as they document, but do not say so in answers."""
+"""Providers that document encrypting all objects but send no encryption header."""
 
 _ODDITIES = tuple(map(re.compile, ("^/", "//", r"\\", r"(^|/)\.(/|$)")))
-"""The parts of names that stores with a tree of folders change or refuse."""
+"""Key patterns that filesystem-backed providers normalize or reject."""
 
 _PART_BYTES_MAX = 255
-"""Length of the longest name in a folder of such stores."""
+"""Maximum path segment length on filesystem-backed providers."""
 
 _NOT_PLAIN = re.compile(r"[^ -~]")
 
 
 class _Probe(NamedTuple):
-    """An upload that will be aborted."""
-
     id: str
     name: str
-    """The name that the store would give the file."""
+    """The key under which the target would store the file."""
 
     headers: Headers
 
 
 @attrs.define(eq=False)
 class StoreProbes:
-    """Probes one bucket, and remembers what its store can do."""
+    """Probes one target bucket, and caches the results."""
 
     target: RemoteBucket
     can_abort: bool = True
     """False if a probe has left its upload behind."""
 
     _kept: set[re.Pattern[str]] = attrs.field(factory=set)
-    """The oddities that the store has kept."""
+    """The unusual key patterns that the target is known to preserve."""
 
     _knows_tags: bool | None = None
     _encryption: Headers | None = None
-    """The headers with which the store encrypts, None until they are known."""
+    """The headers that enable encryption on the target, or None until probed."""
 
     async def explain_name(self, key: str) -> str:
-        """Return why the store can have no file of this name, or "" if it can."""
+        """Return why the target cannot store this key, or "" if it can."""
         if ".." in key.split("/"):
             return "The name has a `..` segment, which some stores resolve outside the bucket."
         if max(map(len, key.encode().split(b"/"))) > _PART_BYTES_MAX:
@@ -101,7 +99,7 @@ class StoreProbes:
         return ""
 
     async def _is_taken_by_twin(self, key: str) -> bool:
-        """Return True if the name leads to a file with another spelling, as it does in R2."""
+        """Return True if the key collides with another after Unicode normalization, as on R2."""
         twins = sorted({unicodedata.normalize(form, key) for form in ("NFC", "NFD")} - {key})
         if not twins or (await self.target.head(key)).status == 404:
             return False
@@ -116,13 +114,14 @@ class StoreProbes:
         return f".{self.target.client.url.host}".endswith(_ALWAYS_ENCRYPT)
 
     async def find_encryption(self, key: str) -> Headers:
-        """Return the headers with which the store encrypts. Raise `DeliveryFailed` if none do."""
+        """Return the headers that enable encryption. Raise `DeliveryFailed` if it is
+        unsupported."""
         if self._encryption is not None:
             return self._encryption
         if self.always_encrypts:
             return {}
         why = "The target would not encrypt the copy."
-        # The bucket's own default comes first. It may name a key, and a policy may demand that.
+        # Try the bucket default first, since a policy may require its KMS key.
         for wish in ({}, {ENCRYPTION: b"AES256"}):
             try:
                 self._encryption = await self._probe_encryption(key, wish)
@@ -135,16 +134,16 @@ class StoreProbes:
         raise DeliveryFailed(f"{why} {_NEEDS_ENCRYPTION}")
 
     async def _probe_encryption(self, key: str, wish: Headers) -> Headers | None:
-        """Return the headers that name the encryption of an upload, or None if it has none."""
+        """Return the encryption headers of a test upload, or None if it is unencrypted."""
         async with self._probe(key, wish) as probe:
             told = probe.headers
-            if ENCRYPTION not in told:  # MinIO tells it only for a part.
+            if ENCRYPTION not in told:  # MinIO reports encryption only for UploadPart.
                 told = (await self.target.put_part(key, probe.id, 1, make_payload(b"?"))).headers
         named = {name: told[name] for name in (ENCRYPTION, _KMS_KEY) if name in told}
         return named if ENCRYPTION in named else None
 
     async def knows_tags(self, key: str) -> bool:
-        """Return False for a store that has no tags at all. Garage drops them without a word."""
+        """Return False if the target does not support tags. Garage drops them silently."""
         if self._knows_tags is None:
             answer = await self.target.ask("GET", key, {"tagging": ""}, accept=range(400, 502))
             if answer.status not in (429, 500):
@@ -152,7 +151,7 @@ class StoreProbes:
         return self._knows_tags is not False
 
     async def can_tag(self, key: str, tags: Mapping[str, str]) -> bool:
-        """Return False if the store or the access key would leave a file without these tags."""
+        """Return True if the target supports these tags and the access key may set them."""
         workarounds = Workarounds(self.target)
         async with self._probe(key, tag_header(tags), workarounds):
             return not workarounds.omissions and await self.knows_tags(key)
@@ -161,7 +160,7 @@ class StoreProbes:
     async def _probe(
         self, key: str, headers: Headers, workarounds: Workarounds | None = None
     ) -> AsyncIterator[_Probe]:
-        """Begin an upload, and abort it at the end."""
+        """Start a multipart upload, and abort it on exit."""
         ask = partial(self.target.ask, "POST", key, {"uploads": ""})
         headers = {b"content-type": b"binary/octet-stream", **headers}
         answer = await (workarounds or Workarounds(self.target)).send("begin", ask, headers)

@@ -1,4 +1,4 @@
-"""A bucket in another S3 store: signed requests at a limited pace, and what their answers mean."""
+"""Sends signed, bandwidth-limited S3 requests to a mirror's target bucket."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ from dynamo.text.keys import StoreKey
 from dynamo.text.xml_tree import read_tree
 
 HELD_BYTES_MAX = 8 * 1024 * 1024
-"""Size of the largest body that may wait in memory. A larger one is read twice."""
+"""Maximum body size buffered in memory. Larger bodies are read twice, once for checksums."""
 
 ANSWER_BYTES_MAX = 4 * 1024 * 1024
 
 EMPTY_PAGES_MAX = 10_000
-"""Pages without a file that a listing may have in a row, as behind many delete markers."""
+"""Maximum consecutive empty listing pages, which many delete markers can cause."""
 
 COMPLETION_S = 1200.0
-"""Seconds that a store may take to join the parts of an upload."""
+"""Timeout for CompleteMultipartUpload."""
 
 PAUSES_S = (0.2, 1.0, 5.0)
-"""The pauses before a request that is safe to repeat is sent again after an internal error."""
+"""Retry delays for idempotent requests after status 500."""
 
 _SLICES_PER_S = 10
 
@@ -50,7 +50,7 @@ Pieces = Callable[[], AsyncGenerator[bytes, None]]
 
 
 class Payload(NamedTuple):
-    """The body of a request, with the digests by which the other store checks it."""
+    """A request body with its checksums."""
 
     size: int
     md5: bytes
@@ -59,16 +59,15 @@ class Payload(NamedTuple):
 
 
 def make_payload(data: bytes) -> Payload:
-    """Return the payload of some bytes."""
     md5 = hashlib.md5(data, usedforsecurity=False).digest()
     return Payload(len(data), md5, hashlib.sha256(data).digest(), data)
 
 
 @asynccontextmanager
 async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> AsyncIterator[Payload]:
-    """Provide the payload of the `size` bytes that `pieces()` yields.
+    """Checksum the `size` bytes that `pieces()` yields, and provide them as a payload.
 
-    They wait in memory only if the budget can spare it, also for the copy that joins them.
+    They are buffered only if the memory budget allows twice their size, which joining needs.
     """
     room = memory.try_spare(2 * size) if size <= HELD_BYTES_MAX else None
     with room or nullcontext():
@@ -85,7 +84,7 @@ async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> Async
 
 
 def piece_bytes(size: int) -> int:
-    """Return the size of the pieces in which a content is uploaded. They are whole chunks."""
+    """Return the multipart part size for a file, a multiple of the chunk size."""
     return max(HELD_BYTES_MAX, -(-size // (PARTS_MAX * CHUNK_BYTES)) * CHUNK_BYTES)
 
 
@@ -94,21 +93,21 @@ NOTHING = make_payload(b"")
 
 @attrs.define(eq=False)
 class RemoteBucket:
-    """The bucket `name` at a remote."""
+    """An S3 client for one bucket on a remote."""
 
     client: TargetClient
     remote: Remote
     remotes: Remotes
-    """Has the secret of `remote`."""
+    """Decrypts the secret key of `remote`."""
     name: str
     clock: IReactorTime
     wall_ms: Callable[[], int]
     prefix: str = ""
-    """Begins the names of all copies. The key may have no rights outside of it."""
+    """The mirrored key prefix. The access key may have no permissions outside it."""
 
     signer: StoreSigner = attrs.field(init=False)
     _free_at: float = 0.0
-    """The time from which on the limit of the bandwidth allows more bytes."""
+    """When the bandwidth limit next allows sending."""
 
     def __attrs_post_init__(self) -> None:
         url = self.client.url
@@ -124,9 +123,10 @@ class RemoteBucket:
         body: Payload = NOTHING,
         accept: Container[int] = (),
     ) -> TargetAnswer:
-        """Return the answer to a request about the file `key`, or about the bucket.
+        """Send a request for the object `key`, or for the bucket if `key` is empty.
 
-        Raise `StoreRefused` for an error whose status is not in `accept`, else `DeliveryFailed`.
+        Raise `StoreRefused` for an error status not in `accept`, and `DeliveryFailed` on transport
+        errors.
         """
         store_key = self.remotes.secret_of(self.remote)
         asked = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
@@ -171,12 +171,12 @@ class RemoteBucket:
         path = quote(f"/{self.name}/{asked.key}" if asked.key else f"/{self.name}").encode()
         query = urlencode(asked.query, quote_via=quote).encode()
         fields = {**headers, b"x-amz-content-sha256": body.sha256.hex().encode()}
-        # A bucket with a default retention wants the digest even of an empty file.
+        # Buckets with default retention require Content-MD5 even for empty objects.
         if body.size or (method == b"PUT" and asked.key):
             fields[b"content-md5"] = base64.b64encode(body.md5)
         if store_key.id:
             fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
-        if takes_packed:  # It is not signed, because Cloudflare changes it on the way.
+        if takes_packed:  # Unsigned, because Cloudflare rewrites this header.
             fields[b"accept-encoding"] = b"gzip, br, zstd"
         pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
         is_completion = method == b"POST" and "uploadId" in asked.query
@@ -191,11 +191,11 @@ class RemoteBucket:
                 answer_s=COMPLETION_S if is_completion else None,
             )
         finally:
-            with suppress(RuntimeError):  # The connection still reads it, and will end it.
+            with suppress(RuntimeError):  # The connection is still reading it, and will close it.
                 await pieces.aclose()
 
     async def _paced(self, body: Payload) -> AsyncGenerator[bytes, None]:
-        """Yield a body no faster than all requests together may send."""
+        """Yield a body within the bandwidth limit shared by all requests of this mirror."""
         rate = self.remote.bytes_per_s
         pieces = _once(body.data) if isinstance(body.data, bytes) else body.data()
         async with aclosing(pieces):
@@ -204,7 +204,7 @@ class RemoteBucket:
                 for at in range(0, len(piece), step):
                     some, now = piece[at : at + step], self.clock.seconds()
                     if rate:
-                        # The time that was just spent on reading the file counts.
+                        # Give credit for the time spent reading the file.
                         earliest = max(self._free_at, now - 1 / _SLICES_PER_S)
                         self._free_at = earliest + len(some) / rate
                     if self._free_at > now:
@@ -212,40 +212,35 @@ class RemoteBucket:
                     yield some
 
     async def head(self, key: str, version_id: str = "") -> TargetAnswer:
-        """Return the headers of a file or of a version. The status is 404 if it is missing."""
         query = {"versionId": version_id} if version_id else {}
         answer = await self.ask("HEAD", key, query, accept=(400, 403, 404))
         if answer.status not in (400, 403):
             return answer
-        # Such an answer has no body. That of a listing says if the access key is the cause.
+        # HEAD errors have no body, so use a listing to reveal credential problems.
         is_listed = await self.is_listed(key)
-        # To a key with rights for one prefix, some stores deny that a file is missing.
+        # Some providers return 403 instead of 404 to keys restricted to a prefix.
         if answer.status == 403 and not (is_listed or version_id):
             return answer._replace(status=404)
         raise StoreRefused(answer, StoreRequest("HEAD", key, query, self.remote.key_id))
 
     async def is_listed(self, key: str) -> bool:
-        """Return True if the listing of current files has just this name."""
+        """Return True if exactly this key appears in the target's listing."""
         listed, _ = await self.list_page(key, ("", ""), with_versions=False)
         return any(each.key == key for each in listed)
 
     async def put_part(self, key: str, upload_id: str, number: int, body: Payload) -> TargetAnswer:
-        """Store a part of an upload."""
         query = {"partNumber": str(number), "uploadId": upload_id}
         return await self.ask("PUT", key, query, body=body)
 
     async def abort_upload(self, key: str, upload_id: str) -> None:
-        """Abort an upload in parts."""
-        if upload_id:  # Without one, the request could delete the file.
+        if upload_id:  # Without an upload id, this request could delete the object.
             await self.ask("DELETE", key, {"uploadId": upload_id})
 
     async def list_page(
         self, prefix: str, after: tuple[str, str], *, with_versions: bool
     ) -> tuple[list[Listed], bool]:
-        """Return the entries behind a key and the id of a version, and True if more follow.
-
-        The list is empty only at the end.
-        """
+        """Return the entries after a (key, version id), and whether more follow. Skip empty
+        pages."""
         query = make_query(prefix, with_versions=with_versions)
         start = mark_start(*after, with_versions=with_versions)
         for _ in range(EMPTY_PAGES_MAX):
@@ -253,7 +248,7 @@ class RemoteBucket:
             if not root.tag.startswith("List"):
                 raise _not_a_store()
             entries, following = read_page(root, with_versions=with_versions)
-            # Some stores begin with the file that they should have passed.
+            # Some providers include the start key in the listing.
             found = [each for each in entries if after[1] or each.key > after[0]]
             if found or following is None:
                 return found, following is not None
@@ -264,12 +259,11 @@ class RemoteBucket:
 
 
 def etag_in(answer: TargetAnswer) -> str:
-    """Return the ETag in the headers of an answer, without quotes."""
     return answer.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
 
 
 def xml_in(answer: TargetAnswer) -> Element:
-    """Return the root element of an answer. S3 may report an error so even with status 200."""
+    """Parse an XML response. Raise `StoreRefused` for an error document, even with status 200."""
     try:
         root = read_tree(answer.body.lstrip())
     except ValueError:
@@ -280,9 +274,9 @@ def xml_in(answer: TargetAnswer) -> Element:
 
 
 def _is_unpacked(answer: TargetAnswer) -> bool:
-    """Return True if a store may have decompressed a file that has a Content-Encoding, as R2 does.
+    """Return True if the provider may have decompressed the object, as R2 does.
 
-    Asking for compression from the start would let it compress the other files.
+    Always sending Accept-Encoding is no solution, since other objects would then be compressed.
     """
     is_weak = answer.headers.get(b"etag", b"").startswith(b"W/")
     return answer.status < 300 and (is_weak or b"content-length" not in answer.headers)

@@ -1,4 +1,4 @@
-"""Signs the requests to another store, for the region and the time that it asks for."""
+"""Signs requests to a remote with SigV4, adapting to its region and clock."""
 
 from __future__ import annotations
 
@@ -30,15 +30,13 @@ _REGION_IN_HOST = re.compile(
 
 
 def guess_region(url: TargetUrl, given: str) -> str:
-    """Return the region that an operator has given, or else the one in the name of the host."""
+    """Return the configured region, or else the region in the hostname."""
     found = _REGION_IN_HOST.search(url.host)
     return found[1] if found and given == USUAL_REGION else given
 
 
 @attrs.define(eq=False)
 class StoreSigner:
-    """Signs for one store."""
-
     url: TargetUrl
     region: str
     wall_ms: Callable[[], int]
@@ -63,7 +61,7 @@ class StoreSigner:
         return fields
 
     def learn_from(self, error: StoreRefused) -> bool:
-        """Take over the region or the time that a refusal names. Return False if it names none."""
+        """Adopt the region or time from an error response. Return False if it has neither."""
         if error.store_code in ("AuthorizationHeaderMalformed", "InvalidRegion") and error.region:
             self.region = error.region
             return True

@@ -1,4 +1,4 @@
-"""Stores one version in any S3 store, with the requests that all S3 clients send."""
+"""Uploads object versions to a plain S3 target."""
 
 from __future__ import annotations
 
@@ -35,43 +35,41 @@ from dynamo.features.tags.rules import tags_of
 from dynamo.kernel.model.formats.parts import PARTS_META
 
 PUT_BYTES_MAX = 5 * 1024**3
-"""Size of the largest body that AWS takes in one request."""
+"""AWS's size limit for a single PUT."""
 
 UNFINISHED_MAX = 100
-"""Interrupted uploads that a mirror remembers, so that it can go on with them."""
+"""Maximum interrupted multipart uploads kept for resuming."""
 
 FAILURES_MAX = 3
-"""Tries with an internal error after which an upload begins anew. Ceph answers so if it is gone."""
+"""Number of 500 errors after which an upload restarts. Ceph returns 500 for an unknown upload."""
 
 _MD5 = re.compile("[0-9a-f]{32}")
 _NO_TAGS = (400, 403, 405, 501)
-"""The statuses of a store that keeps no tags, or does not let the key use them."""
+"""Statuses meaning that tagging is unsupported or not permitted."""
 
 Spans = Sequence[tuple[int, int]]
-"""The start and the stop of each part of an upload."""
+"""The byte range of each part of a multipart upload."""
 
 
 @attrs.define
 class _Unfinished:
-    """An upload in parts."""
+    """A multipart upload in progress."""
 
     label: str
     spans: Spans
     id: str
     etags: list[str] = attrs.field(factory=list)
     failures: int = 0
-    """Internal errors of the store since the last part has arrived."""
+    """Number of 500 errors since the last successful part."""
 
 
 @attrs.define(eq=False)
 class Uploader:
-    """Sends versions to one bucket."""
-
     target: RemoteBucket
     probes: StoreProbes = attrs.Factory(lambda self: StoreProbes(self.target), takes_self=True)
     workarounds: Workarounds = attrs.Factory(lambda self: Workarounds(self.target), takes_self=True)
     _body_bytes_max: int = PUT_BYTES_MAX
-    """A larger body has been refused, by the store or by a proxy before it."""
+    """Request size limit, lowered when the target or a proxy rejects a body as too large."""
 
     _needs_even_parts: bool = False
     _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
@@ -79,10 +77,9 @@ class Uploader:
     async def put(
         self, source: SourceBucket, original: Original, condition: Headers
     ) -> TargetAnswer:
-        """Store a version that was loaded, if the condition holds or the store knows none.
+        """Upload a loaded version, conditionally if the target supports that.
 
-        It is sent in the parts in which it came, so that it keeps its ETag. If the store refuses
-        their sizes, it is sent in even ones.
+        The original part sizes are used to preserve the ETag, or equal ones if they are rejected.
         """
         version = original.version
         headers = {**headers_of(version), LABEL: write_label(original)}
@@ -152,14 +149,14 @@ class Uploader:
             if is_final or upload.failures >= FAILURES_MAX:
                 await self.give_up(key)
             raise
-        # Status 200 and blanks only say that the store has begun.
+        # Status 200 with only whitespace means that completion started, not that it finished.
         if b"CompleteMultipartUploadResult" not in answer.body:
             raise DeliveryFailed("The target did not confirm completion of the multipart upload.")
         self._unfinished.pop(key, None)
         return answer
 
     async def _begin(self, key: str, label: str, spans: Spans, headers: Headers) -> _Unfinished:
-        """Return the upload of a version, which an earlier try may have begun."""
+        """Start or resume the multipart upload of a version."""
         upload = self._unfinished.get(key)
         if upload is not None and (upload.label, upload.spans) == (label, spans):
             return upload
@@ -183,9 +180,9 @@ class Uploader:
     async def match_tags(
         self, key: str, query: Mapping[str, str], tags: Mapping[str, str], *, writes: bool
     ) -> Literal["equal", "different", "lacking"]:
-        """Compare the tags of a copy with `tags`. If it `writes`, replace others.
+        """Compare the tags of the version selected by `query`, and update them if `writes`.
 
-        `query` names a version. "lacking" means that the store or the access key forbids them.
+        "lacking" means that the tags are unsupported or not permitted.
         """
         answer = await self._ask_for_tags(key, query)
         there = _tags_in(answer)
@@ -196,7 +193,7 @@ class Uploader:
         elif writes:
             is_possible = await self._write_tags(key, query, tags)
         else:
-            # B2 shows that a file has no tags, but takes none.
+            # Backblaze B2 returns an empty tag set, but rejects writing tags.
             is_possible = bool(there) or await self.probes.can_tag(key, tags)
         if not is_possible:
             self.workarounds.omissions.add(
@@ -205,7 +202,7 @@ class Uploader:
         return "different" if is_possible else "lacking"
 
     async def read_tags(self, key: str, query: Mapping[str, str]) -> dict[str, str] | None:
-        """Return the tags of a copy, or None if the store tells none. `query` names a version."""
+        """Return the tags of the version selected by `query`, or None if unavailable."""
         return _tags_in(await self._ask_for_tags(key, query))
 
     async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetAnswer:
@@ -214,10 +211,7 @@ class Uploader:
     async def _write_tags(
         self, key: str, query: Mapping[str, str], tags: Mapping[str, str]
     ) -> bool:
-        """Replace the tags of a copy whose tags could be read. `query` names a version.
-
-        Return False if the store does not take them.
-        """
+        """Replace the tags of the version selected by `query`. Return False if rejected."""
         pairs = "".join(
             f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
             for name, value in tags.items()
@@ -228,12 +222,12 @@ class Uploader:
         return answer.status not in _NO_TAGS
 
     async def delete(self, key: str, condition: Headers) -> None:
-        """Delete a copy, with the condition if the store knows that."""
+        """Delete an object, conditionally if the target supports that."""
         await self.workarounds.send("delete", partial(self.target.ask, "DELETE", key), condition)
 
 
 async def _find_spans(source: SourceBucket, original: Original) -> Spans:
-    """Return the parts in which a version keeps its ETag, or none for a single request."""
+    """Return the part ranges that preserve a version's ETag, or none for a single PUT."""
     version = original.version
     if PARTS_META in version.meta:
         assert original.found is not None
@@ -245,9 +239,9 @@ async def _find_spans(source: SourceBucket, original: Original) -> Spans:
 
 
 def _tags_in(answer: TargetAnswer) -> dict[str, str] | None:
-    if answer.status == 404:  # Some stores say so of a file without tags.
+    if answer.status == 404:  # Some providers return 404 for an untagged object.
         return {}
-    # A store that does not know the parameter answers with the file.
+    # Providers that ignore `?tagging` return the object itself.
     if answer.status != 200 or b"<Tag" not in answer.body[:200]:
         return None
     return {
@@ -260,16 +254,13 @@ def _cut_evenly(size: int) -> Spans:
 
 
 def _is_uneven(spans: Spans) -> bool:
-    """Return False if all parts have one size, apart from a smaller last one. R2 demands that."""
+    """Return True if part sizes differ, apart from a smaller last part. R2 rejects that."""
     sizes = [stop - start for start, stop in spans]
     return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
 
 
 def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
-    """Return an answer. Raise `DeliveryFailed` if its ETag shows that other bytes have arrived.
-
-    Most stores check the digests themselves.
-    """
+    """Raise `DeliveryFailed` if the returned ETag does not match the uploaded body's MD5."""
     etag = etag_in(answer).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:
         raise DeliveryFailed("The ETag returned by the target does not match the uploaded data.")

@@ -1,8 +1,7 @@
-"""Learns what a store cannot do, and what to do instead.
+"""Detects S3 provider quirks, and works around them by changing request headers.
 
-Stores refuse the same thing with different statuses and words, so a refusal proves little. It only
-suggests *workarounds*: changes of the request. The mirror tries them, the fewest first. Those with
-which the store accepts the request were needed, and are used from the start for a while.
+Providers report the same limitation with different errors, so an error only suggests workarounds.
+The smallest combinations are tried first, and the successful one is cached.
 """
 
 from __future__ import annotations
@@ -25,37 +24,37 @@ TAGS = b"x-amz-tagging"
 LOCKS = b"x-amz-bucket-object-lock-enabled"
 
 TRIES_MAX = 8
-"""Times that one request is sent with different workarounds."""
+"""Maximum attempts of one request with different workarounds."""
 
 RETRY_S = 3600.0
-"""Seconds after which a mirror tries again what it had to leave out. Stores and rights change."""
+"""Seconds until a cached workaround expires, since providers and permissions change."""
 
 META_BYTES_MAX = 2048
-"""Size of the metadata that all stores take, with the whole names of its headers."""
+"""Metadata size that all providers accept, including full header names."""
 
 Ask = Callable[..., Awaitable[TargetAnswer]]
 """Sends a request with the `headers` that it is given."""
 
 _CONDITIONS = (b"if-match", b"if-none-match")
 _HINTS = (b"cache-control", b"content-disposition", b"content-language", b"expires")
-"""Headers without which the content is still read rightly. B2 checks their grammar."""
+"""Headers that can be dropped without affecting the content. Backblaze B2 validates their
+syntax."""
 
 
 @attrs.frozen(eq=False)
 class Workaround:
-    """A change of the headers of a request."""
+    """A change to request headers that avoids a provider quirk."""
 
     change: Callable[[Headers], Headers]
     may_help: Callable[[StoreRefused], bool]
     lasts_s: float = 0.0
-    """Seconds for which it is made from the start, once it has helped. 0 if it is for one file."""
+    """How long a successful workaround is cached, or 0 to apply it to one file only."""
 
     omission: str = ""
-    """The thing that copies lack because of it."""
+    """The metadata that this workaround drops, for reporting."""
 
 
 def tag_header(tags: Mapping[str, str]) -> Headers:
-    """Return the header that gives a new file these tags, or none without tags."""
     return {TAGS: urlencode(tags, quote_via=quote).encode()} if tags else {}
 
 
@@ -95,7 +94,7 @@ def _leave_out_hint(name: bytes) -> Workaround:
 
 
 _WORKAROUNDS = (
-    # Ceph compares the ETag with its quotes.
+    # Ceph does not strip the quotes from If-Match.
     Workaround(_unquote_etag, lambda error: error.status == 412, inf),
     Workaround(
         _without(*_CONDITIONS),
@@ -103,7 +102,7 @@ _WORKAROUNDS = (
         RETRY_S,
     ),
     Workaround(_make_room, lambda error: error.status in (400, 431)),
-    # It is for one file, because a store that takes one odd value should keep it as it is.
+    # Not cached, so that non-ASCII values which the target accepts stay unencoded.
     Workaround(_spell_plainly, lambda error: error.status == 400 or error.is_about_signature),
     # Many policies at AWS deny each upload that does not ask for encryption.
     Workaround(_ask_for_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
@@ -116,25 +115,25 @@ _WORKAROUNDS = (
     *map(_leave_out_hint, _HINTS),
     Workaround(_without(LOCKS), lambda error: error.status in (400, 403, 501)),
 )
-"""All workarounds. Those that cost nothing come first."""
+"""All workarounds, lossless ones first."""
 
 
 @attrs.define(eq=False)
 class Workarounds:
-    """The knowledge that a mirror has gained about one bucket of another store."""
+    """Applies and caches the workarounds for one target bucket."""
 
     target: RemoteBucket
     omissions: set[str] = attrs.field(factory=set)
-    """The things that some copies have been sent without."""
+    """Kinds of metadata that were omitted from some copies."""
 
     _until: dict[tuple[str, Workaround], float] = attrs.field(factory=dict)
-    """The time until which a workaround is made, for each kind of request."""
+    """Expiry time of each cached workaround, by operation."""
 
     async def send(self, kind: str, ask: Ask, headers: Headers) -> TargetAnswer:
-        """Return the answer to a request, with as few workarounds as the store needs.
+        """Send a request with as few workarounds as the target needs.
 
-        `kind` names the operation, because a store may know a header for one but not for another.
-        An error with status 412 means that the copy has really changed.
+        They are cached per operation (`kind`), since header support varies between operations. A
+        412 that propagates is a real precondition failure.
         """
         now = self.target.clock.seconds()
         usual = frozenset(each for each in _WORKAROUNDS if self._until.get((kind, each), 0) > now)
@@ -165,7 +164,7 @@ class Workarounds:
         raise _choose(errors)
 
     async def _still_holds(self, key: str, headers: Mapping[bytes, bytes]) -> bool:
-        """Return True if the condition of a request is true, although the store has denied it."""
+        """Return True if a precondition actually holds, although the target returned 412."""
         if not (key and headers.keys() & _CONDITIONS):
             return False
         head = await self.target.head(key)
@@ -182,7 +181,7 @@ def _apply(made: frozenset[Workaround], headers: Headers) -> Headers:
 
 
 def _choose(errors: list[StoreRefused]) -> StoreRefused:
-    """Return the refusal that is most likely the cause: the first that is about no spare header."""
+    """Return the likely root cause: the first error that is not about an optional header."""
     causes = (
         error
         for error in errors

@@ -1,10 +1,9 @@
-"""Passes a client's request to the process of this host that owns its file.
+"""Forwards a client request to the local process that owns its file.
 
-The system gives a connection to any process. As the entry node of a file that it does not own, that
-process would exchange one or two messages with the owner, which costs more than the request itself.
-So it passes the whole request on, like a load balancer that knows the ring, and sends the bytes of
-the answer. Any process may answer any request, so a wrong choice only costs time.
+The OS hands a connection to an arbitrary process. Coordinating from there would cost more in peer
+messages than the request itself, so the whole request is forwarded, as by a token-aware load
+balancer. Any process can serve any request, so a wrong choice only adds latency.
 
-`owners` finds the process, `sender` passes the request over a `connection`, and `receiver` serves
-it. With `tickets`, the sender can take back a change that the receiver has not begun.
+`owners` picks the process, `sender` forwards over a `connection`, and `receiver` serves the
+request. `tickets` lets the sender revoke writes that the receiver has not started.
 """

@@ -1,4 +1,4 @@
-"""The copy of a client's socket that the owner of a file gets from the process with the client."""
+"""A duplicate of a client's socket, passed along with a forwarded request."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from zope.interface import implementer
 from dynamo.http.response_channel import has_ended
 
 PATIENCE_S = 0.1
-"""Seconds without room after which a client counts as slow."""
+"""How long the send buffer may stay full before a client counts as slow."""
 
 
 @implementer(IWriteDescriptor)
 class ClientSocket:
-    """The descriptor `handle`, which does not block. `close` has to be called at the end."""
+    """Wraps a non-blocking socket descriptor. The caller must `close` it."""
 
     def __init__(self, handle: int, reactor: Any) -> None:
         self._handle, self._reactor = handle, reactor
@@ -35,7 +35,7 @@ class ClientSocket:
             client.detach()
 
     def write(self, *parts: bytes | memoryview) -> bytes:
-        """Write what the kernel takes at once, and return the rest."""
+        """Write without blocking, and return the unsent bytes."""
         sent = 0
         try:
             sent = os.writev(self._handle, parts)
@@ -44,17 +44,16 @@ class ClientSocket:
         return b"" if sent == sum(map(len, parts)) else b"".join(parts)[sent:]
 
     def wait_for_room(self, then: Callable[[bool], None]) -> None:
-        """Call `then` with True when the kernel takes more, or with False if the client is slow or
-        has gone."""
+        """Call `then(True)` once writable, or `then(False)` on timeout or disconnect."""
         self._waiting = then, self._reactor.callLater(PATIENCE_S, self._end_wait, False)
         self._has_waited = True
         self._reactor.addWriter(self)
 
     def close(self) -> None:
-        """End a wait without a call, and close this copy."""
+        """Close the descriptor, cancelling any wait without calling its callback."""
         self._stop_waiting()
         if self._has_waited:
-            # The reactor may still hold an event for this number, which no new socket must get.
+            # Delay reuse of the descriptor, since the reactor may still have an event for it.
             self._reactor.callLater(0, os.close, self._handle)
         else:
             os.close(self._handle)

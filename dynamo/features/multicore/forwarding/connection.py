@@ -1,8 +1,8 @@
-"""A connection between two processes of a host, and the messages on it.
+"""The connection and messages for forwarding requests between a host's processes.
 
-It is a Unix socket with an abstract name, which only a process of the same user may use. The
-messages of one turn of the reactor leave together, so that changes share a commit. Answers that are
-ready at once leave a few at a time, so that the other process has work meanwhile.
+It is an abstract Unix socket restricted to the same user. Messages are batched per reactor
+iteration, so that writes share a commit. Immediate responses are flushed in small batches to keep
+the other process busy.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.stalls import timed
 
 PASSED_MAX = 250
-"""Requests that may be on one link. Linux takes up to 253 descriptors in one call."""
+"""Maximum requests in flight per connection. Linux passes up to 253 descriptors per call."""
 
 HURRIED_MIN = 4
-"""Messages that are worth a system call before the end of the turn."""
+"""Minimum batch size for flushing before the end of the reactor iteration."""
 
 _BUFFER = memoryview(bytearray(256 * 1024))
-"""All links read into this. To allocate so much for each read would cost more than the read."""
+"""A shared read buffer, since allocating one would cost more than the read."""
 
 _HANDLES_BYTES = socket.CMSG_SPACE((PASSED_MAX + 1) * array("i").itemsize)
 _LOST_HANDLES = int(socket.MSG_CTRUNC)
-"""The flag of a message whose descriptors are lost, because this process has too many files."""
+"""The flag for descriptors that were dropped because this process hit its open file limit."""
 
 _LENGTH, _CREDENTIALS = struct.Struct("!I"), struct.Struct("iII")
 
@@ -49,7 +49,7 @@ class LinkMessage(msgspec.Struct, array_like=True, tag=True):
 
 
 class Pass(LinkMessage):
-    """A request of a client. `site` is the place of its port among the ports for clients."""
+    """A forwarded client request. `site` is the index of the client port that received it."""
 
     site: int
     head: RequestHead
@@ -59,33 +59,34 @@ class Pass(LinkMessage):
     stays_open: bool
 
     silent_at: float
-    """A time before which the client cannot have sent the request. All processes share a clock."""
+    """The earliest time at which the client can have sent the request, on the host's shared
+    clock."""
 
     has_socket: bool
-    """True if the client's socket comes with this, so that the receiver can see if it has left.
-    That is so for changes, each of which also needs a ticket."""
+    """True for writes, which carry the client's socket to detect disconnects, and need a ticket."""
 
 
 class Tickets(LinkMessage):
-    """The counter that comes with this has the tickets for the changes that follow (`tickets`)."""
+    """Carries the descriptor of the `TicketCounter` for subsequent writes."""
 
 
 class Withdraw(LinkMessage):
-    """Nobody waits for the answer any more. `BreakOff` follows, as a sign of life."""
+    """Cancels a request. The receiver acknowledges with `BreakOff`, which shows that it is
+    alive."""
 
 
 class SendMore(LinkMessage):
-    """The client has room for the next piece of the answer."""
+    """Signals that the client is ready for more response data."""
 
     may_write: bool = False
     """True if the receiver may write to the client's socket, until its next `AnswerPiece`."""
 
     has_socket: bool = False
-    """True if that socket comes with this."""
+    """True if this message carries the client's socket."""
 
 
 class AnswerPiece(LinkMessage):
-    """Bytes for the client. `key_id` is the access key that it has proved."""
+    """Response data for the client. `key_id` is the access key that it authenticated with."""
 
     data: bytes
     is_last: bool
@@ -93,11 +94,11 @@ class AnswerPiece(LinkMessage):
 
 
 class PassBack(LinkMessage):
-    """The receiver stops, and has not looked at the request."""
+    """Returns a request unprocessed, because the receiver is shutting down."""
 
 
 class BreakOff(LinkMessage):
-    """The answer cannot be completed."""
+    """Aborts the response."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -107,7 +108,7 @@ _decode = msgspec.msgpack.Decoder(
 
 
 def link_address(token: str, index: int) -> str:
-    """Return the name of the socket of a process. `token` is a random text of its host."""
+    """Return a process's abstract socket name. `token` is the host's random string."""
     return f"\0dynamo-{token}-{index}"
 
 
@@ -121,9 +122,9 @@ def is_own_user(connected: socket.socket) -> bool:
 
 @implementer(IReadWriteDescriptor)
 class SiblingLink:
-    """One end of a connection. Bytes that the other end has not taken yet count in `budget`.
+    """One end of a connection between workers. Unsent bytes count against `budget`.
 
-    `receive` gets the messages that have arrived, and `lost` is called once at the end.
+    `receive` is called with incoming messages, and `lost` once on disconnect.
     """
 
     def __init__(
@@ -139,22 +140,21 @@ class SiblingLink:
         self._receive, self._lost = receive, lost
         self._messages: list[LinkMessage] = []
         self._handles: list[int] = []
-        """Descriptors that leave with the next bytes. They are closed then."""
+        """Descriptors to send with the next write, and then close."""
         self._unsent, self._unread = bytearray(), bytearray()
         self._counted = 0
         self._will_flush = False
         self.handles: deque[int] = deque()
-        """Descriptors that have arrived, in the order of their messages. Whoever takes one has to
-        close it."""
+        """Received descriptors, in message order. The consumer must close them."""
         reactor.addReader(self)
 
     @property
     def is_blocked(self) -> bool:
-        """True while the other end takes no more bytes, or this turn no more descriptors."""
+        """True while the send buffer is full or the current batch has no space for descriptors."""
         return self._counted > 0 or len(self._handles) >= PASSED_MAX
 
     def send(self, message: LinkMessage, handle: int | None = None) -> None:
-        """Send a message at the end of this turn, and with it a copy of a descriptor."""
+        """Queue a message, and optionally a descriptor, for the end of this reactor iteration."""
         if handle is not None:
             self._handles.append(os.dup(handle))
         if not self._will_flush:
@@ -163,10 +163,10 @@ class SiblingLink:
         self._messages.append(message)
 
     def hurry(self) -> None:
-        """Send the waiting messages now if there are enough. This never ends the link."""
+        """Flush early if enough messages are queued. This never closes the connection."""
         if len(self._messages) >= HURRIED_MIN and not self._handles:
             self._pack()
-            with suppress(OSError):  # The end of the turn deals with that.
+            with suppress(OSError):  # The regular flush handles errors.
                 del self._unsent[: self._socket.send(self._unsent)]
 
     def _pack(self) -> None:
@@ -224,7 +224,7 @@ class SiblingLink:
                 break
             messages += _decode(memoryview(unread)[_LENGTH.size : end])
             del unread[:end]
-        # Most reads are answered at once. Their answers need no timer.
+        # Most reads complete synchronously, so flush their responses without a timer.
         self._will_flush = True
         try:
             self._receive(messages)

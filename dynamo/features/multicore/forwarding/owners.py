@@ -1,4 +1,4 @@
-"""The process of this host that owns the file of a request."""
+"""Finds the local process that owns a request's file."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _OBJECTS = b"/v1/buckets/"
 
 @attrs.define(eq=False)
 class OwnerFinder:
-    """Reads the bucket and the key from a request, as well as that is possible without its API."""
+    """Extracts the bucket and key from a request on a best-effort basis, before routing."""
 
     view: ClusterView
     buckets: BucketTable
@@ -46,10 +46,8 @@ class OwnerFinder:
         return None
 
     def needs_all(self, head: RequestHead, is_s3: bool) -> bool:
-        """Return True if a request that is not about one file may need all processes of this host.
-
-        That is so for buckets and listings, if there is no other host.
-        """
+        """Return True for bucket and listing requests on a single host, which need every
+        process."""
         return len(self.view.ring.hosts) == 1 and (is_s3 or head.path.startswith(_OBJECTS[:-1]))
 
     def _read_api(self, head: RequestHead) -> tuple[Bucket | None, bytes]:

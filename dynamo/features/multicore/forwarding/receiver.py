@@ -1,4 +1,4 @@
-"""The side of the process that owns the file. It serves a passed request like one of its own."""
+"""Serves requests forwarded by other processes of this host."""
 
 from __future__ import annotations
 
@@ -27,13 +27,11 @@ from dynamo.kernel.hosts import PROCESSES_MAX
 
 
 class PassedChannel:
-    """Stands for the client's connection and its transport, for one request.
+    """A stand-in for the client's `Channel` and transport during one forwarded request.
 
-    It has what `Request` and `Connections` use of a `Channel`. `handle` is the client's socket.
-
-    A short answer goes through the other process. A long one goes straight to the socket, unless
-    there is TLS or the client is slow. Its last byte always goes through the other process, so that
-    this one knows of the end before the client can close.
+    Short responses go through the forwarding process. Long ones go straight to the client's socket
+    (`handle`), unless it uses TLS or is slow. The last byte is always relayed, so that completion
+    is known before the client can disconnect.
     """
 
     guest, is_busy, counted, key_id, factory = False, True, 0, "", None
@@ -57,7 +55,7 @@ class PassedChannel:
         return IPv6Address("TCP", host, port) if ":" in host else IPv4Address("TCP", host, port)
 
     def getHost(self) -> None:
-        """Return None, because the other process does not tell at which address it was reached."""
+        """Return None, because the local address is not forwarded."""
 
     def isSecure(self) -> bool:
         return self._passed.is_secure
@@ -69,7 +67,7 @@ class PassedChannel:
         """Return None, because the connection is in use."""
 
     def has_client_left(self, age: float = FRESH_S) -> bool:
-        """Return what `ResponseChannel.has_client_left` does. Either process may have paused."""
+        """Check for a client disconnect, since either process may have stalled."""
         if self._socket is None or self.site.reactor.seconds() - self._passed.silent_at < age:
             return False
         return self._socket.has_client_left()
@@ -91,7 +89,7 @@ class PassedChannel:
         return self._writable
 
     def resume(self, handle: int | None, may_write: bool) -> None:
-        """Go on, for the other process has sent all. `handle` is the socket, if it comes now."""
+        """Resume after the forwarder has flushed. `handle` is the client's socket, if just sent."""
         if handle is not None:
             self._socket = ClientSocket(handle, self.site.reactor)
         self._go_on(may_write and self._socket is not None)
@@ -115,7 +113,7 @@ class PassedChannel:
             writable.callback(None)
 
     def requestDone(self, request: Request) -> None:
-        """Report the request as a `Channel` does, and send the rest of its answer."""
+        """Log the request like a `Channel`, and send the rest of the response."""
         report_request(request, self.site.audit)
         self._send_piece(is_last=True)
         self.end()
@@ -129,7 +127,7 @@ class PassedChannel:
         self._origin.link.send(links.AnswerPiece(self._passed.number, data, is_last, self.key_id))
 
     def end(self) -> None:
-        """Free what the request has held."""
+        """Release the request's resources."""
         self._origin.requests.pop(self._passed.number, None)
         if self.key_id:
             self.site.connections.assign(self, "")  # type: ignore[arg-type]
@@ -139,7 +137,7 @@ class PassedChannel:
 
 
 class Origin:
-    """Another process of this host, which has connected to pass requests for `sites`."""
+    """An incoming connection from another process that forwards requests."""
 
     def __init__(self, connected: socket.socket, sites: Sequence[Site]) -> None:
         self._sites, site = sites, sites[0]
@@ -179,7 +177,7 @@ class Origin:
         site = self._sites[passed.site]
         handle = self.link.handles.popleft() if passed.has_socket else None
         if handle is not None and not (self._tickets and self._tickets.take()):
-            os.close(handle)  # The sender has taken the change back.
+            os.close(handle)  # The sender has revoked this write.
             return
         channel: Any = PassedChannel(passed, site, self, handle)
         if site.closing:
@@ -206,7 +204,7 @@ def _cancel(request: Request) -> None:
 
 @implementer(IReadDescriptor)
 class RequestReceiver:
-    """The socket on which the other processes of this host pass requests for `sites`."""
+    """The Unix socket listener for requests forwarded by other processes of this host."""
 
     def __init__(self, address: str, sites: Sequence[Site], reactor: Any) -> None:
         self._sites, self._reactor = sites, reactor
@@ -219,7 +217,7 @@ class RequestReceiver:
 
     @property
     def is_busy(self) -> bool:
-        """True while a passed request is in progress."""
+        """True while a forwarded request is in flight."""
         return any(origin.requests for origin in self._origins)
 
     def doRead(self) -> None:

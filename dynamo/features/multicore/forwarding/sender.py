@@ -1,4 +1,4 @@
-"""The side of the process that has the client's connection."""
+"""Forwards client requests to other processes of this host, and relays the responses."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from dynamo.kernel.replica.read_dependencies import is_there
 from dynamo.runtime.memory_budget import MemoryBudget
 
 LATE_S = 0.5
-"""Seconds without an answer after which a process may hang, and gets no further requests."""
+"""Response delay after which a process is suspected to hang, and gets no more requests."""
 
 RETURN_S = 10.0
-"""Seconds after the end of a process in which requests wait for the next one, if no other owner of
-their file is up. On a host without others, listings and changes of buckets wait too."""
+"""How long requests wait for a process to restart if no other owner is up. In a single-host
+cluster, listings and bucket changes wait too."""
 
 LOOK_S = 0.1
-"""Seconds between two tries to reach a process that is down."""
+"""Interval between attempts to reconnect to a process."""
 
 STANDS_STILL = (
     "The process handling this request is unresponsive. The change may still take effect. Try "
@@ -41,28 +41,25 @@ STANDS_STILL = (
 
 @attrs.define(eq=False)
 class Passed:
-    """A request that another process serves."""
+    """A request forwarded to another process."""
 
     request: Request
     number: int
     at: float
 
     again: Callable[[Request], None]
-    """Finds another way for the request."""
+    """Routes the request again."""
 
     serve_here: Callable[[Request], None]
 
     has_given_socket: bool = attrs.field(default=False, kw_only=True)
 
     ticket: int = attrs.field(default=0, kw_only=True)
-    """The number of its ticket, or 0 if it may be served elsewhere, as a read may."""
+    """The write's ticket number, or 0 if the request can safely be retried elsewhere."""
 
 
 class Sibling:
-    """Another process of this host, whose socket has the name `address`.
-
-    `is_there()` returns False while gossip holds the process dead.
-    """
+    """A forwarding client for another local process. `is_there()` is its gossip liveness."""
 
     def __init__(
         self, address: str, reactor: Any, budget: MemoryBudget, is_there: Callable[[], bool]
@@ -77,7 +74,7 @@ class Sibling:
         self._is_watched = self._is_late = False
         self._next_try = 0.0
         self.down_since: float | None = None
-        """Time since which the process has been found to be down, None if it is up."""
+        """When the process was first found down, or None if it is up."""
 
     def is_free(self) -> bool:
         """Return True if the process can take a request now. Connect to it if necessary."""
@@ -88,7 +85,7 @@ class Sibling:
         return not self._is_late and len(self._passed) < links.PASSED_MAX
 
     def connect(self) -> None:
-        """Connect unless there is a link, or the last try was just now. This sets `down_since`."""
+        """Connect if needed, at a limited rate, and update `down_since`."""
         now = self._reactor.seconds()
         if self._link is not None or now < self._next_try:
             return
@@ -114,7 +111,7 @@ class Sibling:
             self.down_since = self._reactor.seconds()
 
     def send(self, request: Request, site: int, *ways: Callable[[Request], None]) -> None:
-        """Pass a request with its whole body. `ways` are `Passed.again` and `Passed.serve_here`."""
+        """Forward a request with its body. `ways` are `Passed.again` and `Passed.serve_here`."""
         assert self._link is not None
         assert isinstance(request.body, BufferedBody)
         channel, client = request.channel, request.channel.getPeer()
@@ -155,7 +152,7 @@ class Sibling:
         self._tickets = tickets
 
     def _take_back_changes(self) -> list[Passed]:
-        """Return the changes that the process has not begun. Now it never will."""
+        """Revoke and return the writes that the receiver has not started."""
         tickets, self._tickets = self._tickets, None
         if tickets is None:
             return []
@@ -168,7 +165,7 @@ class Sibling:
 
     def _withdraw(self, number: int, running: Deferred[Any] | None = None) -> None:
         if running is not None:
-            running.callback(None)  # Otherwise it would fail, and Twisted would log that.
+            running.callback(None)  # Avoids an unhandled CancelledError in the log.
         if self._passed.pop(number, None) is not None and self._link is not None:
             self._link.send(links.Withdraw(number))
 
@@ -201,7 +198,7 @@ class Sibling:
             request.running, channel.is_reported = None, True
             request.finish()
         elif channel.blocked:
-            # It is cancelled if the client leaves.
+            # The wait is cancelled if the client disconnects.
             channel.when_writable().addCallbacks(lambda _: self._ask_more(passed), lambda _: None)
         else:
             self._ask_more(passed)
@@ -220,9 +217,9 @@ class Sibling:
         link.send(links.SendMore(passed.number, may_write))
 
     def _look(self) -> None:
-        """Take back the requests that are late, except for changes that have been begun.
+        """Serve overdue requests locally, except for writes that the receiver has started.
 
-        If the process counts as dead, the client of such a change gets an error.
+        Those writes fail once gossip declares the receiver dead.
         """
         waiting = [each for each in self._passed.values() if not each.request.startedWriting]
         late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
@@ -238,12 +235,12 @@ class Sibling:
                 passed.serve_here(passed.request)
             elif not self._is_there():
                 self._withdraw(passed.number)
-                # If the process wakes, it finds the connection closed, and drops the change.
+                # If the receiver resumes, it sees the closed connection and drops the write.
                 passed.request.running, passed.request.channel.persistent = None, False
                 passed.request.answer_error(NotReady(STANDS_STILL))
 
     def _lost(self) -> None:
-        """Repeat the requests, but break the connection of a change that may have been made."""
+        """Retry requests after a disconnect, but abort writes that may have been applied."""
         self._take_back_changes()
         self._link, self._is_late, self._next_try = None, False, self._reactor.seconds() + LOOK_S
         self._note_down()
@@ -258,7 +255,8 @@ class Sibling:
 
 
 class RequestSender:
-    """Stands before the routers of `sites`. `s3` is the site that speaks S3, if there is one."""
+    """Intercepts requests to `sites` before routing, to forward them. `s3` is the S3 site, if
+    any."""
 
     def __init__(
         self, sites: Sequence[Site], s3: Site | None, finder: OwnerFinder, token: str, reactor: Any
@@ -269,10 +267,10 @@ class RequestSender:
         self.failing: Container[str] = ()
         """The processes whose disks have faults. They get no requests."""
         self.keeps_clients = True
-        """False if each connection ends with its next answer, and so moves to another process."""
+        """False to disable keep-alive, so that clients reconnect to another process."""
 
     def serve(self, request: Request) -> None:
-        """Pass a request to the owner of its file, let it wait for the owner, or serve it here."""
+        """Forward a request to its file's owner, wait for that owner, or serve it locally."""
         site, view = request.site, self._finder.view
         if not self.keeps_clients:
             request.channel.persistent = False
@@ -280,7 +278,7 @@ class RequestSender:
         found = self._finder.find(request.head, is_s3)
         needed: Sequence[str] = ()
         if request.channel.guest or site.budget.is_full:
-            pass  # The router turns it away.
+            pass  # The router rejects the request.
         elif found is None:
             if self._finder.needs_all(request.head, is_s3):
                 needed = [member.name for member in view.ring.members if member.name != view.name]
@@ -308,8 +306,8 @@ class RequestSender:
         return sibling
 
     def _pass(self, request: Request, sibling: Sibling) -> bool:
-        """Pass a request to another process. Return False if that is not possible."""
-        # A large body goes to the owners in chunks anyway. A copy sends bytes while it lasts.
+        """Forward a request to another process. Return False if that is not possible."""
+        # Large bodies are streamed to the owners anyway, and CopyObject sends keep-alive bytes.
         if type(request.body) is not BufferedBody or b"x-amz-copy-source" in request.head.fields:
             return False
         if not sibling.is_free():
@@ -322,7 +320,7 @@ class RequestSender:
         return True
 
     def _may_return(self, name: str, request: Request) -> bool:
-        """Return True if a process is down, and not yet for so long that nobody waits for it."""
+        """Return True if a process went down recently enough to wait for its restart."""
         sibling = self._sibling(name)
         sibling.connect()
         if sibling.down_since is None and self._finder.view.is_healthy(name):

@@ -1,8 +1,7 @@
-"""Lets exactly one of two processes carry out a change, although either may stand still.
+"""Ensures that only one of two processes executes a forwarded write, even if either stalls.
 
-The sender adds a ticket to a shared counter for each change that it passes. The receiver takes one
-before it begins a change. The sender may take back all that are left, and so knows that its last so
-many changes will never be begun. The counter is an `eventfd`, which wakes nobody.
+The sender adds a ticket to a shared `eventfd` semaphore for each write, and the receiver takes one
+before starting it. If the sender takes back N tickets, its last N writes will never start.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ import sys
 
 
 class TicketCounter:
-    """The counter with the descriptor `handle`, or a new one. It has to be closed."""
+    """An `eventfd` semaphore, either new or wrapping `handle`. The caller must `close` it."""
 
     handle: int
 
@@ -23,7 +22,6 @@ class TicketCounter:
         self.handle = os.eventfd(0, flags) if handle is None else handle
 
     def add(self) -> None:
-        """Add a ticket."""
         if sys.platform == "linux":
             os.eventfd_write(self.handle, 1)
 

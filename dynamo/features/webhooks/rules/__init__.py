@@ -1,1 +1,1 @@
-"""The rules of webhooks and the form of their events, without I/O."""
+"""Webhook logic and event formats that need no I/O."""

@@ -1,8 +1,7 @@
-"""The number of requests that a receiver gets at once.
+"""Adaptive concurrency limit for requests to a webhook.
 
-Many receivers do one request after the other. If such a one gets too many, the last ones wait
-beyond the time-out, and are sent again although it still works on them. So the number begins low,
-and grows only while the answers show no long queue.
+Many receivers are single-threaded. Too many requests would time out in their queue and be sent
+twice. The limit therefore starts low, and grows only while latency shows no long queue.
 """
 
 from __future__ import annotations
@@ -12,45 +11,43 @@ from math import inf
 import attrs
 
 FIRST_LIMIT = 2
-"""With one, a file at which the receiver stalls would hold up the others."""
+"""Initial concurrency. With 1, a single stalled event would block all others."""
 
 QUEUE_SHARE, QUEUE_FACTOR = 0.5, 1.5
-"""A request has waited in a long queue if it took this share of the time-out, and so many times as
-long as one that ran alone."""
+"""A request counts as queued if its latency exceeds this fraction of the timeout and this multiple
+of the unloaded latency."""
 
 STUCK_SHARE = 0.025
-"""The share of the time-out after which a request may be stuck behind another connection."""
+"""Fraction of the timeout after which a request may be stuck behind another connection."""
 
 PAUSE_MAX_S = 60.0
-"""The longest pause for which a receiver can ask."""
+"""Upper limit on a receiver's `Retry-After`."""
 
 
 @attrs.frozen(eq=False)
 class Ticket:
-    """A request that runs."""
+    """A request in flight."""
 
     began: float
     running: int
-    """The number of the requests that ran when it began, including itself."""
+    """Requests in flight when this one started, including itself."""
 
 
 @attrs.define
 class ConcurrencyLimit:
-    """The limit for the requests to one receiver. Times are in seconds."""
-
     most: int
     timeout_s: float
 
     not_before: float = attrs.field(default=-inf, init=False)
-    """The end of the pause for which the receiver has asked."""
+    """When the receiver's `Retry-After` expires."""
 
     _limit: int = attrs.field(default=FIRST_LIMIT, init=False)
     _running: dict[Ticket, None] = attrs.field(factory=dict, init=False)
     _alone_s: float = attrs.field(default=0.0, init=False)
-    """The time that the last request took which had no other one before it."""
+    """Latency of the last request that started with no other in flight."""
 
     _answered: float = attrs.field(default=-inf, init=False)
-    """The beginning of the latest request that has an answer."""
+    """Start time of the latest request that got a response."""
 
     @property
     def is_idle(self) -> bool:
@@ -61,32 +58,30 @@ class ConcurrencyLimit:
         return STUCK_SHARE * self.timeout_s
 
     def is_stuck(self, now: float) -> bool:
-        """Return True if the oldest request has waited for long."""
+        """Return True if the oldest request has been in flight for at least `stuck_s`."""
         oldest = next(iter(self._running), None)
         return oldest is not None and now - oldest.began >= self.stuck_s
 
     def can_begin(self, now: float) -> bool:
-        """Return True if one more request may begin."""
         return len(self._running) < min(self._limit, self.most) and now >= self.not_before
 
     def begin(self, now: float) -> Ticket:
-        """Note that a request begins. Call `end` when it has ended in any way."""
+        """Register a request. Call `end` afterwards, whatever the outcome."""
         if not self._running and now - self._answered > 2 * self.timeout_s:
-            self._limit = min(self._limit, FIRST_LIMIT)  # The receiver may have gone to sleep.
+            self._limit = min(self._limit, FIRST_LIMIT)  # The receiver may need a cold start.
         ticket = Ticket(now, len(self._running) + 1)
         self._running[ticket] = None
         return ticket
 
     def end(self, ticket: Ticket) -> None:
-        """Note the end of a request."""
         del self._running[ticket]
 
     def note_answer(self, ticket: Ticket, now: float) -> None:
-        """Learn from the time that an answer took."""
+        """Adjust the limit according to a response's latency."""
         took_s, self._answered = now - ticket.began, max(self._answered, ticket.began)
         if ticket.running == 1:
             self._alone_s = took_s
-        # An answer that overtakes the very first one has nothing to be compared with.
+        # There is no baseline until the first request has completed.
         usual_s = self._alone_s or took_s
         if took_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * usual_s):
             self._limit = max(1, min(self._limit, ticket.running - 1))
@@ -94,11 +89,11 @@ class ConcurrencyLimit:
             self._limit = min(self._limit + 1, self.most)
 
     def note_silence(self, ticket: Ticket) -> None:
-        """Learn from a time-out. If a later request has an answer, no queue is the reason."""
+        """Reduce the limit after a timeout, unless a later response rules out queueing."""
         if ticket.running > 1 and self._answered <= ticket.began:
             self._limit = 1
 
     def note_overload(self, now: float, pause_s: float) -> None:
-        """Note that the receiver says it has too much work, and asks for a pause."""
+        """Reduce the limit to 1 and pause, after the receiver reported overload."""
         self._limit = 1
         self.not_before = max(self.not_before, now + min(pause_s, PAUSE_MAX_S))

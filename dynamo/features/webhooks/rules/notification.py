@@ -1,4 +1,4 @@
-"""The rules by which a bucket uses webhooks, and the names of events."""
+"""Bucket notification rules and S3 event names."""
 
 from __future__ import annotations
 
@@ -22,16 +22,15 @@ EXPIRIES = {
     DELETE_MARKER: "LifecycleExpiration:DeleteMarkerCreated",
 }
 EVENTS = (PUT, POST, COPY, MULTIPART, DELETE, DELETE_MARKER, *EXPIRIES.values())
-"""The names of the events that webhooks get."""
 
 RULES_MAX = 100
-"""Rules that one bucket may have."""
+"""Maximum notification rules per bucket."""
 
 MADE_BY = "::made-by"
-"""The metadata of a file that S3 has made by `Copy` or `Post`, in a bucket with webhooks."""
+"""Metadata key that records creation by `Copy` or `Post`. Set only in buckets with webhooks."""
 
 UPLOADED = "::uploaded"
-"""The metadata of a file that was copied onto itself there. It has the result of `name_upload`."""
+"""Metadata key that preserves the upload's event (`name_upload`) when a file is copied in place."""
 
 
 class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -39,7 +38,7 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     id: str
     form: Literal["Queue", "Topic", "CloudFunction"]
-    """The name that the client has used for the target. All three mean the same."""
+    """The destination element that the client used. All three are equivalent."""
 
     arn: str
     events: tuple[str, ...]
@@ -47,7 +46,7 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     prefix: str = ""
     suffix: str = ""
-    """AWS wants both URL-encoded, and MinIO plain. So a key fits if it fits either reading."""
+    """AWS URL-encodes filters and MinIO does not, so both interpretations are matched."""
 
     @property
     def target(self) -> str:
@@ -55,11 +54,11 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.arn.split(":")[4]
 
     def is_for(self, event: str) -> bool:
-        """Return True if the rule asks for one of `EVENTS`."""
+        """Return True if the rule subscribes to this event."""
         return f"s3:{event}" in self.events or f"s3:{event.partition(':')[0]}:*" in self.events
 
     def has_key(self, key: str) -> bool:
-        """Return True if the filter lets a file pass."""
+        """Return True if a key matches the prefix and suffix filters."""
         return key.startswith(_readings(self.prefix)) and key.endswith(_readings(self.suffix))
 
 
@@ -69,7 +68,7 @@ def _readings(text: str) -> tuple[str, str]:
 
 
 class WebhookStart(msgspec.Struct, frozen=True):
-    """The moment from which a bucket sends to a webhook. The fields are those of `Delivery`."""
+    """The feed position at which a webhook starts. See `Delivery` for the fields."""
 
     id: str
     position: str
@@ -77,23 +76,21 @@ class WebhookStart(msgspec.Struct, frozen=True):
 
 
 class Notification(msgspec.Struct, frozen=True):
-    """The content of a bucket's document `NOTIFICATION`."""
+    """A bucket's stored notification configuration."""
 
     rules: tuple[EventRule, ...] = ()
     starts: dict[str, WebhookStart] = {}
-    """The start of each webhook that a rule names. All its rules share one delivery."""
+    """The start position of each webhook. All rules for a webhook share one delivery."""
 
     @classmethod
     def decode(cls, text: str) -> Notification:
-        """Return what a document says. A bucket without the document has no rules."""
         return msgspec.json.decode(text, type=cls) if text else cls()
 
     def encode(self) -> str:
-        """Return the text of the document."""
         return msgspec.json.encode(self).decode() if self.rules else ""
 
     def with_rules(self, rules: Sequence[EventRule], start: WebhookStart) -> Notification:
-        """Return the document with other rules. A webhook that stays goes on where it is."""
+        """Replace the rules. Existing webhooks keep their position, and new ones use `start`."""
         starts = {rule.target: self.starts.get(rule.target, start) for rule in rules}
         return Notification(tuple(rules), starts)
 
@@ -112,7 +109,7 @@ class Notification(msgspec.Struct, frozen=True):
 
 
 def name_event(change: Change) -> str:
-    """Return the one of `EVENTS` that a change is."""
+    """Return the S3 event name for a change."""
     version = change.version
     if change.event == "deleted" or version is None:
         return DELETE_MARKER if version is not None and change.version_id else DELETE
@@ -120,15 +117,15 @@ def name_event(change: Change) -> str:
 
 
 def name_upload(version: Version) -> str:
-    """Return the event by which the content of a version has come, a space, and its time in ms."""
+    """Return "EVENT TIME_MS" for the upload that created a version's content."""
     return version.meta.get(UPLOADED) or f"{_name_creation(version)} {wall_ms_of(version.stamp)}"
 
 
 def name_hidden_event(change: Change) -> str:
-    """Return the event of an upload for which a change may stand as well, or "".
+    """Return the upload event that was coalesced into this change, or "".
 
-    File system clients copy each new file onto itself, to set its metadata. That is often done
-    before the feed has shown the upload.
+    Filesystem clients copy each new file in place to set metadata, often before the feed has
+    reported the upload.
     """
     upload = "" if change.version is None else change.version.meta.get(UPLOADED, "")
     event, _, ms = upload.partition(" ")

@@ -1,4 +1,4 @@
-"""The problems of webhooks, as `dynamo status` names them."""
+"""Webhook health checks for `dynamo status`."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ _WORDS = TargetWords(
 
 
 def webhook_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
-    """Yield the problems of the deliveries to webhooks. `now` is in seconds since the epoch."""
+    """Yield the health problems of all webhooks. `now` is in Unix seconds."""
     return target_problems([each for each in deliveries if each.kind == "webhook"], now, _WORDS)

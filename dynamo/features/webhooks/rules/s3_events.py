@@ -1,8 +1,7 @@
-"""Changes in the JSON of S3's event messages, version 2.1.
+"""Encodes changes as S3 event messages, version 2.1.
 
-The fields `EventName`, `Key`, `contentType` and `userMetadata` are MinIO's additions, which many
-receivers of webhooks read. The feed knows the author of a change, but not its request. So those
-fields are empty, or have the unspecified address where parsers demand one.
+`EventName`, `Key`, `contentType` and `userMetadata` are widely used MinIO extensions. The feed does
+not record requests, so request ids are empty and the source address is 0.0.0.0.
 """
 
 from __future__ import annotations
@@ -47,21 +46,18 @@ UPLOADS_MAX = 10_000
 
 
 class SentUploads:
-    """The last uploads of which a webhook has accepted the event.
+    """The uploads recently reported to a webhook.
 
-    Many receivers copy each new file onto itself. Without this, that copy could bring the upload's
-    event again, and so on.
+    Many receivers copy each new file in place, which could otherwise repeat the event forever.
     """
 
     def __init__(self) -> None:
         self._hashes = BoundedMap[int, None](UPLOADS_MAX)
 
     def add(self, bucket: str, change: Change) -> None:
-        """Remember the upload of a stored file."""
         self._hashes[_hash_upload(bucket, change)] = None
 
     def has(self, bucket: str, change: Change) -> bool:
-        """Return True if the upload of a stored file is remembered."""
         return _hash_upload(bucket, change) in self._hashes
 
 
@@ -70,7 +66,7 @@ def _hash_upload(bucket: str, change: Change) -> int:
 
 
 class EventWriter:
-    """Writes the events that some rules of a bucket ask for."""
+    """Filters changes by a bucket's notification rules, and encodes them as events."""
 
     def __init__(self, bucket: Bucket, rules: Sequence[EventRule], sent: SentUploads) -> None:
         self._name, self._sent = bucket.name, sent
@@ -80,7 +76,7 @@ class EventWriter:
             "ownerIdentity": {"principalId": bucket.properties.owner},
             "arn": f"arn:aws:s3:::{bucket.name}",
         }
-        # A webhook gets a request for each write, so all that does not change is encoded once.
+        # Every write causes a request, so encode the constant fields only once.
         self._forms = {
             (event, rule.id): _make_form(event, rule.id, about)
             for event, found in self._rules.items()
@@ -88,17 +84,16 @@ class EventWriter:
         }
 
     def is_wanted(self, change: Change) -> bool:
-        """Return True if a rule asks for the event of a change."""
         return self._choose(change) is not None
 
     def note_sent(self, changes: Sequence[Change]) -> None:
-        """Note that the webhook has accepted the events of these changes."""
+        """Remember delivered uploads, so that an in-place copy does not report them again."""
         for change in changes:
             if change.event == "stored" and self._find_rule(COPY, change.key) is None:
                 self._sent.add(self._name, change)
 
     def write(self, changes: Sequence[Change]) -> bytes:
-        """Return the body of a request with a record for each wanted change, b"" if none is."""
+        """Return a request body with one record per matching change, or b"" if none match."""
         wanted = [(each, *chosen) for each in changes if (chosen := self._choose(each))]
         if not wanted:
             return b""
@@ -110,7 +105,7 @@ class EventWriter:
         )
 
     def _choose(self, change: Change) -> tuple[str, str] | None:
-        """Return the event of a change and the id of the rule that asks for it, or None."""
+        """Return a change's event name and the id of the matching rule, or None."""
         event = name_event(change)
         rule_id = self._find_rule(event, change.key)
         if rule_id is None and event == COPY and not self._sent.has(self._name, change):
@@ -122,7 +117,7 @@ class EventWriter:
         return None if rule_id is None else (event, rule_id)
 
     def _find_rule(self, event: str, key: str) -> str | None:
-        """Return the id of the first rule that asks for an event of a file."""
+        """Return the id of the first rule that matches an event and key."""
         for rule in self._rules.get(event, ()):
             if rule.has_key(key):
                 return rule.id
@@ -148,7 +143,7 @@ class EventWriter:
 
 
 def _make_form(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:
-    """Return a record with places for the second, the millisecond, the author and the object."""
+    """Return a record template with placeholders for second, millisecond, author and object."""
     s3 = {"s3SchemaVersion": "1.0", "configurationId": rule_id, "bucket": bucket}
     record = _encode({**_SAME, "eventName": event, "s3": s3}).replace(b"%", b"%%")
     head = b'{"eventTime":"%b.%03dZ","userIdentity":{"principalId":%b},'
