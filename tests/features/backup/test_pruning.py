@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 from pathlib import Path
 from random import Random
@@ -126,6 +127,24 @@ def test_the_blobs_of_missing_snapshots_stay_until_they_are_given_up(old, count)
     assert before - set(pieces())
     assert "warnings" not in old.counts("make dir")
     old.run("check dir")
+
+
+@pytest.mark.parametrize("lost", [0, 1], ids=["older", "newest"])
+def test_check_fails_while_a_snapshot_is_missing(old, lost):
+    run_daily(old, 2)
+    snapshot = snapshots()[lost]
+    moved = snapshot.rename("moved")
+    checked = old.run("check dir --json", 1)
+    result = json.loads(checked.stdout)
+    assert (result["ok"], result["damaged"]) == (False, [f"states/{snapshot.name}"])
+    assert "`dynamo backup prune dir`" in checked.stderr
+    for command in ("ls dir", "restore dir"):
+        assert "lacks 1 snapshot" in old.run(command).stderr
+    moved.rename(snapshot)
+    old.run("check dir")
+    for snapshot in snapshots():
+        snapshot.unlink()
+    assert "lacks 2 snapshots" in old.run("check dir", 3).stderr
 
 
 def test_as_of_finds_a_snapshot_that_was_misdated_after_a_clock_jump(old):

@@ -10,6 +10,7 @@ import click
 
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.features.backup.engine.progress import say
+from dynamo.features.backup.engine.prune import describe_missing
 from dynamo.features.backup.engine.repository import (
     BackupFolder,
 )
@@ -48,8 +49,13 @@ def _read_passphrase(is_new: bool) -> str:
 
 
 def require_snapshots(folder: BackupFolder) -> list[int]:
-    """Return the times of all snapshots. Raise `Failure` if there is none."""
-    if times := folder.list_states():
+    """Return the times of all snapshots, and warn of missing ones. Fail if there is none."""
+    times = folder.list_states()
+    if missing := folder.list_missing():
+        if not times:
+            raise Failure(f"{describe_missing(folder, missing)} None is left.", NOT_THERE)
+        say(f"Warning: {describe_missing(folder, missing)}")
+    if times:
         return times
     raise Failure(
         f"{folder.path} has no snapshot, because no `dynamo backup make` has finished.",

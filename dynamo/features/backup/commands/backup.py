@@ -19,7 +19,12 @@ from dynamo.features.backup.commands.restore import restore
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import find_faults, read_pieces
 from dynamo.features.backup.engine.progress import BackupProgress, Warnings, name_time, say
-from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing
+from dynamo.features.backup.engine.prune import (
+    PrunePlan,
+    Pruner,
+    advise_on_missing,
+    describe_missing,
+)
 from dynamo.features.backup.engine.repository import (
     STATES,
     BackupFolder,
@@ -108,6 +113,7 @@ def check(session: Session, path: Path, as_json: bool) -> None:
                 kind = "newest" if time_ms == times[-1] else "older"
                 progress.count(kind, line=f"Snapshot of {name_time(time_ms, now)}: {text}")
         files = [*folder.damaged_headers(), *(f"{STATES}/{name_state(t)}" for t in sorted(damaged))]
+        missing = [f"{STATES}/{name_state(each)}" for each in folder.list_missing()]
         if folder.read_unfinished() is not None:
             warnings.add("The latest `dynamo backup make` has failed, or is still running.")
     if older := [name_time(each, now) for each in sorted(incomplete - {times[-1]})]:
@@ -116,21 +122,23 @@ def check(session: Session, path: Path, as_json: bool) -> None:
         warnings.add("Blobs that no snapshot references are corrupt. Check this disk.")
     if as_json:
         result = {
-            "ok": not files and not progress.counts["newest"],
+            "ok": not (files or missing or progress.counts["newest"]),
             "snapshots": len(times),
             "newest": timestamp(times[-1]),
-            "damaged": files,
+            "damaged": files + missing,
             "warnings": warnings.texts,
         }
         click.echo(json.dumps(result))
     damage = f" Damaged: {names(files)}. Do not trust this disk." * bool(files)
+    if missing:
+        damage += f" Missing: {names(missing)}. {advise_on_missing(folder)}"
     if progress.counts["newest"]:
         raise Failure(
             "The newest snapshot cannot be fully restored. If the cluster still has the files, "
             f"`dynamo backup make` reads them again.{damage}"
         )
     if damage:
-        raise Failure(f"The newest snapshot is intact.{damage}")
+        raise Failure(f"The newest {'remaining ' * bool(missing)}snapshot is intact.{damage}")
     say(
         f"The backup is intact: {spoken_count(len(times), 'snapshot')} in "
         f"{spoken_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
@@ -158,7 +166,7 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
         return not is_dry_run
 
     with open_to_prune(path, ask_passphrase) as folder:
-        if not is_dry_run and (missing := folder.list_missing(folder.list_states())):
+        if not is_dry_run and (missing := folder.list_missing()):
             confirm(f"{describe_missing(folder, missing)} Delete their data permanently?", yes)
             folder.delete_states(missing)
         newest, pruner = folder.read_newest(), Pruner(folder, int(session.timing.wall() * 1000))

@@ -82,9 +82,8 @@ class Pruner:
         times = self.folder.list_states()
         if missing := self.folder.list_missing(times):
             raise Failure(
-                f"Nothing was pruned. {describe_missing(self.folder, missing)} Recover the files, "
-                "or discard these snapshots with `dynamo backup prune "
-                f"{shlex.quote(str(self.folder.path))}`."
+                f"Nothing was pruned. {describe_missing(self.folder, missing)} "
+                f"{advise_on_missing(self.folder)}"
             )
         return times
 
@@ -113,6 +112,12 @@ class Pruner:
             say(f"Pruned {spoken_count(len(expired), 'snapshot')}, freeing {spoken_size(freed)}.")
         elif freed:
             say(f"Deleted {spoken_size(freed)} that failed runs had left behind.")
+
+
+def advise_on_missing(folder: BackupFolder) -> str:
+    """Return the remedy for missing snapshots."""
+    command = f"dynamo backup prune {shlex.quote(str(folder.path))}"
+    return f"Recover the files, or discard these snapshots with `{command}`."
 
 
 def describe_missing(folder: BackupFolder, missing: Collection[int]) -> str:

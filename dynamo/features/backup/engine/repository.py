@@ -143,9 +143,11 @@ class BackupFolder:
         """Return the times of all snapshots, the oldest first."""
         return _list_times(self.path / STATES)
 
-    def list_missing(self, present: Iterable[int]) -> list[int]:
+    def list_missing(self, present: Iterable[int] | None = None) -> list[int]:
         """Return the times of the snapshots that have disappeared without being pruned."""
-        return sorted({*_list_times(self.path / EXPECTED)}.difference(present))
+        # List the markers first, because a concurrent backup writes its marker last.
+        expected = set(_list_times(self.path / EXPECTED))
+        return sorted(expected.difference(self.list_states() if present is None else present))
 
     def _expect_present(self) -> None:
         expected = self.path / EXPECTED
