@@ -1,14 +1,13 @@
-"""The records on a node's disk, and all that a commit keeps in step with them.
+"""The records on a node's disk, and the indexes and counters that are committed with them.
 
-- The door: `record_store` for writes, `record_reader` for reads, `hooks` for features.
-- Jobs: `record_jobs` writes and merges, `purge` deletes for good, `row_repair` mends.
-- Rows: `record_rows`, `bodies`, `hints`, `proposal_rows`, `fragment_rows`, and `row_keys` for long
-  keys.
-- Indexes: `key_index`, `merkle_index`, `tombstone_index`.
-- Counts: `actor_epochs`, `bucket_sizes`, `recount`. `commit_effects` has what one job has changed,
-  and `commit_summary` what a whole commit has.
-- Chunks: `chunk_references`, `reference_jobs`, `chunk_pins`, `unused_chunks`.
+- Entry points: `record_store` (writes), `record_reader` (reads), `hooks` (features).
+- Commit jobs: `record_jobs`, `purge`, `row_repair`, `damaged_records`. `commit_effects` collects
+  the side effects of a job, and `commit_summary` those of a commit.
+- Row formats: `record_rows`, `bodies`, `hints`, `proposal_rows`, `fragment_rows`, `row_keys`.
+- Indexes: `key_index`, `merkle_index`, `stored_trees`, `tombstone_index`.
+- Counters: `actor_epochs`, `bucket_sizes`, `recount`.
+- Chunk lifetime: `chunk_references`, `reference_jobs`, `chunk_pins`, `unused_chunks`.
 
-Two parameters occur throughout. `bucket_id` has 8 bytes, and is new each time a bucket of the same
-name is created. `latest` is True if the bucket keeps only the newest version instead of siblings.
+A function with a `txn` parameter runs inside a commit job. `bucket_id` has 8 bytes and changes when
+a bucket is recreated. `latest` selects last-write-wins instead of siblings.
 """

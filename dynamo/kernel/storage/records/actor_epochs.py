@@ -1,25 +1,17 @@
-"""Actor epochs: the names by which this node signs its dots, and the bounds of its counters.
+"""Actor epochs: this node's name in version vectors, and the bounds of its counters.
 
-The functions here run inside a job (`dynamo.kernel.storage.disk.engine.Job`). What they store is
-committed together with the record that it is about, or not at all.
+Each write gets a dot (actor, counter), and a context with counter 7 covers dots 1 to 7. A node that
+forgot dots but kept counting would cover versions that it lacks, and all replicas would drop them
+(riak_kv issue 679). It therefore takes a new actor name, such as `n1~1~3` after `n1~1~2`, when:
 
-Each write gets a dot: an actor name and a counter. A context with counter 7 of an actor claims to
-know its dots 1 to 7. If a node forgot some of its dots and went on counting, its contexts would
-claim versions that it does not have. All replicas would then drop these versions (riak_kv issue
-679). So a node that may have forgotten dots starts a new actor epoch and signs by a new name, such
-as `n1~1~2` and then `n1~1~3` (`dynamo.kernel.model.actors`). A new epoch starts if:
-
-- a record with dots of the present epoch leaves this disk;
+- a record with dots of the current epoch leaves this disk;
 - a row is corrupt;
-- a record or a client names a higher counter than this node has given out. Merges keep the highest
-  counter, so a false one would otherwise stay for ever;
-- the last process stopped while dots were reserved for other nodes' writes. Reservations are only
-  in memory (`dynamo.kernel.model.reservations`);
-- too many reserved dots still wait for their versions.
+- a record or client presents a counter that this node never issued;
+- the previous process stopped with reserved dots, which exist only in memory;
+- too many reserved dots are outstanding.
 
-Purging a tombstone needs no new epoch, because all nodes forget it
-(`dynamo.kernel.replica.tombstone_responder`). Instead a minimum is stored. The counters and stamps
-of all later writes lie above it.
+Purging a tombstone needs no new epoch, because all nodes forget it. It raises a stored floor for
+all later counters and timestamps instead.
 """
 
 from __future__ import annotations
@@ -32,62 +24,62 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_fact, write_fact
 
 ACTOR_EPOCH = b"hand"
-"""The row of `meta` with the number of the present actor epoch."""
+"""The row of `meta` with the current actor epoch number."""
 
 FLOOR = b"floor"
-"""The row of `meta` with the minimum for later dots (`min_dot`)."""
+"""The row of `meta` with the floor for new counters and timestamps (`min_dot`)."""
 
 GIVEN = b"given"
-"""The row of `meta` with an upper bound for the counters that this node has given out."""
+"""The row of `meta` with an upper bound on the counters that this node has issued."""
 
 GIVEN_STEP = 4096
-"""The distance of the stored bound from the last counter, so that few writes have to raise it."""
+"""Headroom added to the stored counter bound, so that few writes have to raise it."""
 
 GIVEN_UNKNOWN = 1 << 40
-"""The bound for a data directory without that row. No node gives out so many dots."""
+"""The counter bound assumed if none is stored. No node issues this many dots."""
 
 RESERVING = b"reserving"
 """The row of `meta` that exists while dots may be reserved for other nodes' writes."""
 
 _FLOOR = struct.Struct(">QQ")
 DOUBTFUL = b"doubtful"
-"""The row of `meta` that exists if references and totals have to be counted again. Its value is
-another one for each corrupt record that is found."""
+"""The row of `meta` that requests a recount of references and sizes. Each new corruption changes
+its value."""
 
 _U64 = struct.Struct(">Q")
 
 
 def current_actor(view: View, actor: str) -> str:
-    """Return the actor name that the next dot gets. `actor` is the node's own, without an epoch."""
+    """Return the actor name for the next dot, given the node's actor name without an epoch."""
     return actor if epoch_number(view) == 1 else actor_epoch_of(view, actor)
 
 
 def actor_epoch_of(view: View, actor: str) -> str:
-    """Return the present epoch's full name, such as `n1~1~1`. Reserved dots extend this name."""
+    """Return the current epoch's full name, such as `n1~1~1`: the prefix for reserved dots."""
     return f"{actor if '~' in actor else actor + '~1'}~{epoch_number(view)}"
 
 
 def highest_counter(view: View, actor: str, context: Context) -> int:
-    """Return the highest counter that a context has for the present actor epoch, or 0."""
+    """Return a context's highest counter for the current actor epoch, or 0."""
     name, slots = current_actor(view, actor), actor_epoch_of(view, actor) + "~"
     mine = [n for by, n in context.items() if by == name or by.startswith(slots)]
     return max(mine, default=0)
 
 
 def given_counter(view: View) -> int:
-    """Return a counter above which this node has given out no dot."""
+    """Return an upper bound on the counters that this node has issued."""
     held = read_fact(view, GIVEN)
     return GIVEN_UNKNOWN if held is None else int(_U64.unpack(held)[0])
 
 
 def note_given(txn: Transaction, counter: int) -> None:
-    """Raise the stored bound if a dot with this counter exceeds it."""
+    """Raise the stored bound on issued counters if `counter` exceeds it."""
     if txn.get("meta", GIVEN) is None or counter > given_counter(txn):
         write_fact(txn, GIVEN, _U64.pack(counter + GIVEN_STEP))
 
 
 class Signature(NamedTuple):
-    """The actor of a key's next dot, and the bounds for its counter and stamp."""
+    """The actor of a key's next dot, and the bounds for its counter and timestamp."""
 
     actor: str
 
@@ -95,24 +87,23 @@ class Signature(NamedTuple):
     """The dot's counter must be higher than this."""
 
     stamp: int
-    """The version's stamp must be higher than this."""
+    """The version's timestamp must be higher than this."""
 
     given: int
-    """No dot with a higher counter was given out so far."""
+    """An upper bound on the counters issued so far."""
 
 
 def next_signature(txn: Transaction, actor: str, *claimed: Context) -> Signature:
-    """Return the actor and the bounds for a key's next dot.
+    """Return the actor and bounds for a key's next dot.
 
-    If the minimum or a context in `claimed` names dots of this epoch that the node never gave out,
-    this starts a new actor epoch first.
+    Starts a new actor epoch first if the floor or a `claimed` context has a counter never issued.
     """
     while True:
         signature = txn.remembered.get(actor)
         if signature is None:
             counter, stamp = min_dot(txn, actor)
             signature = Signature(current_actor(txn, actor), counter, stamp, given_counter(txn))
-            # All writes of a commit share this, unless one of them changes a fact.
+            # Cached for the whole commit, until table `meta` changes.
             txn.remembered[actor] = signature
         highest = signature.counter
         for context in claimed:
@@ -127,19 +118,18 @@ def next_actor_epoch(txn: Transaction) -> None:
 
 
 def note_departure(txn: Transaction, actor: str, record: Record) -> None:
-    """Start a new actor epoch if a record with dots of the present one leaves this disk, while
-    other nodes may keep it."""
+    """Start a new actor epoch if a record that is dropped locally has dots of the current one."""
     if highest_counter(txn, actor, record.context):
         next_actor_epoch(txn)
 
 
 def note_open_dots(txn: Transaction) -> None:
-    """Store that dots may be reserved when this process ends."""
+    """Persist that dots may be reserved, so that a crash causes a new actor epoch."""
     write_fact(txn, RESERVING, b"")
 
 
 def note_no_open_dots(txn: Transaction) -> None:
-    """Store that no dot is reserved. This process must not reserve any more."""
+    """Persist that no dots are reserved. This process must not reserve any more."""
     txn.delete("meta", RESERVING)
 
 
@@ -157,7 +147,7 @@ def note_lost_record(txn: Transaction) -> None:
 
 
 def request_recount(txn: Transaction) -> None:
-    """Let the next start count references and sizes again."""
+    """Request a recount of chunk references and bucket sizes at the next start."""
     write_fact(txn, DOUBTFUL, _U64.pack(epoch_number(txn)))
 
 
@@ -167,7 +157,7 @@ def start_actor_epoch(txn: Transaction, actor_epoch: int) -> None:
 
 
 def min_dot(view: View, actor: str) -> tuple[int, int]:
-    """Return a counter and a stamp. All later dots of this node have higher ones."""
+    """Return the counter and timestamp that all new dots of this node must exceed."""
     held = read_fact(view, FLOOR)
     if held is None:
         return 0, 0
@@ -177,10 +167,10 @@ def min_dot(view: View, actor: str) -> tuple[int, int]:
 
 
 def note_purged(txn: Transaction, actor: str, record: Record) -> None:
-    """Raise the minimum for later dots before a tombstone or an old context is purged."""
+    """Raise the floor for new dots above a record that is about to be purged or pruned."""
     last = highest_counter(txn, actor, record.context)
     if last > given_counter(txn):
-        # This node never gave out that dot, so it must not count for the minimum.
+        # This node never issued that counter, so it must not raise the floor.
         next_actor_epoch(txn)
         last = 0
     name = current_actor(txn, actor)

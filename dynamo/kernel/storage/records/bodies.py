@@ -1,21 +1,11 @@
-"""The bodies of small files, which are stored apart from their records.
+"""Stores the bodies of small files in table `bodies`, so that metadata reads need not load them.
 
-Most reads of a record do not need the bytes of its versions. A replica only has to tell which
-versions it has, and a listing only shows their sizes. If the bytes lay in the same row, all these
-reads would load them from the disk. So a body above `INLINE_BYTES_MAX` has a row of its own in
-table `bodies`. In the stored record, `Version.stripped` is then True.
+A body above `INLINE_BYTES_MAX` gets its own row, and the stored version has `stripped` set. LMDB
+allocates whole pages for long values, so a short prefix may stay in the record to save a page.
 
-LMDB stores a long value in whole pages. The first bytes of a body may stay in the record, so that
-the rest fills its pages. `separate` divides a body, and `join` puts it together again.
-
-The row key of a body begins with the stamp of its version. New bodies therefore lie side by side at
-the end of the table, and many of them share the pages that a commit has to write. The rest of the
-key names the version and the row of its record.
-
-A body is stored and deleted in the same commit as the version in the record. Only a corrupt record
-cannot tell which bodies it had. The scrub finds and deletes these.
-
-Chunks of large files are files of their own (`dynamo.kernel.storage.disk.chunks`).
+Row keys begin with the version's timestamp, so new bodies are appended and share dirty pages. A
+body is written and deleted in the same commit as its version. The scrub deletes the bodies that
+corrupt records leave behind.
 """
 
 from __future__ import annotations
@@ -39,7 +29,7 @@ INLINE_BYTES_MAX = 256
 """A body of at most this length stays in the record."""
 
 HEAD_BYTES_MAX = 512
-"""The most bytes of a longer body that stay in the record to fill the pages of the rest."""
+"""The longest body prefix that is kept in the record to save a page."""
 
 PAGE_BYTES = 4096
 OVERHEAD_BYTES = 21
@@ -54,16 +44,15 @@ _IS_APART = attrgetter("stripped")
 _NUMBER_MAX = (1 << 64) - 1
 
 _TABLES = {"records": b"\x01", "held": b"\x02"}
-"""The byte in a body's row key that stands for the table of its record."""
+"""The byte in a body's row key that identifies the table of its record."""
 
 _TABLE_OF = {mark: table for table, mark in _TABLES.items()}
 
 
 def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record) -> Record:
-    """Store the long bodies of `new`, inside a job, and delete those that it no longer needs.
+    """Write the long bodies of `new`, delete obsolete ones of `old`, and return the row's record.
 
-    Return the record to store in `row` of `table`. `old` is the record that is stored there now.
-    Raises `ValueError` if a version comes without its content and is not stored yet.
+    Raises `ValueError` if a version that is not stored yet lacks its content.
     """
     before = {(v.actor, v.counter): v for v in old.versions if v.stripped} if old.versions else {}
     for version in new.versions:
@@ -74,10 +63,10 @@ def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record)
             return new
     versions = []
     for version in new.versions:
-        # A deleted version has no body, so the row of its body goes.
+        # The body of a deleted version stays in `before` and is deleted below.
         there = None if version.deleted else before.pop((version.actor, version.counter), None)
         if there is not None:
-            # The body is the same, but the notes may have changed.
+            # The body is unchanged, but the mutable metadata may differ.
             version = replace(version, body=there.body, stripped=True)
         elif version.stripped:
             raise ValueError(f"The content of version {version.id} is missing.")
@@ -93,11 +82,7 @@ def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record)
 
 
 def join(view: View, table: str, row: bytes, record: Record) -> Record:
-    """Return a record with the bodies of all its versions.
-
-    `record` is stored in `row` of `table`, or is its outline. Raises `Corrupt` if a body is damaged
-    or missing.
-    """
+    """Return a stored record with its bodies loaded. Raises `Corrupt` if one is bad or missing."""
     if not any(map(_IS_APART, record.versions)):
         return record
     versions = []
@@ -115,20 +100,14 @@ def join(view: View, table: str, row: bytes, record: Record) -> Record:
 
 
 def stored_apart(table: str, row: bytes, record: Record) -> Iterator[tuple[bytes, int]]:
-    """Yield the row key and the length of each body of `record` in table `bodies`.
-
-    `record` is stored in `row` of `table`.
-    """
+    """Yield the row key and length of each of a stored record's rows in table `bodies`."""
     for version in record.versions:
         if version.stripped and not version.chunk_size:
             yield _row(table, row, version), version.size - len(version.body) + SEAL_BYTES
 
 
 def pages(record: Record) -> int:
-    """Return about how many pages the bodies take that `record` has in memory.
-
-    A short body is in the record, and so in a page of the index.
-    """
+    """Estimate the LMDB pages that a record's loaded bodies occupy, excluding inline ones."""
     found = 0
     for version in record.versions:
         if len(version.body) > INLINE_BYTES_MAX:
@@ -142,7 +121,6 @@ def is_separated(record: Record) -> bool:
 
 
 def delete_bodies(txn: Transaction, table: str, row: bytes, record: Record) -> None:
-    """Delete the bodies of `record`, inside a job, because `row` of `table` is deleted."""
     for version in record.versions:
         if version.stripped:
             txn.delete(BODIES, _row(table, row, version))
@@ -154,10 +132,7 @@ def record_of(body_row: bytes) -> tuple[str, bytes]:
 
 
 def is_named(view: View, body_row: bytes) -> bool:
-    """Return False if no record needs the body with the row key `body_row`.
-
-    While the row of the record is corrupt, the answer is True.
-    """
+    """Return True if a body's record references it, or is corrupt and so might."""
     table, row = record_of(body_row)
     data = view.get(table, row) if table else None
     if data is None:
@@ -177,7 +152,7 @@ def _row(table: str, row: bytes, version: Version) -> bytes:
 
 @lru_cache(maxsize=4096)
 def _number_of(actor: str) -> int:
-    """Return a number of 64 bits that stands for an actor."""
+    """Return a 64-bit hash of an actor name."""
     return int.from_bytes(hashlib.blake2b(actor.encode(), digest_size=8).digest(), "big")
 
 

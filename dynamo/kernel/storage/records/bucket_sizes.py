@@ -1,7 +1,7 @@
-"""The number and size of the files that a node owns, for each bucket and in total.
+"""Counts of the files and bytes that a node owns, per bucket and in total.
 
-Each commit stores the sizes together with its records. Earlier releases only counted the total. If
-the two disagree, the next start counts again (`dynamo.kernel.storage.records.recount`).
+They are committed with the records. Earlier releases maintain only the total, so a mismatch
+triggers a recount at the next start.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 
 
 class BucketSize(NamedTuple):
-    """The number and size of the files of a bucket that a node owns, or a change of them."""
+    """A bucket's usage on this node, or a change in that usage."""
 
     files: int = 0
     """Keys of files with a live version."""
 
     companions: int = 0
-    """Keys that a listing hides, such as the parts of an unfinished upload."""
+    """Auxiliary keys that listings hide, such as multipart upload parts."""
 
     size: int = 0
-    """Bytes of all versions of both."""
+    """Bytes of all versions of files and auxiliary keys."""
 
     def plus(self, other: BucketSize) -> BucketSize:
         return BucketSize(*map(add, self, other))
@@ -57,13 +57,13 @@ def totals(view: View) -> tuple[int, int]:
 
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
-    """Return what this node owns of each bucket, by bucket id."""
+    """Return this node's usage by bucket id."""
     rows = [row for row, _ in view.scan("meta", SIZE, after_prefix(SIZE))]
     return {row.removeprefix(SIZE): _size_in(view, row) for row in rows}
 
 
 def _size_in(view: View, row: bytes) -> BucketSize:
-    """Return the size in a row. A corrupt one has 0, so the next start counts again."""
+    """Return a stored bucket size. A corrupt row reads as zero, which triggers a recount."""
     held = read_sound_fact(view, row)
     return BucketSize(*_SIZE.unpack(held)) if held else NO_FILES
 
@@ -81,7 +81,7 @@ def count_change(
         if not is_companion(key):
             files += objects
         elif key.startswith(_PROGRESS):
-            return  # No client has stored it, and none could free its space.
+            return  # Internal progress records do not count as usage.
         else:
             companions += objects
         sizes[bucket_id] = BucketSize(files, companions, all_bytes + size)
@@ -106,8 +106,7 @@ def _put_size(txn: Transaction, bucket_id: bytes, size: BucketSize) -> None:
 
 
 def make_totals_agree(txn: Transaction, snapshot: View) -> None:
-    """Correct the totals by as much as they differed from the sizes of all buckets in an earlier
-    snapshot, inside a job."""
+    """Subtract from the totals the discrepancy that they had in `snapshot`."""
     (objects, size), (more, larger) = totals(txn), disagreement(snapshot)
     write_fact(txn, TOTALS, _PAIR.pack(objects - more, size - larger))
 
@@ -130,7 +129,7 @@ def _extent(record: Record) -> tuple[int, int]:
 
 
 def is_companion(key: bytes) -> bool:
-    """Return True if a record is no file. Old versions of a file count as files of their own."""
+    """Return True for an auxiliary key. Noncurrent object versions count as files."""
     if b"\0" not in key:
         return False
     return not key.partition(b"\0")[2].startswith(VERSION_MARK)

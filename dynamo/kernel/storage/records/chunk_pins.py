@@ -1,20 +1,11 @@
-"""Chunks that are in use although no record on this disk refers to them.
+"""Pins that keep unreferenced chunks on disk while downloads or uploads still need them.
 
-A chunk is freed when the last record that names it is gone. But a client may still be downloading
-the old file, and an upload may rely on a chunk that it found here. Such chunks are *kept* until
-their last use ends.
+- A download (reader) pins the chunks that it has yet to read, with a lease that it renews.
+- An upload pins each chunk that it writes or deduplicates, until its version is stored, it is
+  aborted, or it times out.
 
-- A *reader* is a download, which may run through another node. It names the chunks that it still
-  needs, and renews this from time to time.
-- An *upload* has written a chunk, or found it here. Its use ends when its own version is stored, or
-  when the upload is given up. Other files with the same chunk may come and go meanwhile. An upload
-  that falls silent is forgotten, because its node may have died.
-
-An upload's name begins with the id of its write, so that the stored version tells which uploads it
-ends. The rest of the name is different in each try of the request: one try may be given up while
-another one goes on.
-
-The number of kept chunks is limited, so that slow clients cannot fill the disk.
+An upload's name is its write id plus a suffix per attempt. Storing the version thus releases all
+attempts, while aborting releases only one. Pins are limited, so slow clients cannot fill the disk.
 """
 
 from __future__ import annotations
@@ -25,20 +16,20 @@ from collections.abc import Callable, Iterable
 import attrs
 
 KEPT_MAX = 8192
-"""Most chunks without a record that are kept. Each has up to 1 MiB."""
+"""Maximum unreferenced chunks that pins keep on disk."""
 
 UPLOADED_MAX = 100_000
-"""Most uses by unfinished uploads that are remembered. The oldest are forgotten first."""
+"""Maximum upload pins. The oldest are dropped first."""
 
 OWN_WORK = b"own work "
-"""The beginning of the names of uploads that a node makes for itself, and no client."""
+"""The name prefix of internal uploads, which no client has started."""
 
 STALLED = OWN_WORK + b"stalled"
-"""The upload that takes over the unfinished copies on a full disk. Nothing renews it."""
+"""The upload name given to unfinished replication on a full disk, so that its pins expire."""
 
 SILENT_LOOKS = 4
-"""Calls of `ChunkUses.expire` in a row that an upload may be silent for. Calls are counted, and not
-seconds, so that a pause of this process ends no upload."""
+"""Calls of `ChunkUses.expire` after which an inactive upload loses its pins. Counting calls instead
+of seconds tolerates a pause of this process."""
 
 
 @attrs.frozen
@@ -52,10 +43,7 @@ class ChunkReader:
 
 @attrs.define
 class ChunkUses:
-    """The chunk uses of one process.
-
-    `is_used` and `is_read` may be called from another thread than the other methods.
-    """
+    """The chunk pins of one process. Only `is_used` and `is_read` are thread-safe."""
 
     kept_max: int = KEPT_MAX
     uploads_max: int = UPLOADED_MAX
@@ -63,8 +51,7 @@ class ChunkUses:
     """Number of chunks that were freed early because of the limit."""
 
     orphans: dict[bytes, float] = attrs.field(factory=dict)
-    """Chunks that the scrub has found without a reference, and since when nobody has needed
-    them."""
+    """Unreferenced chunks found by the scrub, with the time since which they have been unused."""
 
     upload_watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Called for each chunk of a client's upload."""
@@ -74,14 +61,13 @@ class ChunkUses:
     """Number of readers of each chunk."""
 
     _uploads: dict[bytes, dict[bytes, None]] = attrs.field(factory=dict)
-    """The names of the uploads that use each chunk. Chunks and names are in the order in which they
-    came."""
+    """The uploads that pin each chunk, oldest first."""
 
     _upload_uses: int = 0
-    """Number of names in `_uploads`."""
+    """The total number of pins in `_uploads`."""
 
     _silent: dict[bytes, int] = attrs.field(factory=dict)
-    """For the uploads that keep a chunk, the number of looks since they were last heard of."""
+    """The calls of `expire` since each upload was last active."""
 
     _expiring: set[bytes] = attrs.field(factory=set)
     """The chunks in `_uploads` that `note_full` has already returned."""
@@ -95,7 +81,7 @@ class ChunkUses:
 
     @property
     def may_expire(self) -> bool:
-        """Return True if `expire` has something to look at."""
+        """True if there are pins that `expire` could release."""
         return bool(self._readers or self._kept)
 
     @property
@@ -105,7 +91,6 @@ class ChunkUses:
 
     @property
     def has_readers(self) -> bool:
-        """Return True if a download is under way."""
         return bool(self._readers)
 
     @property
@@ -118,20 +103,18 @@ class ChunkUses:
         return self.is_read(digest) or digest in self._uploads
 
     def is_read(self, digest: bytes) -> bool:
-        """Return True if a download needs the chunk."""
         return digest in self._read
 
     def is_copied(self, digest: bytes) -> bool:
-        """Return True if the chunk is a copy from another member whose record has not come."""
+        """Return True if a chunk was replicated here and its record has not arrived yet."""
         uploads = self._uploads.get(digest, ())
         return b"" in uploads or STALLED in uploads
 
     def note_full(self) -> list[bytes]:
-        """Note that the disk is full. Return the chunks to free, or to `keep` if still in use.
+        """Release pins because the disk is full. Return the chunks to free, or to `keep` if used.
 
-        Slow downloads lose their chunks at once. Unfinished copies from other members expire,
-        because their files may be deleted before there is space. Their sources still have them.
-        Uploads expire unless they are renewed, because they may have ended without this node.
+        Downloads lose their pins immediately. Those of unfinished replication expire, since the
+        sources still have the chunks. Those of uploads expire unless renewed.
         """
         copied = [digest for digest, uploads in self._uploads.items() if b"" in uploads]
         for digest in copied:
@@ -156,7 +139,7 @@ class ChunkUses:
             self._read.update(wanted)
         if before is None:
             return []
-        # The new uses are counted first, so that chunks in both lists are not freed.
+        # The new pins were added first, so that chunks in both lists are not freed.
         for digest in before.digests:
             if self._read[digest] > 1:
                 self._read[digest] -= 1
@@ -165,7 +148,7 @@ class ChunkUses:
         return self._unused(before.digests)
 
     def expire(self, now: float) -> list[bytes]:
-        """Forget late readers and silent uploads. Return the chunks that may be freed now."""
+        """Release the pins of expired readers and inactive uploads. Return the chunks to free."""
         late = [name for name, reader in self._readers.items() if reader.until <= now]
         free = [digest for name in late for digest in self.renew_reader(name, (), now)]
         uses = [(digest, name) for digest in self._kept for name in self._uploads.get(digest, ())]
@@ -176,14 +159,13 @@ class ChunkUses:
         return free
 
     def renew_upload(self, upload: bytes) -> None:
-        """Note that an upload goes on."""
+        """Reset an upload's inactivity timeout."""
         self._silent.pop(upload, None)
 
     def add_upload(self, digest: bytes, upload: bytes = b"") -> list[bytes]:
-        """Note that an upload relies on a chunk. Return the chunks that may be freed now.
+        """Pin a chunk for an upload. Return the chunks to free because of the pin limit.
 
-        Without a name, the chunk is a copy from another member. Any record with the chunk ends this
-        use. None comes if the file is replaced or coded meanwhile, and the use then falls silent.
+        An empty name means replication: any record with the chunk releases the pin, or it expires.
         """
         self.renew_upload(upload)
         self.orphans.pop(digest, None)
@@ -200,17 +182,15 @@ class ChunkUses:
         return self._unused([oldest])
 
     def end_upload(self, digests: Iterable[bytes], upload: bytes = b"") -> list[bytes]:
-        """Note that an upload was given up. Return those of its chunks that may be freed now."""
+        """Release an aborted upload's pins. Return the chunks to free."""
         some = list(digests)
         for digest in some:
             self._end(digest, upload)
         return self._unused(some)
 
     def store(self, write: bytes, digests: Iterable[bytes]) -> list[bytes]:
-        """Note that a version with these chunks is stored. Return the chunks that may be freed now.
-
-        This ends all uploads for the same write, and the uses of copies from other members.
-        """
+        """Release the upload and replication pins of a stored version. Return the chunks to
+        free."""
         some = [digest for digest in digests if digest in self._uploads]
         for digest in some:
             for upload in list(self._uploads.get(digest, ())):
@@ -219,18 +199,14 @@ class ChunkUses:
         return self._unused(some)
 
     def forget_uploads(self, digests: Iterable[bytes]) -> None:
-        """Forget all uploads of these chunks. They ended without a message."""
+        """Drop all upload pins of these chunks."""
         for digest in digests:
             self._upload_uses -= len(self._uploads.pop(digest, ()))
             self._expiring.discard(digest)
 
     def keep(self, digests: Iterable[bytes]) -> list[bytes]:
-        """Keep chunks that no record refers to any more.
-
-        Return the chunks that must be freed anyway.
-
-        Those are chunks that are not in use, and the oldest ones if too many are kept.
-        """
+        """Retain unreferenced chunks if pinned. Return the others, and the oldest above the
+        limit."""
         free = []
         for digest in digests:
             if self.is_used(digest):
@@ -240,7 +216,7 @@ class ChunkUses:
         return free + self.give_up(max(len(self._kept) - self.kept_max, 0))
 
     def give_up(self, count: int) -> list[bytes]:
-        """Forget the uses of the `count` oldest kept chunks and return these chunks."""
+        """Unpin and return the `count` oldest unreferenced chunks."""
         return self._give_up(list(self._kept)[:count])
 
     def _give_up(self, digests: list[bytes]) -> list[bytes]:
@@ -261,7 +237,7 @@ class ChunkUses:
                 self._expiring.discard(digest)
 
     def _unused(self, digests: Iterable[bytes]) -> list[bytes]:
-        """Stop keeping those of the chunks that are not in use any more, and return them."""
+        """Stop retaining the given chunks that have no pins left, and return them."""
         free = []
         for digest in digests:
             if digest in self._kept and not self.is_used(digest):

@@ -1,21 +1,13 @@
-"""Keeps the numbers of references to chunks in step with the records, inside jobs.
+"""Reference counts of chunks, updated in the same commits as the records.
 
-A file may have hundreds of thousands of chunks. To count them all in one commit takes seconds, and
-all other writes of the node would wait. So the chunks of a record with more than `AT_ONCE` are
-counted in small jobs (`dynamo.kernel.storage.records.reference_jobs`). Meanwhile a *pending list*
-in table `meta` stands for the record:
+Counting a huge file in one commit would block other writes for seconds. Above `AT_ONCE` chunks,
+`reference_jobs` counts in small jobs while a *pending list* in `meta` holds the references:
 
-- Before the record is stored, its chunks are counted for a pending list. The commit that stores the
-  record deletes the pending list, and leaves the numbers as they are.
-- The commit that deletes the record makes a pending list of its chunks. Later jobs lower the
-  numbers.
+- On a write, the list is counted first. The commit of the record then takes over its references.
+- On a delete, the commit moves the references to a list, and later jobs release them.
 
-So the number of a chunk always says how many records and pending lists count it. No chunk is
-deleted while a record names it. If the process dies between two jobs, the next start finds the
-pending lists and lowers the numbers.
-
-Nobody knows which chunks a corrupt record named, so they stay counted until the next start counts
-all references again (`dynamo.kernel.storage.records.recount`).
+A count thus always equals the records plus pending lists that hold the chunk. After a crash, the
+next start releases leftover lists. References of corrupt records remain until a `recount`.
 """
 
 from __future__ import annotations
@@ -36,22 +28,20 @@ from dynamo.kernel.storage.row_codec import META, REFS
 from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
 
 AT_ONCE = 2000
-"""About how many chunks one job counts. Other writes wait for some milliseconds then. With smaller
-jobs, the largest files would not be stored before their requests time out."""
+"""Chunks counted per job, which takes milliseconds. With fewer, the largest uploads would time
+out."""
 
 PENDING = b"pending:"
-"""Prefix of the rows of `meta` with pending lists. The number of the list follows. The row contains
-how many groups of chunks the list has, and how many of them are counted."""
+"""Prefix of the `meta` rows with each pending list's total and counted number of chunk groups."""
 
 DIGESTS = b"digests:"
-"""Prefix of the rows of `meta` with the chunks of pending lists. The number of the list follows."""
+"""Prefix of the `meta` rows with each pending list's chunk digests."""
 
 LAST = b"pending"
 """The row of `meta` with the number of the last pending list. No number is used twice."""
 
 PINNED = 1 << 40
-"""The reference count of a chunk whose stored count is corrupt. It is so high that no change of
-records deletes the chunk."""
+"""The value assumed for a corrupt reference count: high enough that the chunk is never freed."""
 
 _CHUNKS = attrgetter("chunks")
 _DIGEST_BYTES = 32
@@ -60,7 +50,7 @@ _PROGRESS = struct.Struct(">II")
 
 
 def change_references(txn: Transaction, digest: bytes, change: int) -> bool:
-    """Change the count of a chunk. Return False if nothing refers to the chunk now."""
+    """Adjust a chunk's reference count. Return False if it drops to zero."""
     left = references(txn, digest) + change
     if left > 0:
         txn.put("refs", digest, REFS.seal(digest, _NUMBER.pack(left)))
@@ -77,7 +67,7 @@ def restore_references(txn: Transaction, record: Record) -> None:
 
 
 def references(view: View, digest: bytes) -> int:
-    """Return how many records on this node name a chunk."""
+    """Return a chunk's reference count."""
     held = view.get("refs", digest)
     if held is None:
         return 0
@@ -88,11 +78,11 @@ def references(view: View, digest: bytes) -> int:
 
 
 def update_references(txn: Transaction, effects: CommitEffects, old: Record, new: Record) -> None:
-    """Count the chunk references of a changed record, and note which chunks are unused now."""
+    """Update reference counts for a changed record, and add unreferenced chunks to `effects`."""
     if not any(map(_CHUNKS, old.versions + new.versions)):
         return
     if any(version.coded for version in new.versions):
-        raise_format(txn, CODED_FILES)  # An earlier release would take its chunks for lost.
+        raise_format(txn, CODED_FILES)  # Earlier releases would report the chunks as lost.
     was, now = old.chunk_lists(), new.chunk_lists()
     if was == now:
         return
@@ -106,7 +96,7 @@ def update_references(txn: Transaction, effects: CommitEffects, old: Record, new
 def _update_many(
     txn: Transaction, effects: CommitEffects, was: ChunkLists, now: ChunkLists
 ) -> None:
-    """Do what `update_references` does, for a record that has or had many chunks."""
+    """Update the reference counts of a record with many chunks, using pending lists."""
     pending, counted = effects.pending, []
     if pending is not None and all(chunks in now for chunks in pending.chunks):
         counted = [*pending.chunks] if delete_list(txn, pending.number) else []
@@ -133,10 +123,8 @@ def _count(
 
 
 def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
-    """Note the chunks of versions that came in.
-
-    `kept` is the record that is stored now. It lacks those versions that a newer one has replaced.
-    """
+    """Add incoming versions' chunks to `effects`, as unused if the stored record `kept` lacks
+    them."""
     for version in came:
         if version.chunks and not version.coded:
             effects.arrived.append((version.write, version.chunks))
@@ -146,15 +134,14 @@ def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -
 
 
 def has_many_chunks(versions: Iterable[Version]) -> bool:
-    """Return True if the chunks of new versions must be counted before these are stored."""
+    """Return True if a version has too many chunks to count in one job."""
     return max(map(len, map(_CHUNKS, versions)), default=0) > AT_ONCE
 
 
 def require_chunks(chunks: Chunks, effects: CommitEffects, old: Record, new: Record) -> None:
-    """Raise `MissingChunks` if `new` names chunks that are not on this disk.
+    """Raise `MissingChunks` if `new` adds references to chunks that are not on this disk.
 
-    Those of the stored record `old` are there, and so are those that were counted before. Call this
-    before the record is written, because `merge_all` goes on after the error and undoes nothing.
+    Call this before writing the record, because `merge_all` does not roll back after the error.
     """
     if not any(map(_CHUNKS, new.versions)):
         return
@@ -176,10 +163,7 @@ def _length(lists: ChunkLists) -> int:
 
 
 def add_list(txn: Transaction, lists: ChunkLists, *, is_counted: bool) -> int:
-    """Make a pending list, inside a job, and return its number.
-
-    If it `is_counted`, the references to its chunks are counted already, and now belong to it.
-    """
+    """Create a pending list and return its number. If `is_counted`, it takes over references."""
     last = _read(txn, LAST)
     number = 1 if last is None else _NUMBER.unpack(last)[0] + 1
     write_fact(txn, LAST, _NUMBER.pack(number))
@@ -200,16 +184,11 @@ def list_numbers(view: View) -> list[int]:
 
 
 def _groups_of(lists: ChunkLists) -> int:
-    """Return into how many groups the chunks of a new pending list are divided."""
     return _length(lists) // AT_ONCE + 1
 
 
 def in_groups(lists: ChunkLists, groups: int = 0) -> list[list[bytes]]:
-    """Divide chunks into groups that one job can count. This may take half a second.
-
-    A group has neighbours in table `refs`, so that its job changes few pages. If the number of
-    `groups` is not given, it is that of a new pending list.
-    """
+    """Split chunks by digest range, so that each job dirties few pages. May take half a second."""
     groups = groups or _groups_of(lists)
     found: list[set[bytes]] = [set() for _ in range(groups)]
     for digest in chain(*lists):
@@ -218,9 +197,9 @@ def in_groups(lists: ChunkLists, groups: int = 0) -> list[list[bytes]]:
 
 
 def counted_groups(view: View, number: int) -> list[list[bytes]]:
-    """Return the groups of a pending list that are counted. Raises `Corrupt`.
+    """Return the counted chunk groups of a pending list. Raises `Corrupt`.
 
-    This may take a second, so call it in another thread than the reactor's.
+    This may take a second, so do not call it on the reactor thread.
     """
     groups, counted = _progress(view, number)
     digests = _read(view, DIGESTS + _NUMBER.pack(number)) or b""
@@ -229,7 +208,7 @@ def counted_groups(view: View, number: int) -> list[list[bytes]]:
 
 
 def raise_group(txn: Transaction, number: int, at: int, group: Sequence[bytes]) -> None:
-    """Count the chunks of the group `at` of a pending list, inside a job."""
+    """Increment the reference counts for group `at` of a pending list."""
     groups, _ = _progress(txn, number)
     for digest in group:
         change_references(txn, digest, 1)
@@ -239,17 +218,14 @@ def raise_group(txn: Transaction, number: int, at: int, group: Sequence[bytes]) 
 def lower_group(
     txn: Transaction, effects: CommitEffects, number: int, at: int, group: Sequence[bytes]
 ) -> None:
-    """Take back what `raise_group` has counted, inside a job. The last group goes first."""
+    """Undo `raise_group`. Groups must be released in reverse order."""
     groups, _ = _progress(txn, number)
     _count(txn, effects, (), group)
     _write_progress(txn, number, groups, at)
 
 
 def delete_list(txn: Transaction, number: int) -> bool:
-    """Delete a pending list, inside a job. Return False if there is none with this number.
-
-    The numbers of its chunks stay as they are.
-    """
+    """Delete a pending list without changing reference counts. Return True if it existed."""
     there = has_list(txn, number)
     txn.delete("meta", PENDING + _NUMBER.pack(number))
     txn.delete("meta", DIGESTS + _NUMBER.pack(number))
@@ -257,7 +233,7 @@ def delete_list(txn: Transaction, number: int) -> bool:
 
 
 def give_up_list(txn: Transaction, number: int) -> None:
-    """Delete a corrupt pending list, inside a job. The next start counts all references again."""
+    """Delete a corrupt pending list and request a recount."""
     delete_list(txn, number)
     write_fact(txn, actor_epochs.DOUBTFUL, PENDING + _NUMBER.pack(number))
 
@@ -274,6 +250,6 @@ def _write_progress(txn: Transaction, number: int, groups: int, counted: int) ->
 
 
 def _read(view: View, row: bytes) -> bytes | None:
-    # `read_fact` would keep the long rows in memory.
+    # Bypass the cache of `read_fact`, because these rows are large.
     data = view.get("meta", row)
     return None if data is None else bytes(META.unseal(row, data))

@@ -1,4 +1,4 @@
-"""The side effects of a job: what it has changed besides its rows."""
+"""The side effects of a commit job on indexes, counters and in-memory state."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ ChunkLists = Sequence[Sequence[bytes]]
 
 
 class PendingList(NamedTuple):
-    """The number and the chunks of a pending list
-    (`dynamo.kernel.storage.records.chunk_references`)."""
+    """References that were counted ahead of their record (see `chunk_references`)."""
 
     number: int
     chunks: ChunkLists
@@ -26,17 +25,16 @@ class CommitEffects(msgspec.Struct):
     """The side effects of one job. They are applied at the end of its commit and after it."""
 
     counter: FileCounter | None = None
-    """Counts each change of an owned record at once."""
+    """Called within the job for each change of an owned record."""
 
     unused: list[bytes] = []
-    """Digests of chunks that no record names any more."""
+    """Chunks whose last reference was removed."""
 
     arrived: list[tuple[bytes, tuple[bytes, ...]]] = []
-    """Write id and chunks of each large version that came in, even if it changed nothing. This ends
-    the uploads for the same write."""
+    """The write id and chunks of each incoming version, whose upload pins can be released."""
 
     hinted: list[tuple[str, int]] = []
-    """Changes of the number of hints, as target and difference."""
+    """Changes in hint counts, as (target, delta)."""
 
     broken: list[tuple[str, bytes, bytes]] = []
     """Table, bucket id and key of each record that was found corrupt."""
@@ -45,21 +43,19 @@ class CommitEffects(msgspec.Struct):
     """Changes of owned keys, as `dynamo.kernel.storage.records.key_index.Moved`."""
 
     changed: list[RecordChange] = []
-    """The same changes, for each `CommitHook`."""
+    """Changed owned records, for the commit hooks."""
 
     is_pulled: bool = False
-    """True if the job stores what this node has fetched from the other owners of a partition."""
+    """True if the records come from a partition transfer or disk recovery."""
 
     crowded: list[tuple[bytes, bytes, int]] = []
-    """Bucket id, key and number of versions of each owned record that has many of them, or had
-    before."""
+    """Bucket id, key and sibling count of each changed record that has or had many siblings."""
 
     sizes: dict[bytes, BucketSize] = {}
-    """Changes of what this node owns of each bucket, by bucket id."""
+    """Changes in usage, by bucket id."""
 
     pending: PendingList | None = None
-    """The chunks that were counted before for the record that this job stores."""
+    """References counted in advance for the record that this job stores."""
 
     released: tuple[int, ...] = ()
-    """The pending lists whose chunks no record needs any more
-    (`dynamo.kernel.storage.records.chunk_references`)."""
+    """Pending lists whose references must be released after the commit."""

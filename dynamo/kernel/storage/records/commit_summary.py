@@ -1,14 +1,8 @@
-"""The last job of each commit, which stores what all its jobs together have changed.
+"""The last job of each commit, which writes the combined effects of all its jobs.
 
-- The keys that changed become one row of table `changes`
-  (`dynamo.kernel.storage.records.key_index`).
-- Each `CommitHook` stores what follows from the changed records.
-- The sizes of buckets, the totals and the numbers of hints are updated once.
-- Commit numbers of other members are stored (`dynamo.kernel.wire.commit_watermarks`). A member
-  whose disk was restored from a backup learns from them that it has lost commits.
-
-Each message from a member carries its commit number. The number reaches this disk no later than the
-message's data. So it can still be reported after all nodes that saw it have restarted.
+It logs the changed keys for `key_index`, runs the commit hooks, and updates usage and hint counts.
+It also stores the commit numbers in peers' messages, no later than those messages' data. A peer
+restored from a snapshot learns from them that it has lost commits, even after all nodes restart.
 """
 
 from __future__ import annotations
@@ -43,7 +37,7 @@ class WatermarkStore:
         self._unwritten: dict[str, MessageOrigin] = {}
 
     def load(self, view: View) -> None:
-        """Load the numbers that earlier processes stored, except corrupt ones."""
+        """Load the stored commit numbers of peers, skipping corrupt rows."""
         for row, data in view.scan("meta", SEEN):
             if not row.startswith(SEEN):
                 break
@@ -57,14 +51,15 @@ class WatermarkStore:
         self.sightings.news.clear()
 
     def write(self, txn: Transaction) -> None:
-        """Store new numbers, on the committer's thread. Repeat this after a failed commit."""
+        """Store new commit numbers, including those of a failed commit. Runs on the commit
+        thread."""
         news = self.sightings.news
         for name in list(news):
             self._unwritten[name] = news.pop(name)
         for name, origin in list(self._unwritten.items()):
             row = SEEN + name.encode()
             data = SIGHTING.encode(row, origin)
-            # A note is dropped only if an earlier commit has stored it. This one may still fail.
+            # Keep the entry until a later commit sees it stored, since this commit may fail.
             if txn.get("meta", row) == data:
                 del self._unwritten[name]
             else:
@@ -72,10 +67,9 @@ class WatermarkStore:
 
 
 class CommitSummary:
-    """The sum of what the jobs of one commit have changed. Only the committer's thread uses it.
+    """Accumulates the effects of one commit's jobs, on the commit thread.
 
-    If a commit finds the disk full, it is tried again with fewer jobs. Each attempt has a
-    transaction of its own. When a new one appears, the sum of the earlier attempt is discarded.
+    A commit is retried with fewer jobs on a full disk, so a new transaction resets the sums.
     """
 
     def __init__(
@@ -104,10 +98,10 @@ class CommitSummary:
         for target, change_of_hints in effects.hinted:
             self._hinted[target] += change_of_hints
 
-    # On a full disk only jobs with this mark are tried again, and this one has to end them.
+    # Must also run in the retry on a full disk, which includes only jobs with this flag.
     @frees_space
     def close(self, txn: Transaction) -> None:
-        """Store the sum, as the last job of every commit."""
+        """Write the accumulated effects, as the last job of every commit."""
         if txn is self._attempt:
             self._attempt = None
             self._seen.write(txn)

@@ -1,10 +1,8 @@
-"""The fragments that this node keeps, in table `fragments`.
+"""The erasure-coded fragments on this node, in table `fragments`.
 
-A fragment counts its chunks as a record does. That is why these rows are a format of the kernel: a
-node without `dynamo.features.erasure_coding` must not free them either. They are in no Merkle tree,
-quorum, listing or feed.
-
-A row key has the bucket id, a hash of the record's key, the id of the content, k and the index.
+Fragments reference chunks, so the kernel must know their format even without the feature. They take
+no part in Merkle trees, quorums, listings or change feeds. A row key consists of the bucket id, a
+hash of the file's key, the content id, k and the fragment index.
 """
 
 from __future__ import annotations
@@ -28,12 +26,11 @@ FRAGMENTS = "fragments"
 
 
 def prefix_of(bucket_id: bytes, key: bytes, content: bytes = b"") -> bytes:
-    """Return the beginning of the row keys of a record's fragments, or of those of one content."""
+    """Return the row key prefix of a file's fragments, optionally for one content id."""
     return bucket_id + blake2b(key, digest_size=16).digest() + content
 
 
 def row_of(bucket_id: bytes, key: bytes, content: bytes, k: int, index: int) -> bytes:
-    """Return the row key of a fragment."""
     return prefix_of(bucket_id, key, content) + bytes((k, index))
 
 
@@ -72,7 +69,7 @@ def read_sound_row(view: View, row: bytes) -> Fragment | None:
 
 
 def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, new: Fragment) -> None:
-    """Store a fragment whose chunks are on this disk, inside a job. A sound row stays as it is."""
+    """Store a fragment whose chunks are on this disk, unless an intact row exists."""
     if read_sound_row(txn, row) is None:
         delete_fragment(txn, effects, row)
         raise_format(txn, CODED_FILES)
@@ -81,10 +78,7 @@ def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, new: Frag
 
 
 def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int:
-    """Delete a row, inside a job. Return the number of its chunks.
-
-    The chunks of a corrupt row stay until references are counted again.
-    """
+    """Delete a fragment and return its chunk count. A corrupt row's chunks await a recount."""
     try:
         old = read_row(txn, row)
     except Corrupt:

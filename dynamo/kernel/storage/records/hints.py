@@ -1,12 +1,8 @@
-"""Hints: notes that an owner which was down still needs this node's record of a key (Dynamo §4.6).
+"""Hints: markers that an owner still needs this node's record of a key (Dynamo §4.6).
 
-Table `hints` has a row for each target and key. The row key consists of the target's id, the bucket
-id and a digest of the key. A hint contains no data, because hinted handoff sends the record that
-this node has when the target is back. An owner sends its record from table `records`. A fallback
-sends the one in table `held`, which is deleted with the key's last hint.
-
-A hint is deleted when its target acknowledges the record. If the key has changed since the hint was
-read, the hint stays.
+There is one row per target and key, without data: handoff sends the current record. A fallback
+keeps that record in table `held` until the key's last hint is deleted. An acknowledged hint is
+deleted unless the key has changed since it was sent.
 """
 
 from __future__ import annotations
@@ -34,11 +30,11 @@ _ID, _KEY = 8, 16
 """Offsets in a hint's row key, at which the bucket id and the digest of the key begin."""
 
 UNKNOWN_TARGET = "(unknown)"
-"""The target of a hint that replaces lost ones. No member can have this name. So the record goes to
-all owners of its key, like that for a member that has left the ring."""
+"""An invalid member name for hints whose target was lost. Such hints go to all owners of the
+key."""
 
 RENEWED = 1 << 32
-"""The sequence number of a hint that replaces a corrupt one. No delivery in progress knows it."""
+"""The sequence number of a restored hint, chosen so that no in-flight delivery matches it."""
 
 
 class HintStore:
@@ -48,7 +44,7 @@ class HintStore:
         self.counts: dict[str, int] = {}
         """The number of hints for each target. Targets without hints are left out."""
         self.unstored = 0
-        """The number of hints that this process needed as a coordinator, and no node stored."""
+        """Hints that this coordinator failed to store on any node since startup."""
         for key, name in view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX)):
             target = key[len(TARGET_PREFIX) :]
             there = _stored_count(view, target)
@@ -57,7 +53,7 @@ class HintStore:
                 self.counts[name.decode()] = there
 
     def has_any(self) -> bool:
-        """Return True if this node holds any hint. Every read asks this, so it has to be fast."""
+        """Return True if this node holds any hint. Called on every read."""
         return bool(self.counts)
 
     def apply(self, effects: CommitEffects) -> None:
@@ -89,7 +85,7 @@ class HintStore:
 def put_hint(
     txn: Transaction, effects: CommitEffects, target: str, bucket_id: bytes, key: bytes
 ) -> None:
-    """Store a hint for `target` about a key, inside a job."""
+    """Store a hint, or increment its sequence number if it exists."""
     row = hint_row(target, bucket_id, key)
     there = txn.get(HINTS, row)
     if there:
@@ -105,10 +101,7 @@ def put_hint(
 
 
 def store_counts(txn: Transaction, changes: Mapping[str, int]) -> None:
-    """Change the stored numbers of hints by target, at the end of a commit.
-
-    With them, a start need not count the hints.
-    """
+    """Update the stored hint count of each target, which saves a scan at startup."""
     for target, change in changes.items():
         there = _stored_count(txn, target_id(target))
         there = _count(txn, target_id(target)) if there is None else there + change
@@ -128,10 +121,7 @@ def _count(view: View, target: bytes) -> int:
 def delete_hints(
     txn: Transaction, effects: CommitEffects, target: str, actor: str, delivered: Iterable[Hint]
 ) -> None:
-    """Delete delivered hints, inside a job, unless their keys have changed since they were read.
-
-    If no other target needs the held record of a key, delete that too. `actor` is this node's own.
-    """
+    """Delete delivered hints whose keys are unchanged, and fallback replicas without hints left."""
     others = all_targets(txn, but=target)
     for hint in delivered:
         row = hint_row(target, hint.bucket_id, hint.key)
@@ -143,10 +133,10 @@ def delete_hints(
         effects.hinted.append((target, -1))
         if has_hint_for(txn, others, hint.bucket_id, hint.key):
             continue
-        # This was the last hint for the key, so nobody needs the held record any more.
+        # That was the key's last hint, so the fallback replica is obsolete.
         record_id = hint.bucket_id, hint.key
         copy = record_rows.look(txn, HELD, *record_id)
-        # The repair of a corrupt row may have left an empty record, which has to go too.
+        # Also delete an empty record, which the repair of a corrupt row can leave.
         if copy is not record_rows.NOTHING:
             record_rows.note_damage(txn, effects, HELD, *record_id, copy)
             actor_epochs.note_departure(txn, actor, copy.record)
@@ -166,8 +156,7 @@ def has_hint_for(view: View, targets: Iterable[bytes], bucket_id: bytes, key: by
 
 
 def corrupt_hints(view: View, after: bytes, limit: int) -> tuple[list[bytes], bytes]:
-    """Check up to `limit` hints after the row `after`. Return the rows of the corrupt ones, and the
-    last row checked, which is empty at the end of the table."""
+    """Verify a page of hints. Return the corrupt rows and the next cursor (b"" at the end)."""
     found: list[bytes] = []
     for looked, (row, data) in enumerate(view.scan(HINTS, after + b"\x00"), 1):
         if _hint(row, data) is None:
@@ -178,20 +167,20 @@ def corrupt_hints(view: View, after: bytes, limit: int) -> tuple[list[bytes], by
 
 
 def record_id_of(row: bytes, data: bytes) -> RecordId | None:
-    """Return the bucket id and the key that a hint is about, or None if it is corrupt."""
+    """Return a hint's bucket id and key, or None if the hint is corrupt."""
     hint = _hint(row, data)
     return None if hint is None else (hint.bucket_id, hint.key)
 
 
 def rewrite_hint(txn: Transaction, row: bytes, key: bytes) -> None:
-    """Replace a corrupt hint, inside a job, by one for `key`. The row key stays the same."""
+    """Restore a corrupt hint row from its recovered `key`."""
     data = txn.get(HINTS, row)
     if data is not None and _hint(row, data) is None:
         txn.put(HINTS, row, HINT.encode(row, Hint(RENEWED, row[_ID:_KEY], key)))
 
 
 def delete_corrupt_hint(txn: Transaction, effects: CommitEffects, row: bytes) -> None:
-    """Delete a corrupt hint, inside a job. This node holds no record that it could be about."""
+    """Delete a hint row if it is still corrupt."""
     data = txn.get(HINTS, row)
     if data is not None and _hint(row, data) is None:
         txn.delete(HINTS, row)
@@ -205,12 +194,11 @@ def hint_row(target: str, bucket_id: bytes, key: bytes) -> bytes:
 
 
 def target_id(target: str) -> bytes:
-    """Return the 8 bytes that stand for a target in row keys."""
+    """Return the 8-byte hash that identifies a target in row keys."""
     return target_id_of(target.encode())
 
 
 def target_id_of(name: bytes) -> bytes:
-    """Return the id of a target whose name is encoded already."""
     return hashlib.blake2b(name, digest_size=8).digest()
 
 
@@ -228,5 +216,5 @@ def tail_of(row: bytes) -> bytes:
 
 
 def tail(bucket_id: bytes, key: bytes) -> bytes:
-    """Return the part of a hint's row key that stands for the key."""
+    """Return the suffix of a hint's row key: the bucket id and a hash of the key."""
     return bucket_id + hashlib.blake2b(key, digest_size=16).digest()

@@ -1,8 +1,6 @@
-"""The two seams at which features keep rows of their own in step with the owned records.
+"""Extension points through which features commit their own rows atomically with records.
 
-Their rows are committed together with the records, or not at all. They must name no chunks. Rows
-that do are a format of the kernel (`dynamo.kernel.storage.records.proposal_rows`), because a node
-without the feature would otherwise free these chunks.
+These rows must not reference chunks, because a node without the feature would free them.
 """
 
 from __future__ import annotations
@@ -24,13 +22,13 @@ class CommitHook(Protocol):
     """
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
-        """Store what follows from all changes of a commit, in its last job and in its thread.
+        """Write derived rows in a commit's last job, on the commit thread.
 
-        Each change comes with True if this node has fetched it with a whole partition.
+        Each change is paired with True if it came from a partition transfer.
         """
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
-        """Learn that the changes of one job are on disk, in the reactor's thread."""
+        """Handle a job's changes once they are durable, on the reactor thread."""
 
 
 class FileCounter(Protocol):
@@ -46,10 +44,10 @@ class FileCounter(Protocol):
         """Count the change of an owned record, directly after its job has stored it."""
 
     def repeated_bytes(self, view: View) -> dict[bytes, int]:
-        """Return by bucket id the bytes that several records name, and that count only once."""
+        """Return, by bucket id, the bytes counted repeatedly because versions share content."""
 
     def hidden_records(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
-        """Return `BucketSizesReply.hidden`."""
+        """Return each bucket's count of noncurrent versions and delete markers."""
 
     async def step(self) -> bool:
-        """Count some records that were there before. Return True if there are more."""
+        """Count a batch of existing records. Return True if more remain."""

@@ -1,16 +1,12 @@
-"""An index of the keys this node owns, in the order of their positions in the hash space.
+"""An index of the owned keys and their fingerprints, ordered by hash position.
 
-Anti-entropy needs the keys of one partition, or of one leaf of its Merkle tree. In table `places`
-each of these is one range. A row key is the position of an object's key
-(`dynamo.kernel.ring.ring.position`) followed by its row key in `records`. The value is a format
-byte and the record's fingerprint (`dynamo.kernel.merkle`). If the object's key is too long to be
-part of the row key, the value also has the bucket id and the key.
+In table `places`, each partition and each Merkle leaf is one range. A row key is the key's hash
+position plus its row key in `records`. The value is a format byte and the fingerprint, followed by
+bucket id and key if the key is long.
 
-Successive writes have distant positions, so updating `places` at once would dirty one page for
-each. Instead each commit adds one row to table `changes`, which names the keys it changed. Their
-new fingerprints stay in memory (`KeyIndex.pending`) until many are written to `places` in order.
-After a restart they are read from `changes`. So the index is complete after every commit, even if
-the node crashes.
+Updating `places` on every write would dirty one page per key. Each commit therefore appends one row
+to the log table `changes`. The entries stay in `KeyIndex.pending` until they are flushed in order,
+and a restart replays the log.
 """
 
 from __future__ import annotations
@@ -40,7 +36,7 @@ from dynamo.log import make_logger
 PLACES = "places"
 CHANGES = "changes"
 FLUSH_ROWS = 512
-"""Entries written by one job. This takes about a millisecond on the committer's thread."""
+"""Index entries flushed per commit job."""
 
 _HEAD = len(FORMAT)
 _SHORT = _HEAD + 8
@@ -62,10 +58,10 @@ class IndexEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 CHANGED: Codec[list[IndexEntry]] = Codec(list[IndexEntry])
 
 IndexChange = tuple[bytes, IndexEntry, int]
-"""The row key of an entry, the new entry, and by how much its fingerprint has changed."""
+"""An index key, its new entry, and the fingerprint delta."""
 
 Moved = tuple[bytes, IndexEntry, int | None]
-"""An `IndexChange` as a job knows it. The difference is None if the old record was corrupt."""
+"""An `IndexChange` before its commit. The delta is None if the old record was corrupt."""
 
 
 def index_row(bucket_id: bytes, key: bytes) -> bytes:
@@ -103,9 +99,7 @@ def has_guards(view: View) -> bool:
 def update_index(
     effects: CommitEffects, bucket_id: bytes, key: bytes, old: Record | None, new: Record
 ) -> None:
-    """Add a change of an owned record to the effects of a job. `new` is `EMPTY` if the record was
-    deleted. `old` is None if the old row was corrupt, and the difference is then computed after the
-    commit."""
+    """Add an index change to `effects`. `new` is `EMPTY` if deleted, and `old` None if corrupt."""
     if len(new.versions) > VERSIONS_MANY or (old and len(old.versions) > VERSIONS_MANY):
         effects.crowded.append((bucket_id, key, len(new.versions)))
     where = index_row(bucket_id, key)
@@ -178,7 +172,7 @@ def walk_rows(
 
 
 class KeyIndex:
-    """The key index of one node: table `places`, and the changes that are not written there yet."""
+    """One node's key index: table `places` plus the unflushed changes."""
 
     def __init__(self, view: View) -> None:
         self.pending: dict[bytes, IndexEntry] = {}
@@ -188,12 +182,11 @@ class KeyIndex:
         self._sequence = 0
         """The number of the last row in `changes`."""
         self._sweep: list[bytes] = []
-        """The row keys that the present sweep of `flush` has yet to write, the last one first."""
+        """The index keys that the running flush has yet to write, in reverse order."""
         self._swept: int | None = None
-        """The last row of `changes` that the present sweep makes superfluous. None between two
-        sweeps."""
+        """The last row of `changes` that the running flush covers, or None between flushes."""
         self._deleted = 0
-        """The last row of `changes` that a sweep has deleted."""
+        """The last row of `changes` that a flush has deleted."""
         for number, data in view.scan(CHANGES, _FIRST_CHANGE):
             self._sequence = int.from_bytes(number, "big")
             for entry in CHANGED.decode(data):
@@ -202,7 +195,7 @@ class KeyIndex:
     # Called on the committer's thread.
 
     def name_changes(self, txn: Transaction, changed: list[IndexEntry]) -> None:
-        """Store which keys the running commit changes, at its end."""
+        """Append the running commit's index changes to the log."""
         self._sequence += 1
         txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGED.encode(changed))
 
@@ -210,15 +203,11 @@ class KeyIndex:
 
     @property
     def is_behind(self) -> bool:
-        """True if `flush` has something to write or to delete.
-
-        An entry may change while a sweep writes it. Then nothing is pending after the sweep, but
-        the row of `changes` that names the entry is still there.
-        """
+        """True if entries are unflushed, or if log rows of already flushed entries remain."""
         return bool(self.pending) or self._sequence > self._deleted
 
     def apply(self, moved: Iterable[Moved], view: Callable[[], View]) -> list[IndexChange]:
-        """Take over the changes of a committed job. Return them with all differences filled in."""
+        """Add a committed job's changes to `pending`. Return them with all deltas computed."""
         self._in_order = None
         changes = []
         for where, entry, delta in moved:
@@ -229,7 +218,7 @@ class KeyIndex:
         return changes
 
     def _present_fingerprint(self, where: bytes, view: View) -> int:
-        """Return the present fingerprint of an entry, or 0 if there is none."""
+        """Return a key's indexed fingerprint, or 0 if there is none."""
         entry = self.pending.get(where)
         return (stored_fingerprint(view, where) if entry is None else entry.fingerprint) or 0
 
@@ -241,10 +230,7 @@ class KeyIndex:
         leaves: Sequence[int],
         after: bytes = b"",
     ) -> Iterator[tuple[bytes, IndexEntry]]:
-        """Yield the entries of some leaves of a partition, in order, with their row keys.
-
-        `leaves` must ascend. Entries up to the row `after` are left out.
-        """
+        """Yield the index keys and entries of the ascending `leaves`, starting after `after`."""
         for first, last in _stretches(leaves):
             start, stop = shape.bounds(partition, first)[0], shape.bounds(partition, last)[1]
             start = max(start, after + b"\x00") if after else start
@@ -263,15 +249,13 @@ class KeyIndex:
                 yield where, entry
 
     def flush(self, committer: GroupCommitter, copies_of: Callable[[bytes], int]) -> Deferred[bool]:
-        """Write the next part of `pending` to `places`. The Deferred fires with True if more is
-        left to do.
+        """Write a batch of `pending` to `places`. Fires with True if more remains. Not reentrant.
 
-        A sweep writes all entries that were pending when it began, in order. Then it deletes the
-        rows of `changes` that named them. Do not call this again before the Deferred has fired.
+        A flush covers the entries pending at its start, and finally truncates the log.
         """
         if self._swept is None:
-            # The number comes from a job. When its Deferred fires, all changes up to that number
-            # have reached `pending`.
+            # Read the sequence number in a job, so that all changes up to it have reached
+            # `pending`.
             return committer.submit(frees_space(lambda txn: self._sequence), self._begin_sweep)
         some = [(where, self.pending[where]) for where in self._sweep[-FLUSH_ROWS:][::-1]]
         last = len(self._sweep) <= FLUSH_ROWS
@@ -299,8 +283,7 @@ class KeyIndex:
         return committer.submit(job, took)
 
     def _begin_sweep(self, sequence: int) -> bool:
-        """Start a sweep. Every change that the rows of `changes` up to `sequence` name is in
-        `pending` or already written."""
+        """Start a flush that covers the log up to `sequence`."""
         self._swept = sequence
         self._sweep = sorted(self.pending, reverse=True)
         return True
@@ -314,7 +297,7 @@ class KeyIndex:
 
 
 def _stretches(leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
-    """Yield the first and the last leaf of each run of neighbours. One scan covers a run."""
+    """Yield the first and last leaf of each consecutive run."""
     for _, run in groupby(enumerate(leaves), key=lambda numbered: numbered[1] - numbered[0]):
         neighbours = [leaf for _, leaf in run]
         yield neighbours[0], neighbours[-1]

@@ -25,39 +25,36 @@ from dynamo.kernel.storage.records.stored_trees import TreeId, TreeSums
 from dynamo.runtime.worker_threads import Run
 
 COUNT_ROWS = 500
-"""Rows that one step reads and adds, which takes a few milliseconds."""
+"""Index rows read per rebuild step, which takes a few milliseconds."""
 
 WAITING_MAX = 512
-"""Changes that may wait to be added to the trees, which then takes a quarter of a millisecond."""
+"""Changes buffered before they are applied to the trees."""
 
 Counted = tuple[list[tuple[bytes, IndexEntry]], bytes | None]
-"""The entries that one step has read, and the row where the next one starts, None at the end."""
+"""A page of index entries and the next cursor, which is None at the end."""
 
 
 class MerkleIndex:
-    """The Merkle trees of one node.
-
-    `copies_of` returns how many copies the bucket with this id wants.
-    """
+    """One node's Merkle trees. `copies_of` maps a bucket id to its replication factor."""
 
     def __init__(self, partitions: int, copies_of: Callable[[bytes], int]) -> None:
         self.shape = TreeShape.for_partitions(partitions)
         self.copies_of = copies_of
         self._none = self.shape.empty()
         self._trees: dict[tuple[int, int], array[int]] = {}
-        """The leaves of each tree, by number of copies and partition."""
+        """The leaves of each tree, by replication factor and partition."""
         self._roots: dict[tuple[int, int], bytes] = {}
-        """The root hashes of trees that have not changed since they were last asked for."""
+        """Cached root hashes."""
         self._counted_as: dict[bytes, int] = {}
-        """The number of copies that each bucket's keys were counted for, by bucket id."""
+        """The replication factor under which each bucket's keys were added."""
         self._waiting: list[IndexChange] = []
         self._begun = False
         self._build = 0
-        """Number of times that the trees had to be built anew."""
+        """Incremented by each reset, to invalidate reads in flight."""
         self._cursor: bytes | None = b""
-        """The row of `places` where counting goes on, or None if all keys are counted."""
+        """The rebuild's cursor in `places`, or None once the trees are complete."""
         self._pending: frozenset[bytes] = frozenset()
-        """The rows of `places` that were out of date when counting began, and are not counted."""
+        """Rows of `places` that the rebuild skips, because `begin` added newer entries."""
         self._rebuilt: TreeSums | None = None
         """The sums over `places` alone, from the start of a rebuild until they are stored."""
         self.is_stored = False
@@ -70,11 +67,11 @@ class MerkleIndex:
 
     @property
     def is_complete(self) -> bool:
-        """True if all keys are counted."""
+        """True if the trees cover all keys."""
         return self._cursor is None
 
     def is_counted(self, partition: int) -> bool:
-        """Return True if all keys of a partition are counted. Its trees mean nothing before."""
+        """Return True if a partition's trees are complete and may be compared."""
         if self._cursor is None:
             return True
         stop = self.shape.bounds(partition, self.shape.leaves - 1)[1]
@@ -86,12 +83,12 @@ class MerkleIndex:
         return self._trees.get((copies, partition), self._none)
 
     def trees(self) -> Set[tuple[int, int]]:
-        """Return number of copies and partition of each tree that has ever had a key."""
+        """Return the replication factor and partition of each tree. Some may be empty."""
         self._catch_up()
         return self._trees.keys()
 
     def root(self, copies: int, partition: int) -> bytes:
-        """Return the root hash of a tree, or b"" while the partition is not counted."""
+        """Return a tree's root hash, or b"" while the tree is incomplete."""
         if not self.is_counted(partition):
             return b""
         leaves = self.leaves(copies, partition)
@@ -101,20 +98,14 @@ class MerkleIndex:
         return root
 
     def apply(self, changes: Iterable[IndexChange]) -> None:
-        """Add the changes of a committed job to the trees.
-
-        The leaves lie far apart in memory. So the changes are collected, and added when there are
-        many or when a tree is read.
-        """
+        """Add a committed job's changes. They are buffered until a read, to reduce cache misses."""
         if self._begun:
             self._waiting.extend(changes)
             if len(self._waiting) >= WAITING_MAX:
                 self._catch_up()
 
     def check_copies(self, bucket_ids: Iterable[bytes]) -> bool:
-        """Return False if one of these buckets now wants another number of copies than its keys
-        were counted for. All trees are then built again. This is rare, because an operator has to
-        change the bucket."""
+        """Reset the trees and return False if a bucket's replication factor has changed."""
         for bucket_id in bucket_ids:
             was = self._counted_as.get(bucket_id)
             if was is not None and was != self.copies_of(bucket_id):
@@ -184,10 +175,7 @@ class MerkleIndex:
             self._rebuilt, self.is_stored = None, True
 
     def count(self, engine: Engine, run: Run) -> Deferred[bool]:
-        """Add the next rows of table `places`, which `run` reads in another thread.
-
-        The Deferred fires with True if all are counted. Do not call this again before it has fired.
-        """
+        """Run one rebuild step. Fires with True when the trees are complete. Not reentrant."""
         start, build, sums = self._cursor, self._build, self._rebuilt
         if start is None or sums is None:
             return succeed(start is None)

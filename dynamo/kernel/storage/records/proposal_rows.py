@@ -1,9 +1,7 @@
-"""The proposals that this node has accepted, in table `proposals`.
+"""The Paxos proposals of conditional writes that this node has accepted, in table `proposals`.
 
-A file has at most one (`dynamo.features.conditional_writes.rules.proposals`). It stays until its
-decision arrives, so the table is nearly empty. The row key is a hash of the bucket id and the
-file's key. The chunks of a proposal are counted like those of a record. That is why these rows are
-a format of the kernel: a node without conditional writes must not free them either.
+A file has at most one, until it is decided. Proposals reference chunks, so the kernel must know
+their format even without the feature.
 """
 
 from __future__ import annotations
@@ -45,7 +43,7 @@ def read_row(view: View, row: bytes) -> Proposal | None:
 
 
 def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, Proposal | None]]:
-    """Yield the rows behind `after` with their proposals, or with None if they are corrupt."""
+    """Yield the rows after `after` with their proposals, or with None if they are corrupt."""
     for row, data in view.scan(PROPOSALS, after + b"\0" if after else b""):
         try:
             yield row, PROPOSAL.decode(row, data)
@@ -56,7 +54,6 @@ def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, Proposal | Non
 def put_proposal(
     txn: Transaction, effects: CommitEffects, old: Proposal | None, new: Proposal
 ) -> None:
-    """Replace the proposal for a file, inside a job."""
     row = row_of(new.bucket_id, new.key)
     txn.put(PROPOSALS, row, PROPOSAL.encode(row, new))
     update_references(txn, effects, EMPTY if old is None else old.record, new.record)
@@ -65,7 +62,7 @@ def put_proposal(
 def close_proposal(
     txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, decided: int
 ) -> None:
-    """Delete the proposal for a file unless its ballot is above `decided`, inside a job."""
+    """Delete a file's proposal unless its ballot is above `decided`."""
     try:
         proposal = read_proposal(txn, bucket_id, key)
     except Corrupt:
@@ -76,7 +73,7 @@ def close_proposal(
 
 
 def delete_corrupt(txn: Transaction) -> None:
-    """Delete all corrupt rows, inside a job. Their chunks stay until references are counted."""
+    """Delete all corrupt proposals. Their chunks remain until a recount."""
     for row in [row for row, proposal in walk(txn) if proposal is None]:
         txn.delete(PROPOSALS, row)
         actor_epochs.note_lost_record(txn)

@@ -1,11 +1,6 @@
-"""Jobs that delete records for good: purged tombstones, records that other nodes own, and those of
-deleted buckets.
+"""Commit jobs that permanently delete tombstones, unowned records and deleted buckets' records.
 
-Tombstones are purged when all nodes have agreed that nobody needs them. Unowned records remain
-after a change of the ring, or after a bucket was set to fewer copies. Until they are deleted, the
-Merkle trees and the key index contain them like all others.
-
-All of these are jobs of the group commit, so they see every change submitted before them.
+As jobs of the group commit, they see every change submitted before them.
 """
 
 from __future__ import annotations
@@ -32,19 +27,17 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.control_messages import PurgeCandidate
 
 FORGOTTEN_BYTES = 1024 * 1024
-"""Bytes of records after which a job deletes no more of a bucket. Other writes wait for the job,
-and the record of a very large file has megabytes."""
+"""Bytes of a bucket's records deleted per job. One record of a huge file can have megabytes."""
 
 
 def can_purge(
     records: RecordStore, asked: Sequence[PurgeCandidate], wall_ms: int
 ) -> Deferred[list[bool]]:
-    """Check whether tombstones can be purged. The Deferred fires with True or False for each.
+    """Return for each tombstone whether this node agrees to purge it.
 
-    True means that this node has exactly this tombstone, or nothing about the key, no hint and no
-    proposal for it, and that it expects no more files of the bucket. A tombstone whose stamp is
-    ahead of this node's clock has to wait. Purging it would raise the minimum stamp of all later
-    writes here.
+    The node must have exactly this tombstone or nothing, no hint or proposal for the key, and must
+    expect no more files for the bucket. A future timestamp also prevents the purge, because it
+    would raise the timestamp floor of all later writes.
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> list[bool]:
@@ -61,10 +54,9 @@ def can_purge(
 def purge_tombstones(
     records: RecordStore, actor: str, asked: Sequence[PurgeCandidate]
 ) -> Deferred[int]:
-    """Delete the records that are still the given tombstones, and trim long contexts. The Deferred
-    fires with the number of these records. `actor` is this node's own.
+    """Delete unchanged tombstones and prune long contexts. Fires with the number purged.
 
-    A tombstone that `needs_settling` is only settled, and does not count.
+    A tombstone that `needs_settling` is only flagged as settled, and is not counted.
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
@@ -91,10 +83,10 @@ def purge_tombstones(
 
 
 def needs_settling(key: bytes, record: Record) -> bool:
-    """Return True if a tombstone must be settled on all owners before the first one deletes it.
+    """Return True if a tombstone must be flagged as settled on all owners before any deletes it.
 
-    A file that a conditional write creates may have the lowest place of all. It would lose to a
-    tombstone that is left on one owner. Companions of files are never created so.
+    Otherwise a conditional create, which may sort before all versions, would lose to a tombstone
+    left on one owner. Auxiliary keys are never created conditionally.
     """
     is_file = b"\0" not in key
     return is_file and record.is_tombstone() and not all(v.is_settled for v in record.versions)
@@ -106,7 +98,7 @@ def _is_clean(
     """Return True if this node has exactly this tombstone, or nothing, and no hint for the key."""
     bucket_id, key, expected = candidate
     if proposal_rows.has_proposal(txn, bucket_id, key):
-        return False  # Without the tombstone, it could be completed once more.
+        return False  # Without the tombstone, the proposal could be applied again.
     kept = record_rows.look(txn, RECORDS, bucket_id, key)
     record = kept.record
     if kept.is_corrupt:
@@ -128,11 +120,7 @@ Shown = tuple[bytes, bytes, int]
 
 
 def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> Deferred[int]:
-    """Delete those of the records that have not changed. The Deferred fires with their number.
-
-    If they contain dots of this node, it starts a new actor epoch
-    (`dynamo.kernel.storage.records.actor_epochs`).
-    """
+    """Delete handed-over records unless they have changed. Fires with the number deleted."""
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         dropped = 0
@@ -159,11 +147,10 @@ def forget_bucket(
     others: Sequence[str] = (),
     limit: int = 256,
 ) -> Deferred[int]:
-    """Delete up to `limit` keys of a deleted bucket. The Deferred fires with the number found.
+    """Delete up to `limit` keys of a purged bucket. Fires with the number deleted.
 
-    This needs no new actor epoch, although dots are forgotten. A deleted bucket's id is never
-    used again, so no later write can repeat them. Tombstones with a stamp above `since` are
-    held for the nodes `others`, and all of them for nodes with a hint (`_hold_tombstone`).
+    No new actor epoch is needed, because the bucket id is never reused. Tombstones are kept as
+    hints for existing hint targets, and for `others` if newer than `since`.
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
@@ -195,11 +182,10 @@ def _hold_tombstone(
     targets: Sequence[bytes],
     late: Sequence[str],
 ) -> None:
-    """Hold a tombstone of a deleted bucket until the nodes that need it have it.
+    """Keep a deleted bucket's tombstone for nodes that might move the file to a successor bucket.
 
-    They may still bring the file to a later bucket. These are the `targets` with a hint for the
-    key. If the file was deleted after its bucket, they are all other nodes, which are named in
-    `late`. Each of them may have kept a copy for an owner.
+    These are the `targets` with a hint for the key and, if the file was deleted after its bucket,
+    all other nodes (`late`).
     """
     for name in late:
         hints.put_hint(txn, effects, name, bucket_id, key)

@@ -1,6 +1,6 @@
-"""The changes that a client's write or a record from another node makes to the rows of a key.
+"""Commit jobs for client writes and replica merges, submitted by `RecordStore`.
 
-`RecordStore` submits these jobs. A record is stored only if all chunks it names are on this disk.
+A record is stored only if all chunks that it references are on this disk.
 """
 
 from __future__ import annotations
@@ -32,10 +32,9 @@ Merging = tuple[bytes, bytes, Record, bool]
 def load_for_write(
     txn: Transaction, effects: CommitEffects, table: str, bucket_id: bytes, key: bytes
 ) -> Record:
-    """Return the record on which a new version is based.
+    """Return the record that a write builds on. Raises `Corrupt` if it awaits repair.
 
-    Raises `Corrupt` if its row is corrupt and can still be repaired. An unrecoverable row is
-    replaced by what was merged into it since.
+    An unrecoverable row is replaced by whatever was merged into it since the corruption.
     """
     row = row_keys.row(bucket_id, key)
     try:
@@ -59,10 +58,9 @@ def write_version(
     write: bytes,
     author: str = "",
 ) -> Record:
-    """Return the record after a client's write. The new dot and stamp lie above all that this node
-    has given out.
+    """Apply a client's write to `known`, with a new dot and timestamp.
 
-    Raises `TooManyVersions` if the record is at its size limit and the write makes it larger.
+    Raises `TooManyVersions` if the record would grow beyond its size limit.
     """
     signature = actor_epochs.next_signature(txn, actor, known.context, context or {})
     new = known.put(
@@ -83,10 +81,9 @@ def write_version(
 
 
 def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, stamp: int) -> Record:
-    """Return a tombstone if `load_for_write` has replaced a lost record here, else `EMPTY`.
+    """Return a tombstone if `load_for_write` replaced an unrecoverable record, else `EMPTY`.
 
-    The tombstone has a dot of its own, because the other owners replace their corrupt rows only by
-    a record with a history.
+    It has its own dot, because other owners replace a corrupt row only by a non-empty context.
     """
     if txn.get(table, row) is None:
         return EMPTY
@@ -122,7 +119,7 @@ def merge(txn: Transaction, effects: CommitEffects, chunks: Chunks, merging: Mer
 def hold(
     txn: Transaction, effects: CommitEffects, chunks: Chunks, merging: Merging, target: str
 ) -> Record:
-    """Keep a record and a hint for the owner `target`. Return the record that it will get."""
+    """Store a fallback replica and a hint for `target`. Return the record to be handed off."""
     bucket_id, key, record, latest = merging
     mine = look(txn, RECORDS, bucket_id, key)
     if not mine.is_corrupt and mine.record.covers(record, latest=latest):
@@ -145,14 +142,11 @@ def hold(
     return new
 
 
-# A record of a deleted bucket, which takes no new versions.
+# Records of deleted buckets, which accept no new versions.
 
 
 def merge_late(txn: Transaction, effects: CommitEffects, merging: Merging) -> Record:
-    """Merge only a tombstone, and only into the records that are still here.
-
-    Otherwise this node could bring the deleted file to a later bucket.
-    """
+    """Merge a tombstone into a deleted bucket, so that the file is not moved to its successor."""
     bucket_id, key, record, latest = merging
     if record.is_tombstone():
         for table in (RECORDS, HELD):
@@ -164,9 +158,9 @@ def merge_late(txn: Transaction, effects: CommitEffects, merging: Merging) -> Re
 
 
 def hold_late(txn: Transaction, effects: CommitEffects, merging: Merging, target: str) -> Record:
-    """Keep only a hint, and only if this node owns a record of the key.
+    """Store only a hint for a key of a deleted bucket, if this node owns a record of it.
 
-    That record may belong to a later bucket, and the hint is the sign of that.
+    The hint indicates that the record may belong to the bucket's successor.
     """
     bucket_id, key, record, _ = merging
     note_chunks(effects, record.versions, EMPTY)

@@ -1,13 +1,10 @@
-"""The reads of a node's records: the half of `RecordStore` that changes nothing.
+"""The read-only half of `RecordStore`.
 
-- A read sees the last commit. It merges the owned record with the one held as fallback.
-- While the row of a key is corrupt, reads of the key fail
-  (`dynamo.kernel.storage.records.record_rows`).
-- `read` waits for the disk in the calling thread. Requests use `fetch`, which does so only if the
-  disk is fast or the record is in memory. Otherwise another thread loads the record first.
-  `_would_wait` alone decides that.
-- A *brief* read may leave out the lists of chunks, if one is long
-  (`dynamo.kernel.storage.row_summaries`). `chunks_of` returns a part of such a list.
+- A read sees the last commit, and merges the owned record with any fallback replica.
+- Reads of a corrupt row raise `Corrupt`.
+- `read` blocks on the disk. Requests use `fetch`, which first preloads in another thread if the
+  disk is slow and the record is not cached.
+- A `brief` read may omit long chunk lists. `chunks_of` returns a range of such a list.
 """
 
 from __future__ import annotations
@@ -45,7 +42,7 @@ _decode_owned = RECORD_ROWS[RECORDS].decode_brief
 
 @attrs.define(eq=False)
 class BegunRead:
-    """The read of a file. Its record is in memory, and its body on the way there."""
+    """A read whose record is loaded and whose body is being prefetched."""
 
     _engine: Engine
     _preloader: Preloader
@@ -54,7 +51,7 @@ class BegunRead:
     """The record without its bodies."""
 
     _body: int
-    """The number under which the engine reads the body."""
+    """The engine's handle for the prefetch."""
 
     _began: float
 
@@ -70,28 +67,23 @@ class BegunRead:
 
 
 class DamageWatcher(Protocol):
-    """Is told of the damage on this disk.
-
-    Implemented by `dynamo.kernel.repair.corruption_repair.CorruptionRepair`.
-    """
+    """Receives reports of corruption on this disk. Implemented by `CorruptionRepair`."""
 
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
-        """Note that a key's record is corrupt. Each read that fails calls this."""
+        """Report a corrupt record. Called on every failed read."""
 
     def chunk_intact(self, digest: bytes) -> None:
-        """Learn that a chunk has been written successfully."""
+        """Report that a chunk was written successfully."""
 
     def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
-        """Note that a chunk is corrupt or missing."""
+        """Report a corrupt or missing chunk."""
 
     def count_corruption(self, kind: str) -> None:
-        """Count one thing that was found corrupt for the first time, such as a "record"."""
+        """Count a newly detected corruption of a kind such as "record"."""
 
 
 @attrs.define
 class RecordReader:
-    """Reads the records of one node."""
-
     engine: Engine
 
     preloader: Preloader
@@ -102,7 +94,7 @@ class RecordReader:
     hints: HintStore = attrs.field(init=False)
 
     counter: FileCounter | None = attrs.field(default=None, init=False)
-    """Set by the feature whose files have several records, before the node starts."""
+    """Set by the versioning feature before the node starts."""
 
     damage_watchers: list[DamageWatcher] = attrs.field(factory=list, init=False)
 
@@ -110,16 +102,16 @@ class RecordReader:
         self.hints = HintStore(self.engine.view())
 
     def request_repair(self, bucket_id: bytes, key: bytes) -> None:
-        """Have the record of a key repaired, because it has turned out to be corrupt."""
+        """Report a corrupt record for repair."""
         for watcher in self.damage_watchers:
             watcher.record_corrupt(bucket_id, key)
 
     def request_chunk_repair(self, digest: bytes, error: StorageFault) -> None:
-        """Have a chunk fetched from other nodes, because it could not be read."""
+        """Report an unreadable chunk for repair."""
         for watcher in self.damage_watchers:
             watcher.chunk_corrupt(digest, error)
 
-    # Reads that keep the reactor's thread away from a slow disk.
+    # Reads that do not block the reactor on a slow disk.
 
     def fetch(
         self,
@@ -130,9 +122,9 @@ class RecordReader:
         replaces: bool = False,
         brief: bool = False,
     ) -> Record | Deferred[Record]:
-        """Return what `read` returns, or a Deferred of it if another thread has to load it first.
+        """Like `read`, but return a Deferred if the record must be preloaded.
 
-        For a write that `replaces` the record, return the record of `read_replaced`.
+        With `replaces`, read as `read_replaced` does.
         """
         if self._would_wait(bucket_id, key, whole):
             loaded = self.load([(bucket_id, key)], whole=whole)
@@ -142,27 +134,26 @@ class RecordReader:
         return self._read_for(bucket_id, key, whole, replaces, brief)
 
     def when_loaded(self, wanted: Sequence[RecordId], answer: Callable[[], T]) -> T | Deferred[T]:
-        """Call `answer`, which reads records without their content, as soon as that is quick."""
+        """Call `answer` once the metadata of the `wanted` records can be read without blocking."""
         if self._would_wait(*wanted[0], False):
             return self.load(wanted, whole=False).addCallback(lambda _: answer())
         return answer()
 
     async def wait_until_loaded(self, bucket_id: bytes, key: bytes) -> None:
-        """Return as soon as it is quick to read a record without its content."""
+        """Wait until a record's metadata can be read without blocking."""
         if self._would_wait(bucket_id, key, False):
             await self.load([(bucket_id, key)], whole=False)
 
     def read_if_loaded(self, bucket_id: bytes, key: bytes) -> Record:
-        """Return a record without its content if that is quick, else `EMPTY`. Raises `Corrupt`."""
+        """Return a record's metadata, or `EMPTY` if reading would block. Raises `Corrupt`."""
         if self._would_wait(bucket_id, key, False):
             return EMPTY
         return self.read(bucket_id, key, whole=False)
 
     def begin_read(self, bucket_id: bytes, key: bytes) -> BegunRead | None:
-        """Read the record of a file, and let a fast disk read its body while the node goes on.
+        """Read a record and prefetch its body, to overlap disk I/O with requests to replicas.
 
-        This pays if the node also has to ask others. Return None if the body is in memory anyway,
-        or if the disk is so slow that another thread has to wait for it. Then use `fetch`.
+        Return None if the body is cached or the disk is slow. Use `fetch` in that case.
         """
         preloader = self.preloader
         is_worth = preloader.looks_left > 0 and preloader.is_disk_read
@@ -181,17 +172,16 @@ class RecordReader:
         )
         now = preloader.seconds()
         if now - began > NOTED_S:
-            preloader.note_read(began)  # Pages of the index were missing.
+            preloader.note_read(began)  # Index pages were not cached.
         if not number:
             preloader.looks_left -= 1
             return None
         return BegunRead(self.engine, preloader, row, record, number, now)
 
     def _would_wait(self, bucket_id: bytes, key: bytes, whole: bool) -> bool:
-        """Return True if `read` would probably wait long for the disk.
+        """Return True if `read` would probably block on a slow disk.
 
-        The record itself shares a page with others and is often read, so it is nearly always in
-        memory. The body of a file has pages of its own.
+        Record rows share pages and are usually cached, whereas bodies have their own pages.
         """
         if not self.preloader.is_needed:
             return False
@@ -222,10 +212,7 @@ class RecordReader:
     def read(
         self, bucket_id: bytes, key: bytes, *, whole: bool = True, brief: bool = False
     ) -> Record:
-        """Return the record of a key, or `EMPTY` if nothing is known of it. Raises `Corrupt`.
-
-        Unless `whole`, the versions come without their content, which saves reads of the disk.
-        """
+        """Return a key's record, or `EMPTY`, with content only if `whole`. Raises `Corrupt`."""
         began, load = self.preloader.seconds(), _load_brief if brief or not whole else load_row
         try:
             view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
@@ -249,7 +236,7 @@ class RecordReader:
     def chunks_of(
         self, bucket_id: bytes, key: bytes, version_id: str, start: int, stop: int
     ) -> ChunkList:
-        """Return at least those chunks of a version that have its bytes from `start` up to `stop`.
+        """Return the chunks that cover bytes [start, stop) of a version, and possibly more.
 
         Raises `MissingChunks` if the version is not here, and `Corrupt`.
         """
@@ -265,10 +252,9 @@ class RecordReader:
     def read_replaced(
         self, bucket_id: bytes, key: bytes, *, whole: bool = True
     ) -> tuple[Record, bool]:
-        """Return the record that a write replaces, and True if it is lost.
+        """Return the record that a write replaces, and whether it is unrecoverably corrupt.
 
-        A record is lost if it is corrupt and no node can repair it. What was merged into it since
-        is returned then. Raises `Corrupt` if it may still be repaired.
+        In that case the record has only later merges. Raises `Corrupt` if repair is still possible.
         """
         try:
             return self.read(bucket_id, key, whole=whole), False
@@ -284,10 +270,7 @@ class RecordReader:
     def read_owned_and_held(
         self, bucket_id: bytes, key: bytes, *, whole: bool = True
     ) -> tuple[Record, Record, tuple[str, ...]]:
-        """Return a key's owned record, the record held as fallback, and the targets of hints.
-
-        Unless `whole`, the versions come without their content.
-        """
+        """Return a key's owned record, fallback replica and hint targets. `whole` adds content."""
         view, row = self.engine.view(), row_keys.row(bucket_id, key)
         owned, held = load_row(view, RECORDS, row, key), load_row(view, HELD, row, key)
         if whole:
@@ -305,12 +288,11 @@ class RecordReader:
         corrupt: set[bytes] | None = None,
         view: View | None = None,
     ) -> Iterator[tuple[bytes, Record]]:
-        """Yield the keys after `after` that begin with `prefix`, with their records, in byte order.
+        """Yield the keys under `prefix` after `after` in byte order, with brief records.
 
-        The records are brief. Owned ones and those held as fallback are merged. The iterator is
-        valid until control returns to the reactor. A corrupt record is reported for repair, and
-        raises `Corrupt`. With a set `corrupt`, its key is only added to that, and comes with an
-        empty record. Any thread may then call this. Short scans are quicker if they share a `view`.
+        The iterator is valid until control returns to the reactor. A corrupt record is reported and
+        raises `Corrupt`. If the set `corrupt` is given, the key is instead added to it and yielded
+        with `EMPTY`, and the scan is thread-safe. Short scans are faster with a shared `view`.
         """
         view = view or self.engine.view_in_place()
         start = max(after + b"\x00" if after else b"", prefix)
@@ -319,7 +301,7 @@ class RecordReader:
         if self.hints.has_any():
             rows = row_keys.in_step([row_keys.walk(view, t, bucket_id, start) for t in TABLES])
             decode = partial(self._join_rows, bucket_id)
-        else:  # This is the usual case, and listings go through many keys.
+        else:  # Fast path without fallback replicas.
             rows, decode = row_keys.walk(view, RECORDS, bucket_id, start), _decode_owned
         found: Any
         for key, found in rows:
@@ -336,16 +318,14 @@ class RecordReader:
             yield key, record
 
     def _join_rows(self, bucket_id: bytes, row: bytes, found: list[tuple[int, bytes]]) -> Record:
-        """Return the brief record in the rows of a key. Each comes with the number of its table."""
+        """Decode and merge a key's rows, given as (table index, data)."""
         records = [RECORD_ROWS[TABLES[number]].decode_brief(row, data) for number, data in found]
         return self._join(bucket_id, *records) if len(records) > 1 else records[0]
 
     def rows_to_send(self, wanted: Sequence[tuple[bytes, bytes]], bytes_max: int) -> list[bytes]:
-        """Return the rows of owned records with all their bodies, as `Pull` sends them.
+        """Return encoded records with their bodies for `Pull`, up to `bytes_max`. Thread-safe.
 
-        `wanted` has bucket ids and keys. The last ones are left out when the rows before them have
-        `bytes_max` bytes. A key without a record has the row b"". A corrupt row is returned as it
-        is, so that the other node notices. Any thread may call this.
+        A missing record yields b"". A corrupt row is sent unchanged, so that the receiver notices.
         """
         found: list[bytes] = []
         size = 0
@@ -383,7 +363,7 @@ class RecordReader:
         return bucket_sizes.read_sizes(self.engine.view())
 
     def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:
-        """Return `BucketSizesReply.sizes`, in which the bytes of a restored version count once."""
+        """Return each bucket's id, files and bytes. Restored versions' bytes count once."""
         repeated = self.counter.repeated_bytes(self.engine.view()) if self.counter else {}
         return tuple(
             (bucket_id, files, max(size - repeated.get(bucket_id, 0), 0))
@@ -391,19 +371,16 @@ class RecordReader:
         )
 
     def list_hidden(self) -> tuple[tuple[bytes, int, bool], ...]:
-        """Return `BucketSizesReply.hidden`."""
+        """Return each bucket's count of noncurrent versions and delete markers."""
         return self.counter.hidden_records(self.engine.view()) if self.counter else ()
 
-    # Loads in another thread. Background work, which reads what is seldom used, always does this.
+    # Preloading in another thread. Background tasks always preload, because they read cold data.
 
     def load(
         self, wanted: Iterable[RecordId], *, whole: bool = True, bytes_max: int = 0
     ) -> Deferred[None]:
-        """Read the records of some keys in another thread, so that they are in memory afterwards.
-
-        `wanted` has bucket ids and keys. If `bytes_max` is given, the last keys are left out when
-        the files before them have so many bytes.
-        """
+        """Preload records into the page cache, stopping after files of `bytes_max` bytes if
+        given."""
 
         def read() -> None:
             size = 0
@@ -417,11 +394,7 @@ class RecordReader:
         return self.preloader.load(read)
 
     def load_range(self, bucket_id: bytes, after: bytes, limit: int) -> Deferred[None]:
-        """Read the next keys after `after` in another thread, so that they are in memory for
-        `scan`.
-
-        `scan` looks at one more key than its caller uses, so that one is read too.
-        """
+        """Preload the next `limit` records for `scan`, and one more for its lookahead."""
 
         def read() -> None:
             view = self.engine.view()
@@ -450,7 +423,7 @@ class RecordReader:
 
 
 def _load_brief(view: View, table: str, row: bytes, key: bytes) -> Record:
-    """Return what `load_row` does, but perhaps without the lists of chunks."""
+    """Like `load_row`, but long chunk lists may be omitted."""
     data = view.get(table, row)
     if data is None:
         return EMPTY

@@ -1,22 +1,15 @@
-"""The row of a record: the one place that reads, writes and deletes it.
+"""Reads, writes and deletes record rows, together with their bodies, references and indexes.
 
-If the node owns a key, its record is in table `records`. A record that it keeps as fallback for an
-owner that was down is in table `held`. Whoever changes a row here also changes all that depends on
-it: bodies, references to chunks, and for an owned record the indexes and sizes.
+Owned records are in table `records`, and fallback replicas in `held`. A row that fails its checksum
+or does not decode is replaced by a `CorruptedRow`. From then on:
 
-If a row fails its checksum or does not decode, a `CorruptedRow` replaces it. From then on:
+- Reads raise `Corrupt` instead of "not found", so this node does not count towards a read quorum.
+- Incoming records are merged into the row and acknowledged.
+- The node starts a new actor epoch, having lost dots, and coordinates no writes of the key.
+- The lost record's chunks stay referenced until the recount at the next start.
 
-- Reading the key fails with `Corrupt`, never with "not found". This node therefore does not count
-  towards the quorum of a read.
-- Records that arrive from other nodes are merged into the row and acknowledged.
-- The node no longer knows which of its own dots the lost record contained. It starts a new actor
-  epoch in the same commit (`dynamo.kernel.storage.records.actor_epochs`), and coordinates no write
-  of the key.
-- The chunks of the lost record stay counted, because nobody knows which they were. The next start
-  counts all references again.
-
-`dynamo.kernel.repair.corruption_repair` fetches the record from other nodes. If none of them
-can tell what the row held, the row is unrecoverable, and the next write replaces it.
+`dynamo.kernel.repair.corruption_repair` restores the record from other nodes. If none has it, the
+row is flagged as unrecoverable, and the next write replaces it.
 """
 
 from __future__ import annotations
@@ -59,16 +52,16 @@ class StoredRecord(msgspec.Struct, frozen=True, gc=False):
     """The content of a row, and whether the row is corrupt."""
 
     record: Record
-    """The stored record. If the row is corrupt, only what was merged since that was noticed."""
+    """The stored record. For a corrupt row, only what was merged since the corruption was found."""
 
     corrupt_bytes: bytes | None = None
-    """The corrupt bytes, or None if the row is sound."""
+    """The corrupt bytes, or None if the row is intact."""
 
     is_unmarked: bool = False
     """True if the row is corrupt and no `CorruptedRow` has replaced it yet."""
 
     is_unrecoverable: bool = False
-    """True if the row is corrupt and no other node can tell what it held."""
+    """True if the row is corrupt and no other node has the record."""
 
     @property
     def is_corrupt(self) -> bool:
@@ -79,7 +72,7 @@ NOTHING = StoredRecord(EMPTY)
 """The content of a key without a row."""
 
 
-# Reading. The records come as stored, without long bodies (`dynamo.kernel.storage.records.bodies`).
+# Reads. Records are returned as stored, without the bodies in table `bodies`.
 
 
 def load_row(view: View, table: str, row: bytes, key: bytes) -> Record:
@@ -106,7 +99,7 @@ def look(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
 
 
 def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
-    """Decode a row with these bytes. A corrupt row raises no error."""
+    """Decode a record row, flagging corruption instead of raising."""
     try:
         if data[:1] == BROKEN_FORMAT:
             broken = CORRUPTED_ROWS[table].decode(row, data)
@@ -133,7 +126,7 @@ def look_whole(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRe
 def check_bodies(
     view: View, table: str, bucket_id: bytes, key: bytes, kept: StoredRecord
 ) -> StoredRecord:
-    """Return the content of a sound row, or that of a corrupt one if a body is corrupt."""
+    """Verify a record's bodies. Return `kept`, or a corrupt `StoredRecord` if one is damaged."""
     row = row_keys.row(bucket_id, key)
     try:
         bodies.join(view, table, row, kept.record)
@@ -143,14 +136,13 @@ def check_bodies(
 
 
 def require(kept: StoredRecord, key: bytes) -> Record:
-    """Return the record of a sound row. Raises `Corrupt` for any other."""
+    """Return the stored record, or raise `Corrupt`."""
     if kept.is_corrupt:
         raise corrupt_record(key)
     return kept.record
 
 
 def corrupt_record(key: bytes) -> Corrupt:
-    """Return the error for a read of a key whose row is corrupt."""
     return Corrupt(f"The record of {key!r} is corrupt on this node and waits for its repair.")
 
 
@@ -166,7 +158,7 @@ def put_record(
     old: Record,
     new: Record,
 ) -> None:
-    """Replace the record in a sound row."""
+    """Replace the record in an intact row and update the indexes."""
     _write(txn, effects, table, bucket_id, key, old, new)
     if table == RECORDS:
         _index(txn, effects, bucket_id, key, old, new)
@@ -175,9 +167,9 @@ def put_record(
 def mark_coded(
     txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, ids: Container[str]
 ) -> tuple[Record, Record]:
-    """Note that fragments keep some versions of an owned record, and free their chunks.
+    """Flag versions as erasure-coded and release their chunks. Return the old and new record.
 
-    Return the record before and after. Its file is the same, so no index or hook learns of this.
+    The file is logically unchanged, so indexes and hooks are not updated.
     """
     kept = look(txn, RECORDS, bucket_id, key)
     old, replace = kept.record, msgspec.structs.replace
@@ -214,7 +206,7 @@ def restore_row(
     kept: StoredRecord,
     new: Record,
 ) -> None:
-    """Replace a corrupt row by a sound record."""
+    """Replace a corrupt row by an intact record."""
     note_damage(txn, effects, table, bucket_id, key, kept)
     _write(txn, effects, table, bucket_id, key, kept.record, new)
     if table == RECORDS:
@@ -248,7 +240,7 @@ def note_damage(
     key: bytes,
     kept: StoredRecord,
 ) -> None:
-    """Start a new actor epoch and ask for a repair, if a row is corrupt and nobody knew it yet."""
+    """Start a new actor epoch and request repair if a row is newly found to be corrupt."""
     if kept.is_unmarked:
         actor_epochs.note_lost_record(txn)
         effects.broken.append((table, bucket_id, key))

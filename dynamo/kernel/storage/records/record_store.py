@@ -1,7 +1,7 @@
-"""The one door to the records on this node's disk: for each key, its versions and their context.
+"""The entry point for all writes of records on this node. Reads are in `record_reader`.
 
-The reads are in `dynamo.kernel.storage.records.record_reader`. Writes are jobs of the group commit.
-Their Deferreds fire when the data is on disk, and the node's memory agrees with it.
+Writes are jobs of the group commit. Their Deferreds fire once the data is durable and the in-memory
+state is updated.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ from dynamo.kernel.storage.row_codec import Hint
 from dynamo.log import make_logger
 
 CROWDED_MAX = 1000
-"""Records with many versions that are counted, at most."""
+"""Maximum number of tracked records with many siblings."""
 
 _IS_DELETED = attrgetter("deleted")
 
@@ -73,57 +73,54 @@ log = make_logger()
 
 @attrs.define
 class RecordStore(RecordReader):
-    """The records of one node, and all that is kept in step with them."""
+    """One node's records, with their indexes, hints and chunk references."""
 
     committer: GroupCommitter
     chunks: Chunks
 
     observe: Callable[[int], None]
-    """Called with the stamp of each version from another node, for the hybrid clock."""
+    """Advances the hybrid logical clock to the timestamp of an incoming version."""
 
     merkle_index: MerkleIndex
-    """The Merkle trees over the owned keys. Each commit updates them."""
 
     key_index: KeyIndex = attrs.field(init=False)
-    """An index of the owned keys by their position in the hash space."""
 
     hooks: list[CommitHook] = attrs.field(factory=list, init=False)
-    """Features add theirs before the node starts."""
+    """Commit hooks, which features register before the node starts."""
 
     seen: WatermarkStore = attrs.field(factory=WatermarkStore)
     """The highest commit number seen of each other member."""
 
     watches: KeyWatches = attrs.field(factory=KeyWatches)
-    """Keys with a tombstone that is about to be purged. It stays if the key is touched first."""
+    """Keys in a purge round. Any write to such a key cancels its purge."""
 
     in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
-    """The work in progress that carries records."""
+    """In-flight operations that carry records, which purges and ring changes wait for."""
 
     uses: ChunkUses = attrs.field(factory=ChunkUses)
     """Chunks that uploads and downloads still need, although no record may refer to them."""
 
     kept_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
-    """Called when chunks may have been kept for one of the `uses`."""
+    """Called when pins may have kept unreferenced chunks on disk."""
 
     crowded: dict[RecordId, int] = attrs.field(factory=dict)
-    """The bucket id and key of owned records with many versions, and how many they have. Records
-    that did not change since the start are not included."""
+    """The sibling count of each owned record with many siblings that has changed since startup."""
 
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
     removing: list[Sequence[bytes]] = attrs.field(factory=list, init=False)
-    """The groups of chunks that may be leaving the disk at this very moment."""
+    """The batches of chunks that are being deleted right now."""
 
     recently_removed: deque[bytes] = attrs.field(factory=lambda: deque(maxlen=4096), init=False)
     """The last chunks in `removing`. Those still referenced or pinned were not deleted."""
 
     _spent_epoch: int = attrs.field(default=0, init=False)
-    """An actor epoch in which this node may have sent a dot that its disk has not taken, or 0."""
+    """An actor epoch in which a dot may have been sent but not stored locally, or 0."""
 
     _summary: CommitSummary = attrs.field(init=False)
 
     _discarding: DeferredLock = attrs.field(factory=DeferredLock, init=False)
-    """Lets only one file at a time delete some of its chunks between two commits."""
+    """Allows only one batch of chunk deletions between two commits."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
@@ -161,16 +158,14 @@ class RecordStore(RecordReader):
         missed_by: Sequence[str] = (),
         on_made: Callable[[Transaction, Record, str], None] | None = None,
     ) -> Deferred[Record]:
-        """Give a client's write its dot and store it. The Deferred fires with the new record.
+        """Assign a dot to a client's write and store it. Fires with the new record.
 
-        `draft` is None for a delete, and `write` is then the id of a delete that the client may
-        repeat, and `author` its author. A write without `context` replaces everything stored here,
-        and also the open dots in `claims`. If this node is not an `owner` of the key, it stores the
-        record as fallback. The owners in `missed_by` get hints. `on_made` gets the record and
-        the name of the actor epoch inside the commit, and may raise to undo the write.
+        For a delete, `draft` is None, and `write` and `author` are its idempotency key and author.
+        Without `context`, the write supersedes all local versions and the dots in `claims`. Unless
+        `owner`, it is stored as a fallback replica. The owners in `missed_by` get hints. `on_made`
+        is called inside the commit with the record and actor, and may raise to undo the write.
 
-        The Deferred fails with `Corrupt` if the stored record is corrupt, because the write could
-        not replace it correctly. If no node can repair that record, the write goes ahead.
+        Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """
         self.watches.key_touched(bucket_id, key)
         came, row = () if draft is None else (draft,), row_keys.row(bucket_id, key)
@@ -213,10 +208,7 @@ class RecordStore(RecordReader):
         latest: bool = False,
         is_pulled: bool = False,
     ) -> Deferred[Record]:
-        """Merge a record from elsewhere into the owned one. The Deferred fires with the result.
-
-        `is_pulled` is described at `CommitEffects`.
-        """
+        """Merge another replica's record into the owned one. Fires with the result."""
         self.note_arrival(bucket_id, key, record)
         job = partial(self._merge, (bucket_id, key, record, latest), is_pulled=is_pulled)
         return self.submit_versions(
@@ -248,7 +240,7 @@ class RecordStore(RecordReader):
         return merged.addErrback(self._merge_deletes, many) if is_pulled else merged
 
     def _merge_deletes(self, failure: Failure, many: Sequence[Merging]) -> Deferred[Any]:
-        """Store the tombstones of a batch that a full disk has refused, because they free space."""
+        """After a full disk has rejected a batch, store its tombstones, which free space."""
         failure.trap(StorageFull)
         self.free(self.uses.note_full())
         deletes = [one for one in many if one[2].is_tombstone()]
@@ -258,7 +250,7 @@ class RecordStore(RecordReader):
     async def _merge_each(
         self, many: Sequence[Merging], is_pulled: bool
     ) -> list[Record | DynamoError]:
-        """Merge each record in a job of its own, because some have to be counted before."""
+        """Merge each record in its own job, as records with very many chunks require."""
         merged = [self.merge(*one[:3], latest=one[3], is_pulled=is_pulled) for one in many]
         ended: list[tuple[bool, Any]] = await DeferredList(merged, consumeErrors=True)
         for is_merged, result in ended:
@@ -292,8 +284,7 @@ class RecordStore(RecordReader):
         )
 
     def drop_hints(self, target: str, actor: str, delivered: Sequence[Hint]) -> Deferred[None]:
-        """Delete hints that `target` has acknowledged, unless the key has changed since they were
-        sent. `actor` is this node's own."""
+        """Delete hints that `target` has acknowledged, unless their keys have changed since."""
         return self.submit(
             lambda txn, effects: hints.delete_hints(txn, effects, target, actor, delivered),
             frees_space=True,
@@ -308,7 +299,7 @@ class RecordStore(RecordReader):
         return record_jobs.merge(txn, effects, self.chunks, merging)
 
     def note_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
-        """Report a record from another node to the watches of its key and the hybrid clock."""
+        """Cancel any purge of the key, and advance the hybrid clock past an incoming record."""
         self.watches.key_touched(bucket_id, key)
         for version in record.versions:
             self.observe(version.stamp)
@@ -321,8 +312,8 @@ class RecordStore(RecordReader):
     # Chunks.
 
     def discard(self, digests: Sequence[bytes]) -> Deferred[None]:
-        """Delete those chunks that no committed record refers to. A chunk that an upload or
-        download still needs is deleted when that has ended."""
+        """Delete the given chunks if unreferenced. Pinned ones are deleted when they are
+        released."""
         return Deferred.fromCoroutine(self._discard(digests))
 
     async def _discard(self, digests: Sequence[bytes]) -> None:
@@ -330,7 +321,7 @@ class RecordStore(RecordReader):
             if self.committer.is_closing:
                 return  # After the next start, `ChunkSweep` deletes the others.
             job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some)
-            # In a commit of its own, it sees no references of a job that is undone later.
+            # Use a separate commit, so that no uncommitted reference counts are visible.
             commit = partial(self.engine.commit, [frees_space(job)])
             outcomes = await self._discarding.run(self.remove_chunks, some, commit)
             self.free(self.uses.keep(sole_outcome(outcomes)))
@@ -338,7 +329,7 @@ class RecordStore(RecordReader):
                 watcher()
 
     async def remove_chunks(self, digests: Sequence[bytes], remove: Callable[[], T]) -> T:
-        """Run a call between two commits that may take these chunks off the disk."""
+        """Run `remove` between two commits, listing the chunks in `removing` meanwhile."""
         self.removing.append(digests)
         self.recently_removed.extend(digests)
         try:
@@ -347,7 +338,7 @@ class RecordStore(RecordReader):
             self.removing.remove(digests)
 
     def free(self, digests: Sequence[bytes]) -> None:
-        """Delete chunks that may be unused now, without waiting for it. A failure is logged."""
+        """Run `discard` in the background and log any failure."""
         if digests:
             freed = self.discard(digests)
             freed.addErrback(
@@ -358,13 +349,13 @@ class RecordStore(RecordReader):
             )
 
     def unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
-        """Find the chunks that no record refers to. Another thread looks for them."""
+        """Return the given chunks that have no references, checked in another thread."""
 
         def look() -> list[bytes]:
             view = self.engine.view()
             return [digest for digest in digests if not chunk_references.references(view, digest)]
 
-        # In a small store, most folders with chunks are empty.
+        # Skip the thread for empty chunk directories, which are common in small stores.
         return self.preloader.call(look) if digests else succeed([])
 
     def is_referenced(self, digest: bytes) -> Deferred[bool]:
@@ -387,18 +378,17 @@ class RecordStore(RecordReader):
     # Commits.
 
     def resume(self) -> None:
-        """Start a new actor epoch if the last process may have sent dots that are not on this disk.
-        Call this when the node starts."""
+        """At startup, begin a new actor epoch if the last process may have sent unstored dots."""
         if self.engine.view().get("meta", actor_epochs.RESERVING) is not None:
-            self.spend_epoch()  # The commit may fail, and the node still serves.
+            self.spend_epoch()  # The node serves even if the following commit fails.
             self.engine.commit([frees_space(actor_epochs.resume_actor_epoch)])
 
     def spend_epoch(self) -> None:
-        """Give no more dots in the actor epoch that is on the disk."""
+        """Stop issuing dots in the current actor epoch."""
         self._spent_epoch = actor_epochs.epoch_number(self.engine.view())
 
     def leave_spent_epoch(self, txn: Transaction) -> None:
-        """Start a new actor epoch if the present one is spent. Call this before a dot is given."""
+        """Start a new actor epoch if `spend_epoch` ended this one. Call before issuing a dot."""
         if self._spent_epoch and self._spent_epoch == actor_epochs.epoch_number(txn):
             actor_epochs.next_actor_epoch(txn)
 
@@ -411,10 +401,9 @@ class RecordStore(RecordReader):
         *,
         latest: bool = False,
     ) -> Deferred[T]:
-        """Commit a job that stores the versions that `came` for a key in `tables`.
+        """Commit a job that stores the incoming versions `came` in `tables`.
 
-        If they have very many chunks, `ReferenceJobs.store` counts these first. If all of them are
-        deletes, they are also stored on a full disk.
+        Very long chunk lists are counted first. Deletes are stored even on a full disk.
         """
         if has_many_chunks(came):
             return self.reference_jobs.store(record_id, came, tables, work, latest)
@@ -423,11 +412,9 @@ class RecordStore(RecordReader):
     def submit(
         self, work: Callable[[Transaction, CommitEffects], T], *, frees_space: bool, writes: int = 1
     ) -> Deferred[T]:
-        """Commit a job. Apply its side effects (index, hints, unused chunks) before the Deferred
-        fires.
+        """Commit a job, and apply its side effects before the Deferred fires.
 
-        A job that `frees_space` may run on a full disk. `writes` is the number of client writes
-        that the job stands for.
+        A job that `frees_space` may run on a full disk. `writes` is its number of client writes.
         """
 
         def job(txn: Transaction) -> tuple[T, CommitEffects]:

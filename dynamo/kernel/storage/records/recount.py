@@ -1,14 +1,10 @@
-"""Counts chunk references and sizes again after a corrupt record, while the node serves.
+"""Recounts chunk references and bucket sizes online, for example after a corrupt record.
 
-Nobody knows which chunks a corrupt record named. So their references stay counted, and without a
-recount the chunks would never be freed. `Recount` reads all records of a snapshot, and finds by how
-much the stored numbers were wrong there. A commit changes a record and these numbers together, so
-the error stays the same while others write. In the end it is subtracted.
+`Recount` computes the error of the stored counts in a snapshot. Commits change records and counts
+together, so the error stays constant and can be subtracted afterwards.
 
-A disk has millions of chunks, so their counts do not fit in memory. The first pass only adds up the
-digests in each of 65,536 ranges, once from the records and once from the stored counts. Digests are
-hashes, so equal sums mean equal counts. Further passes count the chunks of the ranges that differ,
-a bounded number at a time.
+Millions of counts do not fit in memory. The first pass therefore compares only sums of digests in
+65,536 ranges. Further passes count the chunks of differing ranges, a bounded number at a time.
 """
 
 from __future__ import annotations
@@ -34,7 +30,7 @@ ROWS = 1000
 """Rows that one step reads. This takes some milliseconds."""
 
 CHUNKS_PER_ROW = 10
-"""So many references in a row cost about as much as another row."""
+"""This many chunk references cost about as much as reading one row."""
 
 COUNTED_MAX = 100_000
 """Chunks that one pass counts individually. Each takes about 130 bytes."""
@@ -128,7 +124,7 @@ class Recount:
             self.surplus = {}
 
     def _references(self, *, counts_sizes: bool) -> Iterator[Collection[bytes]]:
-        """Yield the chunks of each record, fragment, pending list and proposal."""
+        """Yield the chunks referenced by each record, fragment, pending list and proposal."""
         snapshot = self._snapshot
         for table, codec in RECORD_ROWS.items():
             for row, data in snapshot.scan(table, b""):
@@ -165,7 +161,7 @@ class Recount:
             txn.delete("meta", actor_epochs.DOUBTFUL)
 
     def _by_bucket(self) -> dict[bytes, BucketSize]:
-        """Return the sizes by bucket id. `_found` has those of ranges with long keys apart."""
+        """Return the sizes by bucket id, including the separate row ranges of long keys."""
         found: dict[bytes, BucketSize] = {}
         for base, size in self._found.items():
             bucket_id, head = self._ranges.origin(base)

@@ -1,14 +1,10 @@
-"""Counts the references of files with very many chunks in small jobs.
+"""Counts the chunk references of huge files in small jobs, so that other writes can interleave.
 
-Other writes have their turn between two of these jobs.
-`dynamo.kernel.storage.records.chunk_references` says why no reference is lost or left over.
+See `chunk_references` for crash safety. Such a record is stored some time after it arrives, so:
 
-A record with many chunks is therefore stored some time after it has arrived. What has to be true
-until then:
-
-- The work counts as in progress for `WorkInFlight`, and its key as touched when it ends. Otherwise
-  the tombstone of the file could be purged meanwhile, and an old version would come back.
-- If a node sends the same record again, the second one waits for the first and finds it stored.
+- It counts as in flight, and cancels any purge of its key when it is stored. Otherwise it could
+  resurrect a file whose tombstone was purged meanwhile.
+- A duplicate of the record waits for the first one.
 """
 
 from __future__ import annotations
@@ -58,14 +54,14 @@ class ReferenceJobs:
     buckets: BucketTable
 
     _left: list[int] = attrs.field(init=False)
-    """The pending lists that an earlier process has left."""
+    """Pending lists left over from before the restart."""
 
     _storing: dict[RecordId, DeferredLock] = attrs.field(factory=dict)
     """The keys for which a record with many chunks is being stored."""
 
     _raising: DeferredLock = attrs.field(factory=DeferredLock)
     _lowering: DeferredLock = attrs.field(factory=DeferredLock)
-    """With these two, a commit has at most one job of each kind, however many files there are."""
+    """These two locks allow one increment job and one decrement job per commit."""
 
     def __attrs_post_init__(self) -> None:
         self._left = chunk_references.list_numbers(self.engine.view())
@@ -78,13 +74,11 @@ class ReferenceJobs:
         work: Work[T],
         latest: bool = False,
     ) -> Deferred[T]:
-        """Count the chunks of new versions, and then commit the job that stores them.
+        """Count the chunks of new versions, then commit `work`. Fails with `MissingChunks`.
 
-        Nothing is counted for a version if a record of the key in `tables` names the same chunks
-        already, or has seen the version replaced. The Deferred fails with `MissingChunks` if a
-        chunk is not on this disk.
+        Versions that `tables` already have, or have superseded, are not counted.
         """
-        # If the caller gives up, only `done` is cancelled, and the work goes on.
+        # Cancelling `done` does not interrupt the work.
         done: Deferred[T] = Deferred()
         read = partial(self._read, record_id, came, tables, latest)
         Deferred.fromCoroutine(self._store(record_id, read, work)).chainDeferred(done)
@@ -113,7 +107,7 @@ class ReferenceJobs:
     def _read(
         self, record_id: RecordId, came: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
-        """Return the chunks to count, as lists and in groups. Any thread may call this."""
+        """Return the chunks to count, by version and by job. Thread-safe."""
         if record_id[0] in self.buckets.gone:
             return [], []
         view = self.engine.view()
@@ -132,7 +126,7 @@ class ReferenceJobs:
     async def _store_counted(
         self, record_id: RecordId, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
     ) -> T:
-        """Count the chunks for a pending list, and commit the job that takes its place."""
+        """Count chunks into a pending list, then commit the job that takes over its references."""
         number = await self.submit(
             lambda txn, _: chunk_references.add_list(txn, lists, is_counted=False),
             frees_space=False,
@@ -148,7 +142,7 @@ class ReferenceJobs:
             self.watches.key_touched(*record_id)
             return await self.submit(job, frees_space=False)
         except MissingChunks:
-            is_short = True  # The sender brings the missing chunks next, so the others must stay.
+            is_short = True  # Keep the other chunks while the sender supplies the missing ones.
             raise
         finally:
             # The list is still there if the job has failed, or did not store these versions.
@@ -174,18 +168,15 @@ class ReferenceJobs:
             raise MissingChunks(tuple(missing))
 
     def release(self, numbers: Iterable[int], *, keeps_chunks: bool = False) -> None:
-        """Delete pending lists, without waiting for it.
-
-        The chunks that no record names are deleted too, unless this `keeps_chunks`.
-        """
+        """Release pending lists in the background, freeing their chunks unless `keeps_chunks`."""
         if self.committer.is_closing:
-            return  # After the next start, `ChunkSweep` does it.
+            return  # `ChunkSweep` releases them after the next start.
         for number in numbers:
             if chunk_references.has_list(self.engine.view(), number):
                 self._lower_queued(number, keeps_chunks).addErrback(_not_lowered)
 
     async def release_left(self) -> bool:
-        """Release a list that an earlier process has left. Return False if there is none."""
+        """Release one pending list from before the restart. Return False if there is none."""
         if not self._left:
             return False
         await self._lower_queued(self._left[-1])
@@ -196,7 +187,7 @@ class ReferenceJobs:
         return self._lowering.run(self._lower, number, keeps_chunks)
 
     async def _lower(self, number: int, keeps_chunks: bool) -> None:
-        """Lower the numbers of a pending list's chunks, group by group, and delete the list."""
+        """Decrement a pending list's reference counts group by group, then delete the list."""
 
         def read() -> list[list[bytes]]:
             return chunk_references.counted_groups(self.engine.view(), number)
@@ -228,15 +219,15 @@ class ReferenceJobs:
 
 
 def _is_new(came: Version, kept: Record, latest: bool) -> bool:
-    """Return False if a record would not take a version, because it has seen a later one."""
+    """Return False if the stored record `kept` supersedes the incoming version."""
     if not came.actor:
-        return True  # This is a draft.
+        return True  # A new write, which has no dot yet.
     merged = kept.merge(Record({came.actor: came.counter}, (came,)), latest=latest)
     return came.chunks in merged.chunk_lists()
 
 
 def _not_lowered(failure: Failure) -> None:
-    if not failure.check(NotReady):  # If this node is stopping, its next start goes on.
+    if not failure.check(NotReady):  # During a shutdown, the next start takes over.
         log.error(
             "The chunks of a large file could not be released. The next start tries again: {why}",
             why=failure.value,

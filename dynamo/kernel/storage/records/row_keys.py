@@ -1,16 +1,11 @@
-"""Row keys for object keys that are too long for the store.
+"""Maps object keys of up to 1,024 bytes to LMDB keys of at most 511, preserving their order.
 
-The store takes row keys of 511 bytes, but an object's key may have 1024. The rows of a bucket begin
-with its id, the `base`.
+- A key of up to `SEGMENT` bytes is stored at `base + key`, where `base` is the bucket id.
+- For a longer key, a hash of the first segment is the base of a nested range with the remainder.
+- A marker row at `base + segment + NUL` points to that range.
 
-- A key of up to `SEGMENT` bytes has the row key `base + key`.
-- In a longer key a short digest replaces the first segment. This digest is the base of a range of
-  its own, where the rest of the key is stored in the same way.
-- A marker row at `base + segment + NUL` says that such a range exists.
-
-Object keys contain no NUL. A marker therefore sorts directly behind the key that equals its segment
-and before all other keys. A walk that enters each range at its marker visits all keys in byte
-order.
+Object keys contain no NUL, so a marker sorts directly after the key that equals its segment. A scan
+that descends at each marker therefore visits all keys in byte order.
 """
 
 from __future__ import annotations
@@ -69,19 +64,19 @@ def walk(view: View, table: str, base: bytes, start: bytes = b"") -> Iterator[tu
 
 
 class Ranges:
-    """The ranges of long keys that were met while all rows of a table were read."""
+    """Maps the nested ranges of long keys back to their buckets during a full table scan."""
 
     def __init__(self) -> None:
         self._heads: dict[bytes, tuple[bytes, bytes]] = {}
-        """The base and the segment in front of each range."""
+        """The parent base and key segment of each nested range."""
 
     def add(self, marker: bytes) -> None:
-        """Remember the range that a marker row stands for."""
+        """Register the nested range that a marker row points to."""
         base, head = marker[:BASE_BYTES], marker[BASE_BYTES : -len(MARK)]
         self._heads[_range_of(base, head)] = base, head
 
     def origin(self, base: bytes) -> tuple[bytes, bytes]:
-        """Return the bucket id of a range, and the beginning of all keys in it."""
+        """Return a range's bucket id and the common prefix of its keys."""
         before = b""
         while base in self._heads:
             base, head = self._heads[base]
@@ -92,7 +87,7 @@ class Ranges:
 def in_step(
     walks: list[Iterator[tuple[bytes, bytes]]],
 ) -> Iterator[tuple[bytes, list[tuple[int, bytes]]]]:
-    """Merge several walks. Yield each key once, with index and value of each walk that has it."""
+    """Merge sorted scans. Yield each key once, with (scan index, value) for each occurrence."""
     heads = [next(walk, None) for walk in walks]
     while any(head is not None for head in heads):
         key = min(head[0] for head in heads if head is not None)
@@ -109,7 +104,7 @@ def _range_of(base: bytes, head: bytes) -> bytes:
 
 
 def bases_in(view: View, table: str) -> Iterator[bytes]:
-    """Yield the bases under which a table has rows, in order."""
+    """Yield the distinct 8-byte row key prefixes of a table, in order."""
     start: bytes | None = b""
     while start is not None and (found := next(view.keys(table, start), None)) is not None:
         yield found[:BASE_BYTES]

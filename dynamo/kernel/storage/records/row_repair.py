@@ -1,9 +1,4 @@
-"""Jobs that repair corrupt rows.
-
-`dynamo.kernel.storage.records.record_rows` says how a corrupt row is kept. Reads and the scrub find
-such rows. `dynamo.kernel.repair.corruption_repair` asks the other nodes for the records, and then
-calls the jobs here.
-"""
+"""Commit jobs with which the scrub and `CorruptionRepair` repair corrupt rows."""
 
 from __future__ import annotations
 
@@ -48,12 +43,10 @@ def scrub_position(view: View) -> ScrubPosition:
 
 @attrs.define(eq=False)
 class RowRepair:
-    """The repair of corrupt rows in one node's record store."""
-
     records: RecordStore
 
     def set_aside(self, bucket_id: bytes, key: bytes) -> Deferred[bool]:
-        """Mark the corrupt rows of a key. The Deferred fires with True if the key needs repair."""
+        """Flag a key's corrupt rows as such. Fires with True if the key needs repair."""
 
         def job(txn: Transaction, effects: CommitEffects) -> bool:
             found = [
@@ -75,11 +68,9 @@ class RowRepair:
         latest: bool = False,
         lost: Set[bytes] = frozenset(),
     ) -> Deferred[None]:
-        """Repair the corrupt rows of a key with `record`, which the caller has merged from enough
-        other nodes.
+        """Replace a key's corrupt rows with `record`, merged from a quorum of other nodes.
 
-        The Deferred fails with `MissingChunks` if a chunk of the record is not on this disk,
-        unless it is `lost` on all members. Nothing has changed then.
+        Fails with `MissingChunks`, changing nothing, if a chunk is neither here nor in `lost`.
         """
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
@@ -117,7 +108,7 @@ class RowRepair:
         return self.records.submit(job, frees_space=True)
 
     def restore_references(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
-        """Restore lost reference counts of the chunks that a key's record names."""
+        """Restore missing reference counts for the chunks of a key."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
@@ -128,7 +119,7 @@ class RowRepair:
         return self.records.submit(job, frees_space=True)
 
     def add_outline(self, table: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
-        """Store a record again, because an earlier release has written it without an outline."""
+        """Rewrite a long record row from an earlier release to add its summary."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             kept, row = record_rows.look(txn, table, bucket_id, key), row_keys.row(bucket_id, key)
@@ -139,7 +130,7 @@ class RowRepair:
         return self.records.submit(job, frees_space=False)
 
     def renew_hints(self, found: Sequence[tuple[bytes, bytes]]) -> Deferred[None]:
-        """Replace corrupt hints. `found` has the row of each, and the key that it is about."""
+        """Restore corrupt hints, given as (row, recovered key)."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for row, key in found:
@@ -148,7 +139,7 @@ class RowRepair:
         return self.records.submit(job, frees_space=True)
 
     def delete_hints(self, lost: Sequence[bytes]) -> Deferred[None]:
-        """Delete the corrupt hints in the rows `lost`. This node has no records for them."""
+        """Delete corrupt hints whose keys could not be recovered."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for row in lost:
@@ -157,7 +148,7 @@ class RowRepair:
         return self.records.submit(job, frees_space=True)
 
     def delete_unnamed(self, body_rows: Sequence[bytes]) -> Deferred[None]:
-        """Delete the bodies with the row keys `body_rows`, unless a record names them."""
+        """Delete the given body rows unless a record references them."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for body_row in body_rows:

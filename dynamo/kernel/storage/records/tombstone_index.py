@@ -1,9 +1,7 @@
-"""An index of the owned records that can be purged: tombstones, and records with long contexts.
+"""An index of purgeable owned records: tombstones, and records with long causal contexts.
 
-With it the tombstone collector need not read all records. Table `graves` has a row for each of
-them, written in the same commit as the record. The row key is the one of the key index
-(`dynamo.kernel.storage.records.key_index.index_row`). The value is a format byte, the bucket id and
-the key. `meta` has the number of rows.
+Table `graves` is committed with the records and uses the row keys of `key_index`. Each value is a
+format byte, the bucket id and the key. The row count is stored in `meta`.
 """
 
 from __future__ import annotations
@@ -22,8 +20,7 @@ COUNT = b"graves"
 
 
 def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new: Record) -> None:
-    """Update the index for a changed record, inside a job. `old` is None if the old row was
-    corrupt. `new` is `EMPTY` if the record was deleted."""
+    """Update the tombstone index. `new` is `EMPTY` if deleted, and `old` None if corrupt."""
     now = new.is_purgeable()
     if old is not None and old.is_purgeable() == now:
         return

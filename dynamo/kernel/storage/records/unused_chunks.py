@@ -1,9 +1,5 @@
-"""Deletes chunks that no record refers to any more.
-
-A disk may need some milliseconds to delete the file of a chunk, and a large object has thousands.
-Nothing can be committed meanwhile. So only a few chunks are deleted at a time, and waiting writes
-have their turn after them.
-"""
+"""Deletes unreferenced chunks in small batches, since each unlink can delay commits by
+milliseconds."""
 
 from __future__ import annotations
 
@@ -27,10 +23,7 @@ def in_groups(digests: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
 def delete_unused(
     chunks: Chunks, uses: ChunkUses, digests: Sequence[bytes], txn: Transaction
 ) -> list[bytes]:
-    """Delete those chunks that no record refers to, inside a job.
-
-    Return those that have to stay for now, because an upload or a download needs them.
-    """
+    """Delete the unreferenced chunks among `digests`, except pinned ones, which are returned."""
     unused = [digest for digest in digests if not chunk_references.references(txn, digest)]
     used = {digest: None for digest in unused if uses.is_used(digest)}
     for digest in unused:
