@@ -1,0 +1,60 @@
+"""Measures how startup cost, memory and scrub time depend on the amount of data on one node.
+
+A start follows `kill -9`, and ends when the Merkle trees are ready for repair. The scrub is hurried
+and reads from the page cache, so its rates are limits of the CPU, not of the disk.
+"""
+
+from __future__ import annotations
+
+import json
+
+from bench.harness.clusters import scratch_folder
+from bench.harness.direct_fill import fill_all
+from bench.harness.nodes import MIB, Process, metric, start_nodes, wait_until
+from bench.harness.report import format_table, make_parser, publish
+from bench.refill import upload
+
+SMALL_BYTES, LARGE_BYTES = 100, 64 * MIB
+COLUMNS = ("data", "start, CPU s", "heap, MiB", "metadata, MiB", "scrub, s", "scrub, CPU s")
+
+
+def has_trees(node: Process) -> bool:
+    tasks = json.loads(node.require("GET", "/v1/background"))["tasks"]
+    return any(t["name"] == "census" and t["done"] and t["state"] == "idle" for t in tasks)
+
+
+def measure(small: int, large: int) -> list[str]:
+    """Return the figures for a node with so many small and large files."""
+    with scratch_folder() as folder:
+        (node,) = start_nodes(folder, 1, processes=1)
+        try:
+            upload(node, large or 1, LARGE_BYTES if large else SMALL_BYTES)
+            wait_until("the trees are stored", lambda: has_trees(node), 60)
+            node.kill()
+            fill_all([folder / node.name / "store"], "logs/2026", 1, small, SMALL_BYTES)
+            node.restart()
+            wait_until("repair can run", lambda: has_trees(node), 3600)
+            start_s, heap = node.cpu(), node.memory()["RssAnon"]
+            node.require("POST", "/v1/background/scrub/hurry")
+            scrub_s = wait_until(
+                "the scrub has ended", lambda: metric([node], "dynamo_scrub_passes_total") > 0, 3600
+            )
+            store = metric([node], "dynamo_store_bytes")
+            figures = start_s, heap / MIB, store / MIB, scrub_s, node.cpu() - start_s
+            return [f"{each:.1f}" for each in figures]
+        finally:
+            node.stop()
+
+
+def main() -> None:
+    parser = make_parser(__doc__)
+    parser.add_argument("--small", type=int, nargs="*", default=[30_000, 300_000], help="files")
+    parser.add_argument("--large", type=int, nargs="*", default=[16], help="files of 64 MiB")
+    options = parser.parse_args()
+    rows = [(f"{count:,} files of {SMALL_BYTES} B", *measure(count, 0)) for count in options.small]
+    rows += [(f"{count:,} files of 64 MiB", *measure(0, count)) for count in options.large]
+    publish(format_table(COLUMNS, rows), options.page, "growth")
+
+
+if __name__ == "__main__":
+    main()
