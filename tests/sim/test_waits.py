@@ -69,7 +69,7 @@ def test_a_dead_member_can_be_removed_while_another_recovers_its_disk() -> None:
     world.run_for(20)
     assert refilling(world, "n4"), f"{GONE} may hold what no other member does"
     state = world.node("n4").background.disk_recovery.puller.state
-    assert "it is gone for good, remove it with `dynamo ring remove" in state.waits_for
+    assert "it is permanently lost, remove it with `dynamo ring remove" in state.waits_for
     remove(world)
     until_ended(world)
     check(world, expected)

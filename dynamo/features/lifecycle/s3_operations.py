@@ -88,7 +88,7 @@ async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
     size = call.header(_TRANSITION_SIZE_HEADER.decode().lower()) or _TRANSITION_SIZES[0]
     if size not in _TRANSITION_SIZES:
         raise invalid_argument(
-            f"The smallest size of a transition must be {' or '.join(_TRANSITION_SIZES)}."
+            f"The minimum object size for transitions must be {' or '.join(_TRANSITION_SIZES)}."
         )
     documents = {LIFECYCLE: encode_rules(rules), _TRANSITION_SIZE: size}
     await change_configuration(store, call, documents)

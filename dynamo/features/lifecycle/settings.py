@@ -56,8 +56,8 @@ class KeptVersions(msgspec.Struct):
     kept: int | None
 
 
-_OLD = f'a rule like {{"days": 30}}, with days from 1 on and perhaps "kept" from 1 to {KEPT_MAX}'
-_EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with days from 1 on'
+_OLD = f'a rule like {{"days": 30}}, with at least 1 day and optionally "kept" from 1 to {KEPT_MAX}'
+_EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with at least 1 day'
 
 NewOldVersions = Annotated[_OldVersions, Meta(description=_OLD)]
 NewExpiry = Annotated[list[_Expiry], Meta(description=_EXPIRY)]

@@ -33,7 +33,7 @@ NEWS_S = 10.0
 """Seconds between progress lines if the output is not a terminal."""
 
 _ADVICE = {
-    "lost": "Lost files: run `dynamo disk salvage` on a disk that was given up, restore them with "
+    "lost": "Lost files: run `dynamo disk salvage` on a removed disk, restore them with "
     "`dynamo backup restore`, upload them again, or delete them.",
     "unavailable": "Unavailable files may be intact. Start the nodes that are down, fix the read "
     "errors, and scrub again.",

@@ -278,7 +278,7 @@ class Cleanup(Task):
             try:
                 await all_results(asked)
             except (StorageFault, PeerRefused) as error:
-                log.debug("A record stays, because its chunks are in doubt: {why}", why=error)
+                log.debug("Keeping a record whose replicas are unverified: {why}", why=error)
                 return False
         return True
 
@@ -337,9 +337,7 @@ class Cleanup(Task):
             elif not result.check(DynamoError):
                 log.failure("A record could not be copied to its owners", failure=result)
             else:
-                log.debug(
-                    "A record without a place in the ring stays for now: {why}", why=result.value
-                )
+                log.debug("An unowned record could not be handed over yet: {why}", why=result.value)
         return shown
 
     async def _hand_over(self, entry: IndexEntry, behind: Sequence[str]) -> Shown | None:
@@ -402,6 +400,4 @@ class Cleanup(Task):
             self.waits_for = why
             if why:
                 # Debug level, because the reason changes with each member that comes up.
-                log.debug(
-                    "Records that this node no longer owns stay on its disk for now: {why}", why=why
-                )
+                log.debug("The cleanup of unowned records is waiting: {why}", why=why)

@@ -21,19 +21,17 @@ from dynamo.kernel.replica.read_dependencies import is_given_up, is_there
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
-BEGINNING = (
-    "This node recovers data that it lost or missed. It compares {left} partitions with others"
-)
+BEGINNING = "Recovering lost or missed data: comparing {left} partitions with other replicas"
 
 PATIENCE_S = 5.0
 """Seconds for which recovery must be blocked before the reason is logged."""
 
 REMOVED = "{names}, which is down and being removed (this ends when it is out of the ring)"
 AWAY = (
-    "{names}, which is down and may have the only copy (start it again or, if it is gone for good, "
-    "remove it with `dynamo ring remove NAME`)"
+    "{names}, which is down and may have the only replica (restart it or, if it is permanently "
+    "lost, remove it with `dynamo ring remove NAME`)"
 )
-HERE = "{names}, which is asked again soon"
+HERE = "{names}, which will be retried shortly"
 """Message fragments that explain why a source's data is still missing."""
 
 log = make_logger()
@@ -157,7 +155,7 @@ class DiskRecovery(Task):
         self.puller.restart_log()
         log.info(
             "This node has recovered all its data: {done} partitions. It copied {keys} keys and "
-            "{size} bytes for that.",
+            "{size} bytes.",
             done=progress.partitions_done,
             keys=state.keys,
             size=progress.bytes,

@@ -12,8 +12,8 @@ from dynamo.kernel.replica.transfer import Pace, deliver_record, send_surviving_
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
 
 BLOCKED_ADVICE = (
-    "Fix that, and the copying resumes by itself. If a disk can never read the file again, "
-    "restore it from a backup, store it again or delete it. To give up a broken disk or node, "
+    "The transfer resumes once that is fixed. If the file is permanently unreadable, "
+    "restore it from a backup, store it again or delete it. To abandon a failed disk or node, "
     "take it offline and then remove it."
 )
 

@@ -91,9 +91,9 @@ class HintTransfer:
     def why(self, coming: Ring) -> str:
         """Return why the hint transfer is incomplete, or ""."""
         if self._failed:
-            return f"The records of hints could not be sent to their future owners: {self._failed}"
+            return f"Hinted writes could not be sent to their future owners: {self._failed}"
         lacking = ", ".join(hosts_of(self._lacking(coming)))
-        return f"The records of hints must still be sent to {lacking}." if lacking else ""
+        return f"Hinted writes must still be sent to {lacking}." if lacking else ""
 
     def _rewind(self) -> None:
         self._aim, self._target, self._row = frozenset(), "", b""
@@ -133,7 +133,7 @@ class HintTransfer:
             except Corrupt as error:
                 # If another owner has the record, it is repaired and a later pass sends it.
                 log.error(
-                    "A hint cannot be sent on because its record is corrupt: {why}", why=error
+                    "A hint cannot be forwarded because its record is corrupt: {why}", why=error
                 )
                 continue
             latest = bucket.properties.conflicts == "latest"

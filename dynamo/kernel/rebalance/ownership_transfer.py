@@ -39,9 +39,9 @@ PATIENCE_S = 5.0
 
 NEVER = float("inf")
 
-BEGINNING = "The ring is changing. This node copies {left} partitions from other members"
+BEGINNING = "The ring is changing. Copying {left} partitions from other members"
 
-OWNERS_COPYING = "The new owners must copy and verify the data of the member that leaves."
+OWNERS_COPYING = "The new owners must copy and verify the data of the leaving member."
 
 log = make_logger()
 
@@ -287,32 +287,31 @@ class OwnershipTransfer(Task):
         """Return what an idle transfer is waiting for, or "" if it is complete."""
         state, waiting = self.puller.state, self._needs.waiting
         if self._expected is None:
-            return "This node must count its keys first, which ends by itself."
+            return "This node is building its Merkle trees. No action is needed."
         if not state.is_done:
             if waiting:
                 names = sorted({name for missed in waiting.values() for name in missed})
                 return (
                     f"{len(waiting)} partitions wait for {_listed(names)}, because too few of "
-                    "their owners are up. Start them again, or remove those that are gone for good."
+                    "their owners are up. Start them, or remove those that are permanently lost."
                 )
             unready = self.puller.members_not_ready()
             if unready:
                 return (
-                    f"{_listed(unready)} must first count its keys or recover its lost data, or "
-                    "get the files of a bucket that has more copies now. Its partitions are copied "
-                    "then."
+                    f"{_listed(unready)} must first build its Merkle trees, recover lost data, or "
+                    "re-replicate a bucket. The transfer then continues."
                 )
             if not self.puller.state.has_room:
                 return NO_ROOM
             if blocked := self.puller.why_blocked():
                 return blocked
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
-            return f"Not all data of {_listed(peers)} is copied yet. This node asks again soon."
+            return f"Not all data of {_listed(peers)} is copied yet. Retrying shortly."
         leavers = self.read_dependencies.missing_from_leavers()
         if leavers:
             return (
-                f"This node must first copy what {_listed(leavers)} has, before it leaves. If it "
-                "is down, start it again, or remove it if it is gone for good."
+                f"This node must first copy the data of {_listed(leavers)}, which is leaving. "
+                "If that node is down, start it, or remove it if it is permanently lost."
             )
         if not coming.has_member(self.puller.context.view.name):
             for why in filter(None, (each.why_staying() for each in self.kept_data)):
@@ -328,7 +327,7 @@ class OwnershipTransfer(Task):
         level = log.info if self.puller.is_worth_a_line() else log.debug
         level(
             "This node is ready for the new ring. It copied {done} partitions ({size} bytes), and "
-            "sent the records of {passed} hints to their future owners",
+            "sent {passed} hinted writes to their future owners",
             done=progress.partitions_done,
             size=progress.bytes,
             passed=self.hint_transfer.passed,
@@ -342,7 +341,7 @@ class OwnershipTransfer(Task):
             self._why, self._told_at = why, now + PATIENCE_S
         if why and now >= self._told_at:
             self._told_at = NEVER
-            log.info("The ring does not change yet: {why}", why=why)
+            log.info("The ring change is waiting: {why}", why=why)
 
 
 def _listed(members: Iterable[str]) -> str:

@@ -199,7 +199,7 @@ class HintedHandoff(Task):
         if self.records.hints.counts.get(target, 0):
             self._delivering[target] = (since, count)
         elif gone:
-            log.info("All hints for {target}, which left the ring, are settled", target=target)
+            log.info("All hints for {target}, which left the ring, were forwarded", target=target)
         elif target in self._returned or count >= TOLD_MIN:
             self._returned.discard(target)
             self.tell(hints_delivered(target, self.view.name, count, self.clock.seconds() - since))
@@ -320,7 +320,7 @@ class HintedHandoff(Task):
             else:
                 away.append(owner)
         if away:
-            raise NotReady(f"{', '.join(away)} must be up, because the key will be theirs.")
+            raise NotReady(f"{', '.join(away)} must be up, as a future owner of the key.")
 
     def _can_deliver_to(self, target: str) -> bool:
         """Return True if the target is up, or was removed so that its hints go to other owners."""

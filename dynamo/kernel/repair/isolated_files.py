@@ -81,7 +81,7 @@ class IsolatedFiles:
                 raise  # A node that is down may have the chunks.
             log.error(
                 "{key} was stored in bucket {name} after the bucket had been deleted. It cannot be "
-                "brought to the new bucket of that name, and is lost: {why}",
+                "moved to the new bucket of that name, and is lost: {why}",
                 key=repr(new_key[:80]),
                 name=repr(present.name),
                 why=error,

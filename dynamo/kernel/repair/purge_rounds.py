@@ -129,7 +129,7 @@ class PurgeRounds:
             while not reply.ended:
                 polls += 1
                 if polls > POLLS_MAX:
-                    raise NotReady(f"{name} has requests in progress that do not end.")
+                    raise NotReady(f"{name} did not finish its in-flight requests in time.")
                 await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
                 reply = await self._ask_to_drain(name, ring, moment)
         return fence

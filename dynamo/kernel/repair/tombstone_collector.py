@@ -257,7 +257,7 @@ class TombstoneCollector(Task):
         """Run one purge round. Return the number of tombstones deleted locally."""
         purged = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
         if purged is None:
-            self._failure = "an owner has another version, or hints for it are still on their way"
+            self._failure = "replicas still differ, or hints are pending"
         if purged is None or not purged.agreed:
             return 0
         gone = len(purged.answers[-1])

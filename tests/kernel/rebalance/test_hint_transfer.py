@@ -116,7 +116,7 @@ def test_records_of_hints_that_could_not_be_sent_are_sent_again() -> None:
     cluster.nodes["n4"].engine.bytes_max = 0
     assert transfer(cluster, "n1") == []
     why = cluster.nodes["n1"].transfer.why_waiting()
-    assert why.startswith("The records of hints could not be sent to their future owners: ")
+    assert why.startswith("Hinted writes could not be sent to their future owners: ")
     cluster.nodes["n4"].engine.bytes_max = None
     assert transfer(cluster, "n1") == []
     cluster.pass_time(RETRY_S)

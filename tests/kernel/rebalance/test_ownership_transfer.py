@@ -249,7 +249,7 @@ def test_a_source_that_failed_is_asked_again_after_a_pause() -> None:
     cluster.change("n1", "n2", "n3", "n4")
     assert transfer(cluster) == ["n1", "n2", "n3"]
     why = cluster.nodes["n4"].transfer.why_waiting()
-    assert why == "Not all data of n2 is copied yet. This node asks again soon."
+    assert why == "Not all data of n2 is copied yet. Retrying shortly."
     cluster.link("n4", "n2").down = False
     assert transfer(cluster) == ["n1", "n2", "n3"], "not at once"
     cluster.pass_time(RETRY_S)
@@ -325,7 +325,7 @@ def test_a_member_that_still_recovers_its_data_is_no_source() -> None:
     lacking = cluster.nodes["n4"].transfer.puller.state.incomplete_pairs()
     assert {pair[1] for pairs in lacking for pair in pairs} == {"n2"}
     why = cluster.nodes["n4"].transfer.why_waiting()
-    assert why.startswith("n2 must first count its keys or recover its lost data")
+    assert why.startswith("n2 must first build its Merkle trees, recover lost data")
     while cluster.run(lost.disk_recovery.step()):
         pass
     assert lost.node_state.has_all_data
@@ -377,7 +377,7 @@ def test_a_disk_recovery_and_the_removal_of_a_dead_member_do_not_block_each_othe
     cluster.told("n4", "n2", "dead")
     fill_up(cluster, node)
     assert not node.node_state.has_all_data
-    assert "n2, which is down and may have the only copy" in node.disk_recovery.why_waiting()
+    assert "n2, which is down and may have the only replica" in node.disk_recovery.why_waiting()
     cluster.change("n1", "n3", "n4", "n5", removed="n2")
     up = ["n1", "n3", "n4", "n5"]
     fill_up(cluster, node)
@@ -440,7 +440,7 @@ def test_a_node_that_gains_nothing_reports_this_at_once() -> None:
     assert node.view.layouts.said == [2]
     assert cluster.sent == []
     assert not cluster.run(cluster.nodes["n4"].transfer.step())
-    assert cluster.nodes["n4"].transfer.why_waiting().startswith("This node must count its keys")
+    assert cluster.nodes["n4"].transfer.why_waiting().startswith("This node is building its")
     assert cluster.nodes["n4"].view.layouts.said == []
 
 

@@ -196,8 +196,8 @@ class ReferenceJobs:
             groups = await self.preloader.call(read)
         except Corrupt as error:
             log.error(
-                "The chunks of a deleted file are not known any more, because the disk has damaged "
-                "their list. The next start finds those that no file needs: {why}",
+                "The chunk list of a deleted file is corrupt. Its chunks will be freed after the "
+                "next start: {why}",
                 why=error,
             )
             await self.submit(
