@@ -60,7 +60,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.repair.partition_sync:PartitionSync._mend",
+                "dynamo.kernel.repair.partition_sync:PartitionSync._repair_key",
                 "    if not mine.has_same_versions(theirs):\n        await records.load(",
                 "    if False:\n        await records.load(",
             ),
@@ -72,7 +72,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.repair.anti_entropy:AntiEntropy._asks",
+                "dynamo.kernel.repair.anti_entropy:AntiEntropy._initiates",
                 "return (partition % 2 == 0) == (self.context.view.name < peer)",
                 "return partition % 2 == 0 and self.context.view.name < peer",
             ),
@@ -84,7 +84,7 @@ MUTANTS = (
         ("I6", "I9"),
         (
             Edit(
-                "dynamo.kernel.repair.scrub:Scrubber._go_on",
+                "dynamo.kernel.repair.scrub:Scrubber._continue_pass",
                 "    now = self.clock.seconds()\n    if",
                 "    return False\n    now = self.clock.seconds()\n    if",
             ),
@@ -96,7 +96,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.kernel.repair.corruption_repair:CorruptionRepair._mend_held",
+                "dynamo.kernel.repair.corruption_repair:CorruptionRepair._restore_from_owners",
                 "tally = ReadTally(min(len(asked), len(asked) - needed + 2))",
                 "tally = ReadTally(1)",
             ),

@@ -34,7 +34,7 @@ FORGOTTEN = Edit(
 SPEAKING = (
     Edit(
         "dynamo.kernel.repair.hinted_handoff:HintedHandoff.step",
-        "if self._is_gone(self.view.name):",
+        "if self._is_removed(self.view.name):",
         "if False:",
     ),
     Edit(
@@ -53,7 +53,7 @@ MUTANTS = (
         ("I16", "I1"),
         (
             Edit(
-                "dynamo.kernel.rebalance.cleanup:Cleanup._show",
+                "dynamo.kernel.rebalance.cleanup:Cleanup._sync_owners",
                 "if behind:",
                 "if False:",
             ),

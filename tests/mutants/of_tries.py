@@ -132,7 +132,7 @@ MUTANTS = (
         "I13",
         lambda: chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(None),
         Edit(
-            "dynamo.kernel.rebalance.cleanup:Cleanup._stretch",
+            "dynamo.kernel.rebalance.cleanup:Cleanup._clean_batch",
             " if await self._confirm(each[:2], chunks, owners)",
             "",
         ),

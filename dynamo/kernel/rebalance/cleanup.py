@@ -129,14 +129,14 @@ class Cleanup(Task):
         work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
         with self.context.records.in_flight.work():
             try:
-                more = await self._stretch(work)
+                more = await self._clean_batch(work)
             except (PeerFault, NotReady, CleanupStopped) as error:
-                self._hold(str(error))
+                self._back_off(str(error))
                 return False
         if not more:
             self._work.popleft()
         if not self._work and self._left:
-            self._hold(f"{self._left} records could not be copied to all of their owners.")
+            self._back_off(f"{self._left} records could not be copied to all of their owners.")
         owed = max((self.dropped - before) / KEYS_PER_S, self._sent / BYTES_PER_S)
         owed = max(owed, self._verified / VERIFIED_PER_S)
         owed -= self.clock.seconds() - began
@@ -158,7 +158,7 @@ class Cleanup(Task):
             self._layout, self._commits, self._not_before = layout, -1, 0.0
             self._work.clear()
             self._owned.clear()
-            self._note("")
+            self._set_wait_reason("")
         is_allowed = layout.stage != "going" and layout.knows(view.name)
         return is_allowed and self.context.records.merkle_index.is_complete
 
@@ -191,10 +191,10 @@ class Cleanup(Task):
                     self._work.append(UnownedPartition(copies, partition, filled))
         self._left = 0
         if not self._work:
-            self._note("")
+            self._set_wait_reason("")
         return bool(self._work)
 
-    async def _stretch(self, work: UnownedPartition) -> bool:
+    async def _clean_batch(self, work: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""
         leaves = work.leaves[: self._leaves]
         mine, horizon = self.context.trees.listing(work.copies, work.partition, leaves, work.after)
@@ -203,17 +203,17 @@ class Cleanup(Task):
             raise CleanupStopped("The ring has changed.")
         if mine:
             self._require(owners)
-            self._learn(len(mine), len(leaves))
+            self._adapt_batch_size(len(mine), len(leaves))
             chunks = await self._first_chunks(list(mine.values())[:KEYS_AT_ONCE])
             if len(mine) > len(chunks):
                 mine = dict(list(mine.items())[: len(chunks)])
                 horizon = next(reversed(mine))
-            told, end = await self._ask(work, owners, leaves)
+            listings, end = await self._ask(work, owners, leaves)
             # An owner may have listed fewer keys than this node. Go only as far as all lists do.
             if end and (not horizon or end < horizon):
                 horizon = end
                 mine = {row: entry for row, entry in mine.items() if row <= end}
-            shown = await self._show(mine, owners, told)
+            shown = await self._sync_owners(mine, owners, listings)
             shown = await self._read_back(shown, owners[0])
             shown = [each for each in shown if await self._confirm(each[:2], chunks, owners)]
             dropped = await self._drop(shown)
@@ -282,7 +282,7 @@ class Cleanup(Task):
                 return False
         return True
 
-    def _learn(self, keys: int, leaves: int) -> None:
+    def _adapt_batch_size(self, keys: int, leaves: int) -> None:
         """Adapt the number of leaves per step to the observed key density."""
         if keys > KEYS_AT_ONCE:
             self._leaves = max(1, self._leaves // 2)
@@ -291,9 +291,9 @@ class Cleanup(Task):
 
     def _require(self, owners: Sequence[str]) -> None:
         """Raise `NotReady` unless every owner is up."""
-        away = [owner for owner in owners if not self.context.view.is_healthy(owner)]
-        if away:
-            raise NotReady(f"{', '.join(away)} must be up, to take over records stored here.")
+        down = [owner for owner in owners if not self.context.view.is_healthy(owner)]
+        if down:
+            raise NotReady(f"{', '.join(down)} must be up, to take over records stored here.")
 
     async def _ask(
         self, work: UnownedPartition, owners: Sequence[str], leaves: Sequence[int]
@@ -301,22 +301,27 @@ class Cleanup(Task):
         """Return each owner's fingerprints for these leaves, by index key, and the last index key
         that all listings cover (b"" if they are complete)."""
         op = TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
-        told, ends = [], []
+        listings, ends = [], []
         replies = await all_results(self.context.ask(o, op) for o in owners)
         for owner, reply in zip(owners, replies, strict=True):
             if reply.last:
                 if reply.last <= work.after:
                     raise PeerBroke(owner, "sent the same keys twice")
                 ends.append(reply.last)
-            told.append({index_row(bucket_id, key): value for bucket_id, key, value in reply.keys})
-        return told, min(ends, default=b"")
+            listings.append(
+                {index_row(bucket_id, key): value for bucket_id, key, value in reply.keys}
+            )
+        return listings, min(ends, default=b"")
 
-    async def _show(
-        self, mine: dict[bytes, IndexEntry], owners: Sequence[str], told: Sequence[dict[bytes, int]]
+    async def _sync_owners(
+        self,
+        mine: dict[bytes, IndexEntry],
+        owners: Sequence[str],
+        listings: Sequence[dict[bytes, int]],
     ) -> list[Shown]:
         """Send records to owners that lack them, and return the keys that all owners now have.
 
-        `told` has each owner's fingerprints.
+        `listings` has each owner's fingerprints.
         """
         shown: list[Shown] = []
         calls = []
@@ -324,7 +329,7 @@ class Cleanup(Task):
             fingerprint = entry.fingerprint
             assert fingerprint is not None
             behind = [
-                o for o, held in zip(owners, told, strict=True) if held.get(row) != fingerprint
+                o for o, held in zip(owners, listings, strict=True) if held.get(row) != fingerprint
             ]
             if behind:
                 calls.append(self.context.slots.run(self._hand_over, entry, behind))
@@ -390,12 +395,12 @@ class Cleanup(Task):
         self.dropped += dropped
         return dropped
 
-    def _hold(self, why: str) -> None:
+    def _back_off(self, why: str) -> None:
         """Back off for `RETRY_S` and record the reason."""
         self._not_before = self.clock.seconds() + RETRY_S
-        self._note(why)
+        self._set_wait_reason(why)
 
-    def _note(self, why: str) -> None:
+    def _set_wait_reason(self, why: str) -> None:
         if why != self.waits_for:
             self.waits_for = why
             if why:

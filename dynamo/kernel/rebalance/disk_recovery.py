@@ -27,11 +27,11 @@ PATIENCE_S = 5.0
 """Seconds for which recovery must be blocked before the reason is logged."""
 
 REMOVED = "{names}, which is down and being removed (this ends when it is out of the ring)"
-AWAY = (
+DOWN = (
     "{names}, which is down and may have the only replica (restart it or, if it is permanently "
     "lost, remove it with `dynamo ring remove NAME`)"
 )
-HERE = "{names}, which will be retried shortly"
+RETRYING = "{names}, which will be retried shortly"
 """Message fragments that explain why a source's data is still missing."""
 
 log = make_logger()
@@ -65,14 +65,14 @@ class DiskRecovery(Task):
         puller = self.puller
         if self.node_state.has_all_data or not puller.context.records.merkle_index.is_complete:
             return False
-        if not self.node_state.actor or not self._look():
+        if not self.node_state.actor or not self._plan_pulls():
             return False
         if puller.state.is_done:
             await self._end()
             return False
         more = await puller.step()
-        self._tell()
-        self._note("" if more else self._why())
+        self._log_progress()
+        self._set_wait_reason("" if more else self._why())
         return more
 
     def restart(self) -> None:
@@ -94,7 +94,7 @@ class DiskRecovery(Task):
         state = self.puller.state
         return (state.complete_partitions, state.partitions_left) if self.is_restoring() else (0, 0)
 
-    def _look(self) -> bool:
+    def _plan_pulls(self) -> bool:
         """Replan the pulls if necessary. Return False if the Merkle trees must be rebuilt first."""
         puller, ring = self.puller, self.puller.context.view.ring
         if not puller.check_counts():
@@ -108,10 +108,10 @@ class DiskRecovery(Task):
                 p for at in range(ring.partitions) for p in pairs_of(at, copy_counts)
             )
             puller.state.sample(puller.clock.seconds())
-            self._tell()
+            self._log_progress()
         return True
 
-    def _tell(self) -> None:
+    def _log_progress(self) -> None:
         self.puller.log_progress(BEGINNING, "complete")
 
     def why_waiting(self) -> str:
@@ -121,22 +121,22 @@ class DiskRecovery(Task):
     def _why(self) -> str:
         """Return a message that lists the remaining sources and the remedy."""
         state, view = self.puller.state, self.puller.context.view
-        found: dict[str, set[str]] = {AWAY: set(), REMOVED: set(), HERE: set()}
+        found: dict[str, set[str]] = {DOWN: set(), REMOVED: set(), RETRYING: set()}
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
             if is_given_up(view, pair[1]):
                 found[REMOVED].add(pair[1])
             elif not is_there(view, pair[1]):
-                found[AWAY].add(pair[1])
+                found[DOWN].add(pair[1])
             else:
-                found[HERE].add(pair[1])
-        self._has_the_rest = not (found[AWAY] or found[HERE])
+                found[RETRYING].add(pair[1])
+        self._has_the_rest = not (found[DOWN] or found[RETRYING])
         if not self.puller.state.has_room:
             return NO_ROOM
         told = [why.format(names=", ".join(hosts_of(sorted(n)))) for why, n in found.items() if n]
         sources = f"This node still has to recover data from {'; and from '.join(told)}."
         return f"{sources} {self.puller.why_blocked()}".strip()
 
-    def _note(self, why: str) -> None:
+    def _set_wait_reason(self, why: str) -> None:
         """Record why recovery is blocked, and log the reason if it persists."""
         state, now = self.puller.state, self.puller.clock.seconds()
         if why != state.waits_for:
@@ -149,7 +149,7 @@ class DiskRecovery(Task):
         """Persist that recovery is complete."""
         state = self.puller.state
         progress = state.progress(self.puller.clock.seconds())
-        self._note("")
+        self._set_wait_reason("")
         await self.node_state.end_refill()
         self.restart()
         self.puller.restart_log()

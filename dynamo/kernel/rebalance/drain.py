@@ -59,9 +59,9 @@ class Drain:
     _retry_at: float = attrs.field(default=0.0, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._walk(self.context.records.buckets.gone)
+        self._plan_scan(self.context.records.buckets.gone)
 
-    def _walk(self, bucket_ids: Iterable[bytes]) -> None:
+    def _plan_scan(self, bucket_ids: Iterable[bytes]) -> None:
         self._cursors = [(table, each, b"") for each in sorted(bucket_ids) for table in TABLES]
 
     def why_staying(self) -> str:
@@ -69,8 +69,8 @@ class Drain:
         for record_id, why in self._blocked.items():
             name = describe_file(self.context, record_id)
             return f"The file {name} cannot be handed over: {why.rstrip('.')}. {BLOCKED_ADVICE}"
-        is_walking = self._is_in_deleted or self._cursors or self._queue
-        return "The new owners are verifying their copies." if is_walking else ""
+        is_scanning = self._is_in_deleted or self._cursors or self._queue
+        return "The new owners are verifying their copies." if is_scanning else ""
 
     async def step(self) -> bool:
         """Hand over a batch of records. Return True if there may be more to do now."""
@@ -81,12 +81,12 @@ class Drain:
                 self._queue.extend(self._blocked)
             elif self._is_in_deleted and not self._blocked:
                 self._is_in_deleted = False
-                self._walk(self.context.records.buckets.by_id)
+                self._plan_scan(self.context.records.buckets.by_id)
             else:
                 return False
         batch = list(islice(self._queue, KEYS_AT_ONCE))
         await self.context.records.load(batch, whole=False)
-        await all_results(self.context.slots.run(self._try, each) for each in batch)
+        await all_results(self.context.slots.run(self._attempt_handover, each) for each in batch)
         for _ in batch:
             self._queue.popleft()
         self._retry_at = self.clock.seconds() + RETRY_S
@@ -103,7 +103,7 @@ class Drain:
         self._queue.extend(found[:KEYS_AT_ONCE])
         self._cursors[-1:] = [(table, *each) for each in found[KEYS_AT_ONCE:]]
 
-    async def _try(self, record_id: RecordId) -> None:
+    async def _attempt_handover(self, record_id: RecordId) -> None:
         is_deleted = record_id[0] in self.context.records.buckets.gone
         try:
             if record_id[0] in self.context.records.buckets.retained:

@@ -42,10 +42,10 @@ class HintTransfer:
     passed: int = 0
     """Hints whose records were sent."""
 
-    _told: set[str] = attrs.field(factory=set)
+    _completed: set[str] = attrs.field(factory=set)
     """Members that have received the records of all hints."""
 
-    _aim: frozenset[str] = frozenset()
+    _recipients: frozenset[str] = frozenset()
     """The recipients of the current pass. Empty between passes."""
 
     _target: str = ""
@@ -59,7 +59,7 @@ class HintTransfer:
 
     def restart(self) -> None:
         """Discard all progress, so that every member gets all hinted records again."""
-        self._told.clear()
+        self._completed.clear()
         self._not_before = 0.0
         self._rewind()
 
@@ -71,10 +71,10 @@ class HintTransfer:
         """Send a batch of hinted records. Return True if there is more to do now."""
         if self.clock.seconds() < self._not_before:
             return False
-        if not self._aim:
-            self._aim = frozenset(n for n in self._lacking(coming) if self._is_healthy(n))
+        if not self._recipients:
+            self._recipients = frozenset(n for n in self._lacking(coming) if self._is_healthy(n))
             self._failed = ""
-            if not self._aim:
+            if not self._recipients:
                 return False
         found = self._next()
         if found:
@@ -84,7 +84,7 @@ class HintTransfer:
         if self._failed:
             self._not_before = self.clock.seconds() + RETRY_S
         else:
-            self._told |= self._aim
+            self._completed |= self._recipients
         self._rewind()
         return not self._failed and bool(self._lacking(coming))
 
@@ -96,12 +96,12 @@ class HintTransfer:
         return f"Hinted writes must still be sent to {lacking}." if lacking else ""
 
     def _rewind(self) -> None:
-        self._aim, self._target, self._row = frozenset(), "", b""
+        self._recipients, self._target, self._row = frozenset(), "", b""
 
     def _lacking(self, coming: Ring) -> list[str]:
         """Return the pending ring's members that may be up and still need hinted records."""
         view = self.context.view
-        names = [m.name for m in coming.members if m.name not in self._told]
+        names = [m.name for m in coming.members if m.name not in self._completed]
         return [n for n in names if self._is_healthy(n) or view.is_doubtful(n)]
 
     def _is_healthy(self, name: str) -> bool:
@@ -166,7 +166,7 @@ class HintTransfer:
         owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
         goes = all(member.name != view.name for member in coming.members)
         record_id, digests = (merge.bucket_id, merge.key), sorted(merge.record.chunk_digests())
-        for name in filter(self._aim.__contains__, owners):
+        for name in filter(self._recipients.__contains__, owners):
             if goes:
                 await deliver_what_survives(self.context, name, merge, self.pace)
                 await confirm_chunks(view, view.replica(name), record_id, digests)
@@ -174,6 +174,6 @@ class HintTransfer:
                 await deliver_record(view, view.replica(name), merge, self.pace)
         # A leaving node's hints are lost, so at least one pending owner must have received the
         # record.
-        if goes and self._aim.union(self._told).isdisjoint(owners):
+        if goes and self._recipients.union(self._completed).isdisjoint(owners):
             hosts = ", ".join(hosts_of(owners))
             raise NotReady(f"{hosts} must be up, to take over hints stored here.")

@@ -94,7 +94,7 @@ class OwnershipTransfer(Task):
     _owes_pull: bool = False
     """True if a read relies on the pull being repeated (`promise_pull`)."""
 
-    _stray: bool = False
+    _has_stale_member: bool = False
     """True if a member has come up with an older layout."""
 
     _late: str = ""
@@ -104,7 +104,7 @@ class OwnershipTransfer(Task):
     """The inputs of the last idle step. Steps are skipped until they change."""
 
     _why: str = ""
-    _told_at: float = NEVER
+    _log_at: float = NEVER
     """When to log why the transfer is blocked."""
 
     def __attrs_post_init__(self) -> None:
@@ -118,28 +118,28 @@ class OwnershipTransfer(Task):
             if self._layout is not NONE:
                 self._begin(NONE)
             self._has_reported = False
-            self._note("")
+            self._set_wait_reason("")
             return False
         if layout != self._layout:
             self._begin(layout)
         # Every member's progress report wakes this task, usually without a relevant change.
         seen = (layout.version, view.revision, self.puller.context.copy_counts())
-        if self._done == layout.version and self._seen == seen and not self._stray:
+        if self._done == layout.version and self._seen == seen and not self._has_stale_member:
             return False
         self._seen = None
         why = self._restart_if_too_early()
         if not why:
-            if await self._slice(coming):
+            if await self._transfer_batch(coming):
                 return True
             if view.layout != layout:
                 return True
-            why = self._restart_if_too_early() or self._lacks(coming)
+            why = self._restart_if_too_early() or self._why_incomplete(coming)
         if not why and self._done != layout.version:
             if self._owes_pull:
                 self._begin(layout)
                 return True
             self._end()
-        self._note(why if self._done != layout.version else "")
+        self._set_wait_reason(why if self._done != layout.version else "")
         self._seen = seen if not why else None
         return False
 
@@ -155,7 +155,7 @@ class OwnershipTransfer(Task):
         self.puller.appeared(name)
         self.hint_transfer.member_appeared()
         if self._layout.knows(name) and self.layouts.acked_layout(name) < self._layout.version:
-            self._stray = True
+            self._has_stale_member = True
 
     def why_waiting(self) -> str:
         """Return why the transfer is blocked, or ""."""
@@ -182,7 +182,7 @@ class OwnershipTransfer(Task):
         return self.puller.partitions_moving(now) if self._needs.pairs else []
 
     def _begin(self, layout: Layout) -> None:
-        self._layout, self._stray = layout, False
+        self._layout, self._has_stale_member = layout, False
         self._needs, self._expected = NOTHING, None
         self._drain, self._owes_pull = None, False
         self.puller.restart_log()
@@ -196,7 +196,7 @@ class OwnershipTransfer(Task):
         if not (self._late and self._is_late(self._late)):
             names = self._layout.names()
             self._late = next((name for name in names if self._is_late(name)), "")
-        if self._late or self._stray:
+        if self._late or self._has_stale_member:
             self._begin(self._layout)
         if not self._late:
             return ""
@@ -212,15 +212,15 @@ class OwnershipTransfer(Task):
         view = self.puller.context.view
         return name == view.name or view.is_healthy(name) or view.is_doubtful(name)
 
-    async def _slice(self, coming: Ring) -> bool:
+    async def _transfer_batch(self, coming: Ring) -> bool:
         """Copy some partitions or a few hints. Return True if there is more to do now."""
         state = self.puller.state
-        self._look(coming)
+        self._plan_pulls(coming)
         if not state.is_done:
             if not self._check_counts():
                 return False
             if await self.puller.step():
-                self._tell()
+                self._log_progress()
                 return True
             if self._needs.waiting and self._taken != state.version:
                 # An owner that is down may have been pulled from before, so replan.
@@ -245,7 +245,7 @@ class OwnershipTransfer(Task):
             self._drain = Drain(self.puller.context, self.isolated, coming, self.puller.clock, self)
         has_more = await self._drain.step()
         if has_more and self._done != self._layout.version:
-            self._note(self._drain.why_staying())
+            self._set_wait_reason(self._drain.why_staying())
         return has_more
 
     def _why_undrained(self) -> str:
@@ -260,7 +260,7 @@ class OwnershipTransfer(Task):
         self._expected = None
         return False
 
-    def _look(self, coming: Ring) -> None:
+    def _plan_pulls(self, coming: Ring) -> None:
         """Replan the pulls if membership or replication factors have changed."""
         state, view = self.puller.state, self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
@@ -281,9 +281,9 @@ class OwnershipTransfer(Task):
         )
         state.expect(self._needs.pairs)
         state.sample(self.puller.clock.seconds())
-        self._tell()
+        self._log_progress()
 
-    def _lacks(self, coming: Ring) -> str:
+    def _why_incomplete(self, coming: Ring) -> str:
         """Return what an idle transfer is waiting for, or "" if it is complete."""
         state, waiting = self.puller.state, self._needs.waiting
         if self._expected is None:
@@ -318,7 +318,7 @@ class OwnershipTransfer(Task):
                 return why
         return self.hint_transfer.why(coming) or self._why_undrained()
 
-    def _tell(self) -> None:
+    def _log_progress(self) -> None:
         self.puller.log_progress(BEGINNING, "copied")
 
     def _end(self) -> None:
@@ -334,13 +334,13 @@ class OwnershipTransfer(Task):
         )
         self.layouts.report_synced(self._done)
 
-    def _note(self, why: str) -> None:
+    def _set_wait_reason(self, why: str) -> None:
         """Record why the transfer is blocked, and log the reason if it persists."""
         now = self.puller.clock.seconds()
         if why != self._why:
-            self._why, self._told_at = why, now + PATIENCE_S
-        if why and now >= self._told_at:
-            self._told_at = NEVER
+            self._why, self._log_at = why, now + PATIENCE_S
+        if why and now >= self._log_at:
+            self._log_at = NEVER
             log.info("The ring change is waiting: {why}", why=why)
 
 

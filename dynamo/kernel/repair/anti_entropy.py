@@ -119,12 +119,12 @@ class AntiEntropy(Task):
 
     async def _repair_or_compare(self) -> bool:
         now = self.clock.seconds()
-        self._look_at_ring(now)
+        self._update_peers(now)
         if not self.context.records.merkle_index.is_complete:
             return False
         ready = [d for d in self._found if d.ready_at <= now][:AT_ONCE]
         if ready:
-            await all_results(self._mend(each, now) for each in ready)
+            await all_results(self._repair_partition(each, now) for each in ready)
             return True
         peer = self._next(now)
         if peer is None:
@@ -157,7 +157,7 @@ class AntiEntropy(Task):
             self.member_appeared(peer)
         self.wake()
 
-    def _look_at_ring(self, now: float) -> None:
+    def _update_peers(self, now: float) -> None:
         """Update the set of peers to compare with, if the ring or replication factors changed."""
         view, copy_counts = self.context.view, self.context.copy_counts()
         if (view.ring.version, copy_counts) == self._ring:
@@ -208,7 +208,7 @@ class AntiEntropy(Task):
             shared = [
                 p
                 for p in self.shared_partitions(copies).get(peer, ())
-                if self._asks(peer, p)
+                if self._initiates(peer, p)
                 and (copies, p) not in waiting
                 and not self.context.trees.read_dependencies.is_pair_recovering((p, peer, copies))
             ]
@@ -229,7 +229,7 @@ class AntiEntropy(Task):
                             found.setdefault(peer, []).append(partition)
         return found
 
-    def _asks(self, peer: str, partition: int) -> bool:
+    def _initiates(self, peer: str, partition: int) -> bool:
         """Return True if this node, rather than the peer, initiates the partition's comparison."""
         return (partition % 2 == 0) == (self.context.view.name < peer)
 
@@ -283,11 +283,11 @@ class AntiEntropy(Task):
             self.context.trees.note_comparison((partition, peer, copies), mine == theirs, basis)
         return outcome
 
-    async def _mend(self, found: PartitionSync, now: float) -> None:
+    async def _repair_partition(self, found: PartitionSync, now: float) -> None:
         """Run one step of a partition's repair, and compare it again after the last step."""
         try:
             if found.peer not in self._rounds or not self.context.view.is_healthy(found.peer):
-                self._give_up(found, now)
+                self._abort_repair(found, now)
             elif await found.step(now):
                 self._forget(found)
                 await self._check(found)
@@ -295,9 +295,9 @@ class AntiEntropy(Task):
             log.debug(
                 "A partition could not be repaired with {peer}: {why}", peer=found.peer, why=error
             )
-            self._give_up(found, now)
+            self._abort_repair(found, now)
         except Exception:
-            self._give_up(found, now)
+            self._abort_repair(found, now)
             raise
 
     async def _check(self, found: PartitionSync) -> None:
@@ -309,7 +309,7 @@ class AntiEntropy(Task):
             history = self.context.trees.exchanges
             history.record_unrepaired(pair, found.failed, may_succeed=found.may_succeed)
 
-    def _give_up(self, found: PartitionSync, now: float) -> None:
+    def _abort_repair(self, found: PartitionSync, now: float) -> None:
         """Abort a partition's repair and schedule an early round with its peer."""
         self._forget(found)
         known = self._rounds.get(found.peer)

@@ -34,7 +34,7 @@ boundaries."""
 LOOSE = 0.72
 """Runs with a lower fill ratio are compacted."""
 
-RUNS_LOOKED_AT = 8
+RUNS_EXAMINED = 8
 """Maximum page runs examined per step: half a second on a slow disk."""
 
 RUNS_PACKED = 4
@@ -66,9 +66,9 @@ class Packing(Task):
                 return False
             self._at = b""
         # Read the pages in another thread, so that the commit finds them cached.
-        loose, stop = await preloader.call(partial(self._look, self._at))
+        loose, stop = await preloader.call(partial(self._find_sparse_runs, self._at))
         if loose:
-            await committer.submit(lambda txn: _store_again(txn, loose))
+            await committer.submit(lambda txn: _reinsert(txn, loose))
             self.packed += PAGES_AT_ONCE * len(loose)
         self._at = stop or None
         if self._at is None:
@@ -76,10 +76,10 @@ class Packing(Task):
             await committer.submit(frees_space(lambda txn: write_fact(txn, PACKED, pages)))
         return self._at is not None
 
-    def _look(self, at: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+    def _find_sparse_runs(self, at: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
         """Return the key ranges of sparse page runs from `at`, and the next cursor. Thread-safe."""
         loose = []
-        for _ in range(RUNS_LOOKED_AT):
+        for _ in range(RUNS_EXAMINED):
             run = self.records.engine.next_pages(RECORDS, at, PAGES_AT_ONCE)
             if run.fill < LOOSE:
                 loose.append((at, run.stop))
@@ -89,7 +89,7 @@ class Packing(Task):
         return loose, at
 
 
-def _store_again(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:
+def _reinsert(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:
     """Delete the rows in each key range and reinsert them in order.
 
     Deletion runs backwards: LMDB refills an emptying page from its predecessor, so the remaining

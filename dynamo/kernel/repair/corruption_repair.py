@@ -98,7 +98,9 @@ class CorruptionRepair(Task):
     """The value of `repaired` at `_busy_since`."""
 
     _bad_records: dict[RecordId, None] = attrs.field(factory=dict)
-    _given_up: BoundedMap[RecordId, float] = attrs.field(factory=lambda: BoundedMap(WAITING_MAX))
+    _unrecoverable: BoundedMap[RecordId, float] = attrs.field(
+        factory=lambda: BoundedMap(WAITING_MAX)
+    )
     """The retry time of each record that no owner could supply."""
 
     _mutual_since: dict[RecordId, float] = attrs.field(factory=dict)
@@ -123,7 +125,7 @@ class CorruptionRepair(Task):
 
     @property
     def has_corrupt_records(self) -> bool:
-        return bool(self._bad_records or self._given_up)
+        return bool(self._bad_records or self._unrecoverable)
 
     @property
     def has_damage(self) -> bool:
@@ -135,9 +137,11 @@ class CorruptionRepair(Task):
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
         """Queue an unreadable record for repair."""
         record_id = (bucket_id, key)
-        if self._given_up.get(record_id, 0.0) > self.clock.seconds():
+        if self._unrecoverable.get(record_id, 0.0) > self.clock.seconds():
             return
-        is_known = self._given_up.pop(record_id, None) is not None or record_id in self._bad_records
+        is_known = (
+            self._unrecoverable.pop(record_id, None) is not None or record_id in self._bad_records
+        )
         self.found += not is_known
         if record_id not in self._bad_records and len(self._bad_records) < WAITING_MAX:
             self._bad_records[record_id] = None
@@ -179,7 +183,7 @@ class CorruptionRepair(Task):
 
     async def fetch_now(self, digests: Sequence[bytes]) -> int:
         """Fetch missing chunks immediately. Queue the failures and return their number."""
-        fetched = await all_results([self._mend_chunk(digest) for digest in digests])
+        fetched = await all_results([self._repair_chunk(digest) for digest in digests])
         for digest, is_done in zip(digests, fetched, strict=True):
             if not is_done:
                 self.chunk_corrupt(digest, MissingChunks((digest,)))
@@ -208,28 +212,30 @@ class CorruptionRepair(Task):
         return bool(self._bad_records or self._bad_chunks)
 
     async def step(self) -> bool:
-        for record_id in [i for i, due in self._given_up.items() if due <= self.clock.seconds()]:
+        for record_id in [
+            i for i, due in self._unrecoverable.items() if due <= self.clock.seconds()
+        ]:
             self.record_corrupt(*record_id)  # A client may have replaced it, or an owner returned.
         keys, digests = list(self._bad_records)[:BATCH], list(self._bad_chunks)[:BATCH]
         self._untried = max(self._untried - BATCH, 0)
-        healed = await all_results([self._mend_record(*key) for key in keys])
+        healed = await all_results([self._repair_record(*key) for key in keys])
         settled = _settle(self._bad_records, keys, healed)
-        fetched = await all_results([self._mend_chunk(digest) for digest in digests])
+        fetched = await all_results([self._repair_chunk(digest) for digest in digests])
         settled = _settle(self._bad_chunks, digests, fetched) or settled
         self._end()
         await self._store_damage()
         return settled or self._untried > 0
 
     async def _store_damage(self) -> None:
-        damage = KnownDamage.sample({*self._bad_records, *self._given_up}, self.unreadable)
+        damage = KnownDamage.sample({*self._bad_records, *self._unrecoverable}, self.unreadable)
         if damage != self._stored:
             await self.records.submit(lambda txn, _: damage.write(txn), frees_space=True)
             self._stored = damage
 
-    async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
+    async def _repair_record(self, bucket_id: bytes, key: bytes) -> bool:
         """Attempt to repair a record. Return False if the repair must be retried."""
         with self.records.in_flight.work():
-            is_done = await self._mend_held(bucket_id, key)
+            is_done = await self._restore_from_owners(bucket_id, key)
         if is_done:
             self._mutual_since.pop((bucket_id, key), None)
         return is_done
@@ -237,7 +243,7 @@ class CorruptionRepair(Task):
     def _targets_of(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         return self.records.hints.targets_of(self.records.engine.view(), bucket_id, key)
 
-    async def _mend_held(self, bucket_id: bytes, key: bytes) -> bool:
+    async def _restore_from_owners(self, bucket_id: bytes, key: bytes) -> bool:
         """Read a key from its other owners, and restore it if enough of them reply."""
         bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None or not await self._rows.set_aside(bucket_id, key):
@@ -260,7 +266,7 @@ class CorruptionRepair(Task):
         if self._has_lasted((bucket_id, key), bool(mutual)):
             lost += mutual
         if len(lost) == len(asked):
-            await self._give_up(bucket_id, key)
+            await self._flag_unrecoverable(bucket_id, key)
             return True
         heard = len(tally.counted())
         if heard < tally.needed and not (heard and heard + len(lost) == len(asked)):
@@ -288,10 +294,10 @@ class CorruptionRepair(Task):
         now = self.clock.seconds()
         return now - self._mutual_since.setdefault(record_id, now) >= MUTUAL_S
 
-    async def _give_up(self, bucket_id: bytes, key: bytes) -> None:
+    async def _flag_unrecoverable(self, bucket_id: bytes, key: bytes) -> None:
         """Flag a record as unrecoverable, so that clients may overwrite it, and retry later."""
         await self._rows.leave_to_clients(bucket_id, key)
-        self._given_up[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
+        self._unrecoverable[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
 
     async def _ask(
         self, tally: ReadTally, names: Sequence[str], bucket_id: bytes, key: bytes
@@ -351,7 +357,7 @@ class CorruptionRepair(Task):
             for reply, record in zip(replies, tally.records.values(), strict=True)
         )
 
-    async def _mend_chunk(self, digest: bytes) -> bool:
+    async def _repair_chunk(self, digest: bytes) -> bool:
         """Attempt to repair a chunk. Return False if the repair must be retried."""
         if is_done := await self._fetch_chunk(digest):
             self.chunk_intact(digest)
@@ -365,9 +371,9 @@ class CorruptionRepair(Task):
             return True
         except StorageFault as error:
             self._note_read(digest, error)
-        room = await self.view.transfers.take(LARGE_READ)
+        memory = await self.view.transfers.take(LARGE_READ)
         try:
-            with room:
+            with memory:
                 data = await fetch_chunk(digest, other_members(self.view, self.view.name))
                 await self.records.chunks.write(digest, data)
         except DynamoError as error:

@@ -47,7 +47,7 @@ BATCH_BYTES = 8 * 1024 * 1024
 CONFIRMED_AT_ONCE = 4 * VERIFIED_AT_ONCE
 """Chunks of one file that its target verifies in one batch."""
 
-TOLD_MIN = 100
+REPORTED_MIN = 100
 """Minimum deliveries that cause an event if the target was never down. Slow replies cause a few."""
 
 STUCK_MAX = 10_000
@@ -137,7 +137,7 @@ class HintedHandoff(Task):
     async def step(self) -> bool:
         """Deliver one batch to each member that is up. Return True if any hint was delivered."""
         # A removed node must not deliver: its records could resurrect files with purged tombstones.
-        if self._is_gone(self.view.name):
+        if self._is_removed(self.view.name):
             return False
         targets = filter(self._can_deliver_to, sorted(self.records.hints.counts))
         return any(await all_results(map(self._deliver_held, targets)))
@@ -150,7 +150,7 @@ class HintedHandoff(Task):
         """Deliver one batch to `target`. Return True if there may be more to do now."""
         records, after = self.records, self._cursor.pop(target, b"")
         found = records.hints.batch(records.engine.view(), target, after, BATCH)
-        anew = not found
+        has_wrapped = not found
         if not found and after:
             # Start over with the hints that failed or changed. This does not count as progress, or
             # the task would never become idle.
@@ -158,7 +158,7 @@ class HintedHandoff(Task):
         if not found:
             return False
         await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
-        gone, began = self._is_gone(target), self.clock.seconds()
+        gone, began = self._is_removed(target), self.clock.seconds()
         stuck = self._stuck.setdefault(target, {})
         calls, rows, hints, size = [], [], [], 0
         for row, hint in found:
@@ -187,11 +187,11 @@ class HintedHandoff(Task):
         if taken:
             await self.records.drop_hints(target, self.node_state.actor, taken)
             self.delivered += len(taken)
-            self._tell_delivered(target, len(taken), began, gone)
+            self._report_delivered(target, len(taken), began, gone)
         # If every hint of a full batch was skipped, there may be others after them.
-        return bool(taken) or is_partial or (not calls and len(found) == BATCH and not anew)
+        return bool(taken) or is_partial or (not calls and len(found) == BATCH and not has_wrapped)
 
-    def _tell_delivered(self, target: str, count: int, began: float, gone: bool) -> None:
+    def _report_delivered(self, target: str, count: int, began: float, gone: bool) -> None:
         """Count delivered hints, and publish an event when the target has received all."""
         self.delivered_at[target] = self.clock.seconds()
         since, before = self._delivering.pop(target, (began, 0))
@@ -200,7 +200,7 @@ class HintedHandoff(Task):
             self._delivering[target] = (since, count)
         elif gone:
             log.info("All hints for {target}, which left the ring, were forwarded", target=target)
-        elif target in self._returned or count >= TOLD_MIN:
+        elif target in self._returned or count >= REPORTED_MIN:
             self._returned.discard(target)
             self.tell(hints_delivered(target, self.view.name, count, self.clock.seconds() - since))
 
@@ -246,9 +246,9 @@ class HintedHandoff(Task):
         deleted file to the bucket's successor.
         """
         if merge.bucket_id in self.records.buckets.gone:
-            if merge.record.is_tombstone() and not self._is_gone(target):
+            if merge.record.is_tombstone() and not self._is_removed(target):
                 await self.view.replica(target).call(merge)
-        elif self._is_gone(target):
+        elif self._is_removed(target):
             await self._send_to_owners(merge)
         else:
             await self._send_to_target(self.view.replica(target), merge, row)
@@ -313,21 +313,21 @@ class HintedHandoff(Task):
         if layout.stage == "steady" or coming is None:
             return
         copies = self.records.buckets.copies_of(merge.bucket_id, coming.copies)
-        away = []
+        down = []
         for owner in coming.owners(coming.partition(merge.bucket_id, merge.key), copies):
             if owner == view.name or view.is_healthy(owner):
                 await hand_over_record(view, view.replica(owner), merge, self)
             else:
-                away.append(owner)
-        if away:
-            raise NotReady(f"{', '.join(away)} must be up, as a future owner of the key.")
+                down.append(owner)
+        if down:
+            raise NotReady(f"{', '.join(down)} must be up, as a future owner of the key.")
 
     def _can_deliver_to(self, target: str) -> bool:
         """Return True if the target is up, or was removed so that its hints go to other owners."""
-        well = self.view.is_healthy(target) and target != self.view.name
-        return well or self._is_gone(target)
+        is_up = self.view.is_healthy(target) and target != self.view.name
+        return is_up or self._is_removed(target)
 
-    def _is_gone(self, target: str) -> bool:
+    def _is_removed(self, target: str) -> bool:
         """Return True if `target` is no longer in the layout."""
         layout = self.view.layout
         return layout.version > 0 and not layout.knows(target)

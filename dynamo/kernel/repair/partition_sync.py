@@ -36,7 +36,7 @@ from dynamo.runtime.outcomes import all_outcomes
 
 LEAVES_AT_ONCE = 16
 KEYS_AT_ONCE = 64
-MENDING_MAX = 8
+REPAIRS_MAX = 8
 """Concurrent key repairs. Each may hold a few chunks in memory."""
 
 SETTLE_S = 1.0
@@ -70,7 +70,7 @@ class RepairContext:
     records: RecordStore
     trees: TreeResponder
     counters: RepairCounters = attrs.field(factory=RepairCounters)
-    slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(MENDING_MAX))
+    slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(REPAIRS_MAX))
 
     def copy_counts(self) -> tuple[int, ...]:
         """Return all replication factors in use, including the default."""
@@ -144,7 +144,7 @@ class PartitionSync:
             self._leaves = await self._descend()
         elif self._keys:
             some = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
-            await self._mend_all(some)
+            await self._repair_keys(some)
         if self._keys:
             return False
         if not self._leaves:
@@ -207,10 +207,10 @@ class PartitionSync:
                 differing.append((ours.bucket_id, ours.key))
         return differing
 
-    async def _mend_all(self, keys: list[RecordId]) -> None:
+    async def _repair_keys(self, keys: list[RecordId]) -> None:
         """Repair keys concurrently. Raises `PeerFault` if the peer fails."""
         slots = self.context.slots
-        calls = [slots.run(self._mend_held, key) for key in keys]
+        calls = [slots.run(self._repair_in_flight, key) for key in keys]
         outcomes = await all_outcomes(calls)
         lost: PeerFault | None = None
         for (ok, result), (_, key) in zip(outcomes, keys, strict=True):
@@ -236,11 +236,11 @@ class PartitionSync:
         if lost is not None:
             raise lost
 
-    async def _mend_held(self, key: RecordId) -> None:
+    async def _repair_in_flight(self, key: RecordId) -> None:
         with self.context.records.in_flight.work():
-            await self._mend(*key)
+            await self._repair_key(*key)
 
-    async def _mend(self, bucket_id: bytes, key: bytes) -> None:
+    async def _repair_key(self, bucket_id: bytes, key: bytes) -> None:
         """Merge a key's local and remote records on both nodes, if they still differ."""
         records, view, peer = self.context.records, self.context.view, self._replica
         bucket = self.context.records.buckets.by_id.get(bucket_id)
@@ -256,7 +256,7 @@ class PartitionSync:
         # Metadata suffices to tell whether the peer has anything new.
         if not mine.merge(theirs, latest=latest).has_same_versions(mine):
             full = await peer.call(Read(bucket_id, key, True, is_background=True))
-            if _is_short(full.record):
+            if _lacks_content(full.record):
                 raise PeerBroke(self.peer, "did not answer with a whole record")
             pulled = Merge(bucket_id, key, full.record, latest)
             await deliver_record(view, view.replica(view.name), pulled, self.pace)
@@ -268,6 +268,6 @@ class PartitionSync:
         self.context.counters.repaired += 1
 
 
-def _is_short(record: Record) -> bool:
+def _lacks_content(record: Record) -> bool:
     """Return True if any version lacks its content."""
     return any(version.stripped for version in record.versions)

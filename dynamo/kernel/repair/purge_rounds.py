@@ -73,11 +73,11 @@ class PurgeRounds:
         """Return why a round among these members cannot succeed now, as a clause, or ""."""
         if needs_steady_ring and self.view.layout.stage != "steady":
             return "the ring is changing"
-        away = [name for name in names if not self.view.is_healthy(name)]
-        if not away:
+        down = [name for name in names if not self.view.is_healthy(name)]
+        if not down:
             return ""
-        partly = hosts_of(name for name in names if name not in away)
-        who = ", ".join(f"each process of {h}" if h in partly else h for h in hosts_of(away))
+        partly = hosts_of(name for name in names if name not in down)
+        who = ", ".join(f"each process of {h}" if h in partly else h for h in hosts_of(down))
         return f"{who} must be up, because all members have to agree"
 
     async def run(
@@ -153,8 +153,8 @@ class PurgeRounds:
         return [replies[name] for name in names]
 
 
-def _agreed(places: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:
+def _agreed(indexes: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:
     """Return the batch indexes that every member approved."""
-    if any(len(yes) != len(places) for yes in answers):
+    if any(len(yes) != len(indexes) for yes in answers):
         return []
-    return [at for i, at in enumerate(places) if all(yes[i] for yes in answers)]
+    return [at for i, at in enumerate(indexes) if all(yes[i] for yes in answers)]

@@ -44,7 +44,7 @@ ROWS_BYTES = 256 * 1024
 STEP_BYTES = 4 * 1024 * 1024
 """Maximum bytes read per step."""
 
-LOOK_BYTES = 4096
+READ_BYTES_MIN = 4096
 """The minimum charged to the rate limit for any read."""
 
 ROW_BYTES = 512
@@ -103,7 +103,7 @@ class Scrubber(Task):
 
     _credited: float = 0.0
 
-    _written_down: float = 0.0
+    _stored_at: float = 0.0
 
     bytes_read: int = 0
     _in_pass: int = 0
@@ -121,7 +121,7 @@ class Scrubber(Task):
         self._position = scrub_position(self.records.engine.view())
         self.schedule.restore(read_sound_fact(self.records.engine.view(), SCRUB_SCHEDULE))
         self.idle_s = min(1.0, max(self.schedule.period / 10, 0.1))
-        self._credited = self._written_down = self.clock.seconds()
+        self._credited = self._stored_at = self.clock.seconds()
 
     def is_restoring(self) -> bool:
         """Claim a guaranteed time budget while the pass is behind schedule."""
@@ -129,7 +129,7 @@ class Scrubber(Task):
 
     async def step(self) -> bool:
         if not self._audit.is_due:
-            return await self._go_on()
+            return await self._continue_pass()
         await self._audit.step()
         return True
 
@@ -137,7 +137,7 @@ class Scrubber(Task):
         """Restart the pass from the beginning, so that the whole disk is verified now."""
         self._restarts = True
 
-    async def _go_on(self) -> bool:
+    async def _continue_pass(self) -> bool:
         """Verify as much as the rate allows. Return True if the next step should follow soon."""
         now = self.clock.seconds()
         if not self._start_if_due():
@@ -146,7 +146,7 @@ class Scrubber(Task):
         if rate == inf:
             self._credit = STEP_BYTES
         else:
-            most = min(max(self.schedule.rate_max or inf, LOOK_BYTES), STEP_BYTES)
+            most = min(max(self.schedule.rate_max or inf, READ_BYTES_MIN), STEP_BYTES)
             self._credit = min(self._credit + rate * (now - self._credited), most)
         self._credited = now
         # Rows cost much more CPU than chunks, so they have a lower limit per step.
@@ -154,7 +154,7 @@ class Scrubber(Task):
         while self._credit > 0 and held_up < ROWS_BYTES:
             in_rows = self._position.part not in (CHUNKS, ORPHANS)
             began = self.clock.seconds()
-            used = await self._stretch()
+            used = await self._verify_next()
             held_up += used if in_rows else 0
             self._credit -= max(used, self._cost_of(self.clock.seconds() - began, rate))
             self.bytes_read += used
@@ -162,8 +162,8 @@ class Scrubber(Task):
             if self._position == START:
                 await self._finish()
                 return self._restarts
-        if now >= self._written_down + WRITE_DOWN_S:
-            self._written_down = now
+        if now >= self._stored_at + WRITE_DOWN_S:
+            self._stored_at = now
             await self._repair.write_down(self._position, self.schedule.encode())
         # An idle task's steps are too rare for a high rate.
         return self._credit > 0 or rate * self.idle_s >= STEP_BYTES / 4
@@ -176,7 +176,7 @@ class Scrubber(Task):
         )
         if not schedule.is_running and (self._restarts or schedule.is_due):
             schedule.begin()
-            self._credited = self._written_down = self.clock.seconds()
+            self._credited = self._stored_at = self.clock.seconds()
             self._in_pass = 0
         if self._restarts:
             self._restarts, self._position = False, START
@@ -194,7 +194,7 @@ class Scrubber(Task):
             return 0.0
         return seconds * rate / (SLOW_PART_BEHIND if self.schedule.is_behind else SLOW_PART)
 
-    async def _stretch(self) -> int:
+    async def _verify_next(self) -> int:
         """Verify the next item or page and advance the cursor. Return the bytes to charge."""
         part = self._position.part
         if part == HINTS:
@@ -207,7 +207,7 @@ class Scrubber(Task):
             return await self._bodies()
         if part in (BUCKETS, FRAGMENTS):
             return await self._table("buckets" if part == BUCKETS else "fragments")
-        return await (self._chunk() if part == CHUNKS else self._unreferred())
+        return await (self._chunk() if part == CHUNKS else self._delete_orphans())
 
     def _next_part(self) -> None:
         part = self._position.part + 1
@@ -229,7 +229,7 @@ class Scrubber(Task):
             self._position = ScrubPosition(HINTS, b"", last)
         else:
             self._next_part()
-        return LOOK_BYTES
+        return READ_BYTES_MIN
 
     async def _rows(self, table: str) -> int:
         # Rows of deleted buckets are left to `BucketCleanup`.
@@ -237,7 +237,7 @@ class Scrubber(Task):
         bucket_id = next((i for i in known if i >= self._position.bucket_id), None)
         if bucket_id is None:
             await self._end_of_rows(table)
-            return LOOK_BYTES
+            return READ_BYTES_MIN
         after = self._position.key if bucket_id == self._position.bucket_id else b""
         records = self.records
         rows = await records.preloader.call(partial(_verify, records, table, bucket_id, after))
@@ -258,7 +258,7 @@ class Scrubber(Task):
             found = [(row, key) for tail, key in tails for row in self._bad_hints.pop(tail, [])]
             if found:
                 await self._repair.renew_hints(found)
-        return max(rows.size, LOOK_BYTES)
+        return max(rows.size, READ_BYTES_MIN)
 
     async def _end_of_rows(self, table: str) -> None:
         """Start the next phase. After the last record table, delete unrecoverable hints."""
@@ -272,7 +272,9 @@ class Scrubber(Task):
     async def _bodies(self) -> int:
         """Delete a page of orphaned bodies, which corrupt records can leave behind."""
         records, after = self.records, self._position.key
-        body_rows, unnamed = await records.preloader.call(partial(_look_at_bodies, records, after))
+        body_rows, unnamed = await records.preloader.call(
+            partial(_find_orphaned_bodies, records, after)
+        )
         if len(body_rows) < ROWS_MAX:
             self._next_part()
         else:
@@ -288,7 +290,7 @@ class Scrubber(Task):
             self._next_part()
         else:
             self._position = ScrubPosition(self._position.part, b"", page.following)
-        return max(page.size, LOOK_BYTES)
+        return max(page.size, READ_BYTES_MIN)
 
     async def _trees(self) -> int:
         page = await check_leaves(self.records, int.from_bytes(self._position.key))
@@ -296,7 +298,7 @@ class Scrubber(Task):
             self._position = ScrubPosition(TREES, b"", page.following.to_bytes(4))
         else:
             self._next_part()
-        return max(LOOK_BYTES, NAME_BYTES * len(page.entries))
+        return max(READ_BYTES_MIN, NAME_BYTES * len(page.entries))
 
     async def _chunk(self) -> int:
         view = self.records.engine.view()
@@ -304,7 +306,7 @@ class Scrubber(Task):
         del view  # A view is only valid until control returns to the reactor.
         if not digest:
             self._next_part()
-            return LOOK_BYTES
+            return READ_BYTES_MIN
         before, self._position = self._position, ScrubPosition(CHUNKS, b"", digest)
         try:
             data = await self.records.chunks.read(digest)
@@ -313,11 +315,11 @@ class Scrubber(Task):
             raise
         except StorageFault as error:
             self.corruption_repair.chunk_corrupt(digest, error)
-            return LOOK_BYTES
+            return READ_BYTES_MIN
         self.metrics.items_verified(1)
-        return max(len(data), LOOK_BYTES)
+        return max(len(data), READ_BYTES_MIN)
 
-    async def _unreferred(self) -> int:
+    async def _delete_orphans(self) -> int:
         """Scan the next chunk directory and delete chunks that have long been unreferenced."""
         # Chunk directories are named after the first byte of the digest.
         first = self._position.key[0] if self._position.key else 0
@@ -341,7 +343,7 @@ class Scrubber(Task):
             self._next_part()
         else:
             self._position = ScrubPosition(ORPHANS, b"", bytes([first + 1]))
-        return max(LOOK_BYTES, NAME_BYTES * len(names))
+        return max(READ_BYTES_MIN, NAME_BYTES * len(names))
 
 
 class _Verified(NamedTuple):
@@ -377,7 +379,7 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
             before = pages_read()
             kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
             if pages_read() > before:
-                _give_back(records, [p for p, _ in bodies.stored_apart(table, row, kept.record)])
+                _evict_bodies(records, [p for p, _ in bodies.stored_apart(table, row, kept.record)])
             size += sum(v.size for v in kept.record.versions if v.stripped)
         keys.append(key)
         if kept.is_corrupt:
@@ -392,16 +394,16 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
     return _Verified(keys, corrupt, uncounted, without_outline, size, True)
 
 
-def _look_at_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:
+def _find_orphaned_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:
     """Return the next body row keys, and the orphans among them. Thread-safe."""
     view, before = records.engine.view(), pages_read()
     body_rows = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
     if pages_read() > before:
-        _give_back(records, body_rows)
+        _evict_bodies(records, body_rows)
     return body_rows, [body_row for body_row in body_rows if not bodies.is_named(view, body_row)]
 
 
-def _give_back(records: RecordStore, body_rows: Sequence[bytes]) -> None:
+def _evict_bodies(records: RecordStore, body_rows: Sequence[bytes]) -> None:
     """Evict bodies that only the scrub has read, to preserve the page cache for clients."""
     for body_row in body_rows:
         records.engine.give_back(bodies.BODIES, body_row)

@@ -99,11 +99,11 @@ class TombstoneCollector(Task):
         if not self.pending():
             self._queued.clear()
             self._failure = ""
-            self._note("")
+            self._set_wait_reason("")
             return False
         names = self.rounds.names()
         if why := self.rounds.why_waiting(names):
-            self._note(why)
+            self._set_wait_reason(why)
             return False
         await self._load()
         if not self._queued:
@@ -115,7 +115,7 @@ class TombstoneCollector(Task):
             self._failure = str(error)
             return False
         finally:
-            self._note(self._failure)
+            self._set_wait_reason(self._failure)
 
     def offer_candidates(self, op: TombstoneCandidates) -> Deferred[TombstoneCandidatesReply]:
         """Contribute the queue to another member's round, and postpone this node's own."""
@@ -266,7 +266,7 @@ class TombstoneCollector(Task):
         log.debug("{n} tombstones were deleted on all members", n=gone)
         return gone
 
-    def _note(self, why: str) -> None:
+    def _set_wait_reason(self, why: str) -> None:
         """Record why purging is blocked. A lasting reason is reported in `/v1/problems`."""
         if why != self.waits_for:
             self.waits_for = why

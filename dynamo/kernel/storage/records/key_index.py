@@ -231,7 +231,7 @@ class KeyIndex:
         after: bytes = b"",
     ) -> Iterator[tuple[bytes, IndexEntry]]:
         """Yield the index keys and entries of the ascending `leaves`, starting after `after`."""
-        for first, last in _stretches(leaves):
+        for first, last in _consecutive_runs(leaves):
             start, stop = shape.bounds(partition, first)[0], shape.bounds(partition, last)[1]
             start = max(start, after + b"\x00") if after else start
             if stop is None or start < stop:
@@ -296,7 +296,7 @@ class KeyIndex:
         return order[bisect_left(order, start) : end]
 
 
-def _stretches(leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
+def _consecutive_runs(leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
     """Yield the first and last leaf of each consecutive run."""
     for _, run in groupby(enumerate(leaves), key=lambda numbered: numbered[1] - numbered[0]):
         neighbours = [leaf for _, leaf in run]
