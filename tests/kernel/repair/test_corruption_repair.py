@@ -84,7 +84,9 @@ def test_people_hear_once_how_many_copies_were_repaired() -> None:
         node.damage(key)
         cluster.bodies("n1", key)
     cluster.mend("n1")
-    assert [each.text.partition(" on ")[0] for each in told] == ["n1 had 2 damaged copies"]
+    assert [each.text.partition(" on ")[0] for each in told] == [
+        "n1 has repaired 2 corrupt replicas"
+    ]
 
 
 def test_a_corrupt_record_counts_as_no_answer() -> None:
