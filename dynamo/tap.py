@@ -166,7 +166,7 @@ class NodeService(MultiService):
         again = partial(self._restarter.restart, f"The store is damaged: {why}.")
         self._stop_and(again, clock, RESTART_S)
 
-    def heed_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
+    def watch_restart_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
         """Restart the node when `dynamo expand` requests it, allowing `stop_s` for shutdown."""
 
         def again() -> None:
@@ -307,18 +307,18 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + RESTART_S
 
-    def heed_requests() -> None:
-        service.heed_requests(reactor, config, stop_s)
-        reactor.callLater(0, _heed_further_members, node)
+    def watch_restart_requests() -> None:
+        service.watch_restart_requests(reactor, config, stop_s)
+        reactor.callLater(0, _watch_extra_members, node)
 
-    heed = partial(_heed, reactor, reopen, heed_requests)
+    heed = partial(_heed, reactor, reopen, watch_restart_requests)
     manager = _manager(lambda: node.self_check.why_not_ready(), reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
     service: NodeService = NodeService(node, observer, heed, twistd, manager, restarter)
     return service
 
 
-def _heed_further_members(node: Node) -> None:
+def _watch_extra_members(node: Node) -> None:
     """Restart under a supervisor if the ring has members of this host that lack a data directory.
 
     This happens when a multi-process node gets a new disk and `node.processes: 1`. The extra
@@ -361,7 +361,9 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     supervisor = HostSupervisor(prepare(config, os.urandom), roster, reactor, relay, in_thread)
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
-    heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))
+    heed = partial(
+        _heed, reactor, reopen, lambda: service.watch_restart_requests(reactor, config, stop_s)
+    )
     manager = _manager(supervisor.why_not_ready, reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
     service: HostService
@@ -381,9 +383,11 @@ def _manager(why_not_ready: Callable[[], Problem | None], reactor: Any) -> Servi
     return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), why_not_ready, reactor)
 
 
-def _heed(reactor: Any, reopen: Callable[[], None], heed_requests: Callable[[], None]) -> None:
+def _heed(
+    reactor: Any, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
+) -> None:
     heed_signals(reactor, reopen)
-    heed_requests()
+    watch_restart_requests()
 
 
 def _remove_pid_file(twistd: Mapping[str, Any]) -> None:

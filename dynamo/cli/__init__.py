@@ -24,14 +24,14 @@ _PLAIN_SIGNS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
 
 def main() -> None:
     """Run the command line and exit with its status. docs/guides/cli.md lists the statuses."""
-    _heed_signals()
+    _install_signal_handlers()
     try:
         _run()
     except KeyboardInterrupt:
         _end_by_interrupt()
 
 
-def _heed_signals() -> None:
+def _install_signal_handlers() -> None:
     """Turn SIGINT, SIGTERM and SIGHUP into exceptions, unless they were ignored at startup."""
     ended_at = float("-inf")
 

@@ -13,7 +13,7 @@ FAR_S = 5 * 365 * DAY_S
 """Forecasts beyond this horizon are not shown as a time."""
 
 
-def room_sentences(room: Mapping[str, Any]) -> Iterator[str]:
+def capacity_lines(room: Mapping[str, Any]) -> Iterator[str]:
     """Yield lines on used and free space, the largest buckets, and growth."""
     if room["used"] is None or room["fits"] is None:
         return

@@ -95,7 +95,7 @@ def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
         "older_release",
         "note",
         node,
-        tells_no_problems(node),
+        no_problems_route_message(node),
         "Query a node that runs a newer release.",
     )
 
@@ -116,7 +116,7 @@ def why_not_ready(client: NodeClient) -> str:
     return client.failure(answer).message if answer.status == 503 else ""
 
 
-def tells_no_problems(node: str) -> str:
+def no_problems_route_message(node: str) -> str:
     """Return the message for a node whose release lacks `/v1/problems`."""
     return f"{node} runs an older release, which does not report its problems, such as a full disk."
 
@@ -126,7 +126,7 @@ def exit_status(problems: Iterable[Json]) -> int:
     return max((_STATUSES.get(problem["severity"], 0) for problem in problems), default=0)
 
 
-def away_since(problems: Iterable[Json]) -> dict[str, float]:
+def down_since(problems: Iterable[Json]) -> dict[str, float]:
     """Return the Unix time at which each down member went down."""
     found = {p["about"]: epoch(p.get("since")) for p in problems if p["code"] == "node_away"}
     return {name: since for name, since in found.items() if since is not None}
@@ -173,7 +173,7 @@ def belongs(member: Json) -> bool:
     return bool(member["liveness"] != "left" or member.get("partitions"))
 
 
-def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str]:
+def check_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str]:
     """Return the `/v1/cluster` response, and the reason to keep waiting ("" if healthy).
 
     `delivered` accumulates the processes that have drained their hints since all members came up.

@@ -8,7 +8,7 @@ from importlib import import_module
 import click
 
 from dynamo import __version__
-from dynamo.client.command_aliases import no_such_verb
+from dynamo.client.command_aliases import no_such_subcommand
 from dynamo.client.session import Session
 
 SECTIONS = {
@@ -44,7 +44,7 @@ MODULES = {
 """The modules of the subcommands that are not in `dynamo.cli.commands`."""
 
 
-class VerbGroup(click.Group):
+class LazyGroup(click.Group):
     """A click group that imports its subcommands lazily."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -53,31 +53,31 @@ class VerbGroup(click.Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in self.list_commands(ctx):
             return None
-        verb: click.Command = import_module(
+        subcommand: click.Command = import_module(
             MODULES.get(name, f"dynamo.cli.commands.{name}")
         ).command
-        return verb
+        return subcommand
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         known = self.list_commands(ctx)
         if args[0] not in known and not args[0].startswith("-") and not ctx.resilient_parsing:
-            raise click.UsageError(no_such_verb(args[0], known), ctx)
+            raise click.UsageError(no_such_subcommand(args[0], known), ctx)
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for section, names in SECTIONS.items():
             rows = []
             for name in names:
-                verb = self.get_command(ctx, name)
-                assert verb is not None
-                rows.append((name.ljust(10), verb.get_short_help_str(limit=70)))
+                subcommand = self.get_command(ctx, name)
+                assert subcommand is not None
+                rows.append((name.ljust(10), subcommand.get_short_help_str(limit=70)))
             with formatter.section(section):
                 formatter.write_dl(rows)
 
 
-@click.group(cls=VerbGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option(
     "--node",
     metavar="URL",

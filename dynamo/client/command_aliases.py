@@ -28,7 +28,7 @@ class GroupWithOtherNames(click.Group):
         return super().get_command(ctx, _SAME.get(name, name))
 
 
-def no_such_verb(name: str, known: Iterable[str]) -> str:
+def no_such_subcommand(name: str, known: Iterable[str]) -> str:
     """Return the error message for an unknown subcommand, with a suggestion."""
     from difflib import get_close_matches
 

@@ -64,8 +64,8 @@ class Download:
                     raise Failure(
                         "The download failed because the connection was lost too often."
                     ) from None
-                self._client.give_up_node()
-                self._go_on_from(received)
+                self._client.fail_over_now()
+                self._resume_from(received)
                 continue
             received += len(block)
             digest.update(block)
@@ -75,7 +75,7 @@ class Download:
         if expected is not None and expected[1] != digest.hexdigest():
             raise FileReplaced
 
-    def _go_on_from(self, start: int) -> None:
+    def _resume_from(self, start: int) -> None:
         asked = {"Range": f"bytes={start}-", "If-Range": self.etag}
         self._response = self._open(asked)
         covered = self._response.headers.get("Content-Range", "")

@@ -31,7 +31,7 @@ class KnownCluster(NamedTuple):
     """When the cluster was last seen, in days since the epoch."""
 
 
-def memory_file() -> str | None:
+def member_cache_file() -> str | None:
     """Return the path of the member cache, or None if the user has no home directory."""
     state = os.environ.get("XDG_STATE_HOME", "")
     if not os.path.isabs(state):

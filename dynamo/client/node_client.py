@@ -132,7 +132,7 @@ class _PlainConnection(HTTPConnection):
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
-class _Tries:
+class _Attempts:
     """The retry state of one request."""
 
     def __init__(self, timing: Timing) -> None:
@@ -247,10 +247,10 @@ class NodeClient:
         the body uses chunked transfer encoding.
         """
         if self.nodes.wants_members:
-            self._meet_members()
+            self._discover_members()
         if not repeat:
             self.close()
-        tries = _Tries(self.timing)
+        tries = _Attempts(self.timing)
         while True:
             reused, sent = self._connection is not None, False
             try:
@@ -261,7 +261,7 @@ class NodeClient:
                 response, complete = _send(connection, method, target, all_headers, blocks)
                 self._was_answered = True
                 if response.status == 503 or (repeat and _is_gateway_error(response)):
-                    self._wait_for_room(read_all(response), tries)
+                    self._handle_unavailable(read_all(response), tries)
                     if not complete:
                         self.close()
                     continue
@@ -313,7 +313,7 @@ class NodeClient:
             ends_all=code in _ENDS_ALL,
         )
 
-    def give_up_node(self) -> None:
+    def fail_over_now(self) -> None:
         """Fail over to another node, if there is one, after an interrupted response."""
         self.close()
         others = self.nodes.others({self.nodes.current})
@@ -326,18 +326,18 @@ class NodeClient:
             self._connection.close()
             self._connection = None
 
-    def _meet_members(self) -> None:
+    def _discover_members(self) -> None:
         """Discover the nodes available for failover."""
         try:
             if self._login.key and not self._login.admin_token:
-                self._meet_nodes()
+                self._discover_nodes()
             else:
                 self.cluster()
         except Failure as failure:
             if failure.ends_all:
                 raise  # No node responds.
 
-    def _meet_nodes(self) -> None:
+    def _discover_nodes(self) -> None:
         """Discover nodes through `/v1/access`, which needs no admin token."""
         self.nodes.wants_members = False
         answer = self.ask("GET", "/v1/access", accept=(404,))
@@ -429,7 +429,7 @@ class NodeClient:
         ):
             raise HTTPException(f"it is no longer in the cluster {expected}")
 
-    def _wait_for_room(self, answer: NodeAnswer, tries: _Tries) -> None:
+    def _handle_unavailable(self, answer: NodeAnswer, tries: _Attempts) -> None:
         """Fail over or back off after a 503. Raise `Failure` when the attempts are exhausted."""
         refused = self.failure(answer)
         others = self.nodes.others({*tries.silent, self.nodes.current})
@@ -446,7 +446,7 @@ class NodeClient:
         if self.nodes.is_fixed:
             tries.silent.clear()
 
-    def _try_another(self, tries: _Tries, error: Exception) -> None:
+    def _try_another(self, tries: _Attempts, error: Exception) -> None:
         """Fail over to the next node. Raise `Failure` if none is left."""
         tries.silent.add(self.nodes.current)
         others = self.nodes.others(tries.silent)

@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.known_members import KnownMembers, memory_file
+from dynamo.client.known_members import KnownMembers, member_cache_file
 from dynamo.client.login import Login, present_login
 from dynamo.client.node_client import ANSWER_S, NodeAnswer, NodeClient, Timing
 from dynamo.client.node_list import NodeList, node_url
@@ -42,7 +42,7 @@ class Session:
 
     @cached_property
     def nodes(self) -> NodeList:
-        return NodeList(self.login.node, KnownMembers(memory_file()), self.timing.wall())
+        return NodeList(self.login.node, KnownMembers(member_cache_file()), self.timing.wall())
 
     def client(self, answer_s: float = ANSWER_S) -> NodeClient:
         """Return a client with read timeout `answer_s`. A session's clients fail over together."""
@@ -71,7 +71,7 @@ class Session:
             click.echo(text, err=True)
 
 
-def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add --node and --json to a subcommand, and pass the session as its first argument."""
 
     @click.option("--json", "as_json", is_flag=True, help="Print the node's raw JSON response.")
@@ -79,18 +79,20 @@ def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
         "--node", metavar="URL", help="The node to connect to, such as n1.example.com:8001."
     )
     @click.pass_context
-    @wraps(verb)
+    @wraps(subcommand)
     def run(ctx: click.Context, /, node: str | None, as_json: bool, **options: Any) -> Any:
         session = ctx.ensure_object(Session)
         session.node, session.as_json = node or session.node, as_json
-        return verb(session, **options)
+        return subcommand(session, **options)
 
     return run
 
 
-def with_yes(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_yes(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add --yes to a subcommand."""
-    return click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")(verb)
+    return click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")(
+        subcommand
+    )
 
 
 def warn(warning: str) -> None:

@@ -22,7 +22,7 @@ from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
-from dynamo.config.seed_inquiry import SeedNews, ask_seeds
+from dynamo.config.seed_inquiry import SeedStatus, ask_seeds
 from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import authority
 
@@ -82,7 +82,7 @@ class Preparation:
 def prepare(
     config: Config,
     random_bytes: Callable[[int], bytes],
-    ask: Callable[[Iterable[Address], str], SeedNews] = ask_seeds,
+    ask: Callable[[Iterable[Address], str], SeedStatus] = ask_seeds,
 ) -> Preparation:
     """Load or generate all secrets that the node needs.
 
@@ -174,7 +174,7 @@ def _is_secret_settled(config: Config) -> bool:
     return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
 
 
-def _require_safety(config: Config, news: SeedNews) -> None:
+def _require_safety(config: Config, news: SeedStatus) -> None:
     """Raise `ConfigError` for a missing or weak secret, unless the cluster is already running."""
     secrets = config.cluster.secrets
     if news.is_running if secrets else news.has_no_secret:

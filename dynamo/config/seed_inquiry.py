@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 @attrs.frozen
-class SeedNews:
+class SeedStatus:
     """What an unauthenticated probe reveals about a cluster."""
 
     is_running: bool = False
@@ -40,10 +40,10 @@ class SeedNews:
     """True if the cluster also serves clients without an access key."""
 
 
-def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedNews:
+def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedStatus:
     """Probe the seeds. This blocks for a few seconds at most."""
     told = _ask_each(seeds, lambda seed: _ask(seed, cluster_name))
-    return max(told, key=attrs.astuple, default=SeedNews())
+    return max(told, key=attrs.astuple, default=SeedStatus())
 
 
 def open_cluster_name(seeds: Iterable[Address]) -> str | None:
@@ -99,14 +99,14 @@ def serves_everybody(api: Address) -> bool:
     return _get(api, "/v1/cluster")[0] == 200
 
 
-def _ask(seed: Address, cluster_name: str) -> SeedNews:
+def _ask(seed: Address, cluster_name: str) -> SeedStatus:
     status, body = _get(seed, "/peer/hello")
     try:
         member = json.loads(body)
         is_open = status == 200 and member["cluster_name"] == cluster_name
-        return SeedNews(True, is_open, is_open and serves_everybody(Address.parse(member["api"])))
+        return SeedStatus(True, is_open, is_open and serves_everybody(Address.parse(member["api"])))
     except (ValueError, KeyError, TypeError):
-        return SeedNews(is_running=status is not None)
+        return SeedStatus(is_running=status is not None)
 
 
 def _get(address: Address, path: str) -> tuple[int | None, bytes]:

@@ -39,7 +39,7 @@ _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
 """The durations after which data is deleted."""
 
 
-def find_doubts(
+def find_suspicious_values(
     config: Config,
     values: Mapping[Any, Any],
     keys: Mapping[str, Written],

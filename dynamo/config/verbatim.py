@@ -60,7 +60,7 @@ def find_verbatim(
     return {key for key in doubtful if is_verbatim(folder, key)}
 
 
-def note_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
+def record_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
     """Write the `verbatim` file if it is missing. Call this before the store is created."""
     note, text = data_dir / NOTE, HEAD + "".join(f"{key}\n" for key in sorted(keys))
     # A node with a full disk must start. It reads the same settings verbatim again.

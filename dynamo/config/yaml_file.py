@@ -14,7 +14,7 @@ from dynamo.config.environment import locate, override
 from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError, Proxies
 from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_secrets
-from dynamo.config.suspicious_values import find_doubts
+from dynamo.config.suspicious_values import find_suspicious_values
 from dynamo.config.variables import expand
 from dynamo.config.verbatim import NOTE, find_verbatim, is_verbatim
 from dynamo.config.yaml_text import parse, read_text
@@ -39,7 +39,7 @@ def load(
             raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
         config = read_secrets(resolve(values, environ, base, host_name))
         _check_folder(config.node.data_dir)
-        doubts = list(find_doubts(config, values, keys, environ))
+        doubts = list(find_suspicious_values(config, values, keys, environ))
         if doubts and not (config.node.data_dir / "store").exists():
             raise doubts[0]
     except ConfigError as error:

@@ -17,7 +17,7 @@ _LOCAL_MODES, _CHARACTERS = 3, 6
 """Indexes into the result of `termios.tcgetattr`."""
 
 
-def each_key(settings: list[Any]) -> list[Any]:
+def cbreak_settings(settings: list[Any]) -> list[Any]:
     """Return terminal settings with echo and line buffering disabled."""
     changed = [*settings[:_CHARACTERS], list(settings[_CHARACTERS])]
     changed[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON)
@@ -38,7 +38,7 @@ class Keyboard:
         """Begin to listen for keys. Call this only while the demo is in the foreground."""
         if self._saved is None:
             self._saved = termios.tcgetattr(self._fd)
-            termios.tcsetattr(self._fd, termios.TCSANOW, each_key(self._saved))
+            termios.tcsetattr(self._fd, termios.TCSANOW, cbreak_settings(self._saved))
             self._reactor.addReader(self)
 
     def close(self) -> None:

@@ -25,7 +25,7 @@ from typing import NoReturn
 import twisted.internet
 from twisted.scripts import twistd
 
-from dynamo.demo.keyboard import each_key
+from dynamo.demo.keyboard import cbreak_settings
 
 STOP_SECONDS = 15.0
 """The grace period before the nodes are killed after the demo has exited."""
@@ -139,7 +139,7 @@ class _Launcher:
     def _restore_terminal(self) -> None:
         """Restore the terminal if the demo was killed before it could do so itself."""
         with suppress(termios.error):
-            if self._terminal and termios.tcgetattr(0) == each_key(self._terminal):
+            if self._terminal and termios.tcgetattr(0) == cbreak_settings(self._terminal):
                 termios.tcsetattr(0, termios.TCSANOW, self._terminal)
 
     def _stop_all(self) -> None:

@@ -28,7 +28,7 @@ from dynamo.http.errors import answer_error
 from dynamo.http.request_head import RequestHead
 from dynamo.http.site import Site
 
-VISITORS_MAX = 200
+CLIENTS_MAX = 200
 """The maximum number of concurrent connections. A browser opens six."""
 
 HEAD_SECONDS = 20.0
@@ -48,7 +48,7 @@ lose the response."""
 _CHANGES_NOTHING = frozenset((b"GET", b"HEAD", b"OPTIONS"))
 
 
-class FrontDoor(Factory):
+class DemoLoadBalancer(Factory):
     """The load balancer's protocol factory.
 
     `site` serves the demo's own pages. `choose(tried)` returns an untried node, or None.
@@ -72,7 +72,7 @@ class FrontDoor(Factory):
         self.site.stopFactory()
 
     def buildProtocol(self, addr: Any) -> Visitor | None:
-        if len(self.visitors) >= VISITORS_MAX:
+        if len(self.visitors) >= CLIENTS_MAX:
             return None
         return Visitor(self)
 
@@ -88,7 +88,7 @@ class Visitor(Protocol):
 
     transport: Any
 
-    def __init__(self, door: FrontDoor) -> None:
+    def __init__(self, door: DemoLoadBalancer) -> None:
         self._door = door
         self._partial = heads.Partial()
         self._head: RequestHead | None = None

@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from dynamo.demo.client import DemoClient, DemoResponse
 from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
 from dynamo.demo.demo_api import DemoApi
-from dynamo.demo.load_balancer import FrontDoor
+from dynamo.demo.load_balancer import DemoLoadBalancer
 from dynamo.demo.output import Screen
 from dynamo.demo.port_check import first_obstacle
 from dynamo.demo.processes import NodeProcess, connect_launcher
@@ -63,7 +63,7 @@ class Demo:
         connect_launcher(reactor, launcher, self._cluster.launcher)
         self._traffic = Traffic(reactor, self._client, Random(), self._cluster)
         self.session = DemoSession(reactor, screen, self._cluster, self._traffic, self._client)
-        self._door = FrontDoor(reactor, self._pages(), self._cluster.choose)
+        self._door = DemoLoadBalancer(reactor, self._pages(), self._cluster.choose)
         self._cluster.watch(self._changed)
 
     def _pages(self) -> Site:
@@ -84,7 +84,7 @@ class Demo:
         try:
             await self._start()
             await self._first_file()
-            url = self._open_front_door()
+            url = self._start_load_balancer()
         except DemoFailed as error:
             if self._cluster.stopping:
                 return 0  # The user stopped the demo, and `_interrupted` stops the nodes.
@@ -116,7 +116,7 @@ class Demo:
         if happened == "frozen":
             self._door.abandon(node)
 
-    def _open_front_door(self) -> str:
+    def _start_load_balancer(self) -> str:
         for port in range(self._port, self._port + 10 * PORTS_TRIED, 10):
             try:
                 opened = self._reactor.listenTCP(port, self._door, interface="127.0.0.1")

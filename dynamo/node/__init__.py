@@ -18,7 +18,7 @@ from typing import Any
 from dynamo.config import Config
 from dynamo.config.cores import find_limited_groups
 from dynamo.config.first_start import Preparation, prepare
-from dynamo.config.verbatim import note_verbatim
+from dynamo.config.verbatim import record_verbatim
 from dynamo.features.multicore.directory_marker import is_missed_by_others
 from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
@@ -80,5 +80,5 @@ def open_data_directory(
     """Open `node.data_dir`, after recording the settings that keep their pre-0.4.0 parsing."""
     if config.node.process == 0:
         make_private_folder(str(config.node.data_dir))
-        note_verbatim(config.node.data_dir, config.verbatim)
+        record_verbatim(config.node.data_dir, config.verbatim)
     return open_directory(config, reactor, on_damage, is_missed=is_missed_by_others(config))

@@ -22,7 +22,7 @@ from dynamo.log import make_logger
 from dynamo.node.client_ports import build_client_ports, client_certificate
 from dynamo.node.features import MORE_ERRORS, Features, build_seams
 from dynamo.node.ops import Ops
-from dynamo.ops.startup_log import greet, warn_of_doubts
+from dynamo.ops.startup_log import greet, warn_of_suspicious_values
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi
 
@@ -55,7 +55,7 @@ class Node(Service):
         """Start, or raise `DynamoError`. A supervisor decides when `client_ports` are opened."""
         super().startService()
         self._is_supervised = is_supervised
-        warn_of_doubts(self.config)
+        warn_of_suspicious_values(self.config)
         try:
             self.build()
             self._build_servers()

@@ -14,8 +14,8 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.node.features import Features
 from dynamo.ops.background_api import BackgroundApi
-from dynamo.ops.capacity.store import RoomStore
-from dynamo.ops.capacity.watch import RoomWatch
+from dynamo.ops.capacity.store import UsageStore
+from dynamo.ops.capacity.watch import CapacityWatch
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi
@@ -45,11 +45,11 @@ class Ops:
         self._kernel, self._config = kernel, config
         self._asks_for_keys = features.access.asks_for_keys
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
-        store = RoomStore(storage.disk, storage.committer, env.wall_clock)
+        store = UsageStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
         self._codes = codes = features.erasure_coding.forecasts
         totals = kernel.coordinator.totals
-        room = RoomWatch(store, totals, storage.buckets, storage.node_state, codes)
+        room = CapacityWatch(store, totals, storage.buckets, storage.node_state, codes)
         examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)
         redundancy = RedundancyWatch(kernel.redundancy, env.reactor)
         self.self_check = SelfCheck(

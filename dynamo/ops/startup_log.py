@@ -12,7 +12,7 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-def warn_of_doubts(config: Config) -> None:
+def warn_of_suspicious_values(config: Config) -> None:
     """Log suspicious settings. This runs first, because they may make startup fail."""
     for doubt in config.doubts if config.node.process == 0 else ():
         log.warn("{doubt}", doubt=doubt)

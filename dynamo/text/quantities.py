@@ -151,7 +151,7 @@ def read_days(text: str) -> int:
     return int(days)
 
 
-def read_truth(text: str) -> bool:
+def read_boolean(text: str) -> bool:
     """Parse a boolean such as "true", "No" or "on"."""
     word = _tidy(text).lower()
     if word not in _TRUTHS:

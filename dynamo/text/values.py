@@ -29,7 +29,7 @@ _READERS: dict[object, Callable[[str], object]] = {
     "share": quantities.read_share,
     inspect.IntType: quantities.read_whole,
     inspect.FloatType: quantities.read_number,
-    inspect.BoolType: quantities.read_truth,
+    inspect.BoolType: quantities.read_boolean,
 }
 _EXACT_MAX = 2**53
 """Floats represent all integers up to this value exactly."""

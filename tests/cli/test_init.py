@@ -198,7 +198,7 @@ def test_nodes_that_are_configured_before_any_runs_agree_on_the_name(monkeypatch
     [([], "127.0.0.1"), (["10.0.0.7"], "10.0.0.7"), (["10.0.0.7", "10.1.0.7"], "10.0.0.7")],
 )
 def test_a_machine_without_a_route_says_which_address_it_takes(found, taken, monkeypatch) -> None:
-    monkeypatch.setattr(address, "_way_to", lambda _: "")
+    monkeypatch.setattr(address, "_source_address", lambda _: "")
     monkeypatch.setattr(address, "_interface_addresses", lambda: found)
     said = run_command("init", "--no-start").stderr
     assert all(each in said for each in (*found, taken))

@@ -47,7 +47,7 @@ class Kubernetes:
         """Errors that the next requests get."""
         self.new_pods_start = True
         self.on_sleep: Callable[[], None] = lambda: None
-        monkeypatch.setattr(steps, "look_at_cluster", self._look)
+        monkeypatch.setattr(steps, "check_cluster", self._look)
         connect: Any = lambda: self  # noqa: E731
         session_of: Any = str
         timing = Timing(lambda: self.now, self._sleep, lambda: self.now)

@@ -10,7 +10,7 @@ import pytest
 from dynamo.config import Address, Config, ConfigError, load
 from dynamo.config.environment import variable_of
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.config.verbatim import note_verbatim
+from dynamo.config.verbatim import record_verbatim
 from dynamo.config.yaml_text import parse, write_text
 
 LISTEN = "listen: {api: 127.0.0.1:8001, cluster: 127.0.0.1:7001}\n"
@@ -26,7 +26,7 @@ def start(folder: Path, text: str, **environ: str) -> Config:
     """Leave in the data directory what the start of a node does."""
     config = read(folder, text, **environ)
     config.node.data_dir.mkdir(parents=True, exist_ok=True)
-    note_verbatim(config.node.data_dir, config.verbatim)
+    record_verbatim(config.node.data_dir, config.verbatim)
     (config.node.data_dir / "store").mkdir(exist_ok=True)
     return config
 

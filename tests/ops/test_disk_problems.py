@@ -29,7 +29,9 @@ def test_a_disk_that_was_given_up_is_no_problem_any_more() -> None:
 
 
 def test_processes_with_equal_shares_on_unequal_disks_are_a_problem() -> None:
-    seen = Snapshot(name="n1", disk=DiskState(where="/data"), process_room=(90 * 10**9, 10**9))
+    seen = Snapshot(
+        name="n1", disk=DiskState(where="/data"), process_capacities=(90 * 10**9, 10**9)
+    )
     (problem,) = find_problems(seen)
     assert problem.says == (
         "The processes of n1 get equal shares of the data, but their capacities range from 1.0 "

@@ -14,6 +14,7 @@ from dynamo.text.credentials import find_mistake, tidy_key
 from dynamo.text.decoding import decode_text
 from dynamo.text.keys import split_key
 from dynamo.text.quantities import (
+    read_boolean,
     read_days,
     read_duration,
     read_number,
@@ -21,7 +22,6 @@ from dynamo.text.quantities import (
     read_seconds,
     read_share,
     read_size,
-    read_truth,
     read_whole,
 )
 from dynamo.text.timestamps import read_deadline
@@ -50,7 +50,7 @@ SPELLINGS = {
     read_whole: {10_000: ("10000", "10,000", "10_000", "10'000", "10000.0", "1e4", "010000")},
     read_number: {0.8: ("0.8", "0,8", "8e-1"), 1.5: ("1.500",)},
     read_share: {0.8: ("0.8", "80%", "80 %")},
-    read_truth: {True: ("true", "True", "YES", "on", "1"), False: ("false", "No", "off", "0")},
+    read_boolean: {True: ("true", "True", "YES", "on", "1"), False: ("false", "No", "off", "0")},
 }
 
 

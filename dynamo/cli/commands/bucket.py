@@ -32,7 +32,7 @@ UNSET = (DEFAULT, "no", "none")
 """The option values that clear a property."""
 
 
-def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_properties(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add an option for each bucket property to a subcommand."""
     for option in (
         click.option(
@@ -80,11 +80,11 @@ def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
             help="Replication factor. `default` selects the cluster's setting.",
         ),
     ):
-        verb = option(verb)
-    return verb
+        subcommand = option(subcommand)
+    return subcommand
 
 
-def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_versioning(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the versioning options to a subcommand."""
     for option in (
         click.option(
@@ -101,8 +101,8 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
             "old versions in place.",
         ),
     ):
-        verb = option(verb)
-    return verb
+        subcommand = option(subcommand)
+    return subcommand
 
 
 @click.group(cls=GroupWithOtherNames)

@@ -12,7 +12,7 @@ from threading import Lock, Thread
 import click
 
 from dynamo.cli.copying.local_target import Sink, StreamSink, TargetFolder
-from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_refused, read_place
+from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_refused, read_copy_path
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
@@ -81,7 +81,9 @@ def _copy_all(
     yes: bool,
 ) -> None:
     client = session.client()
-    plan = CopyPlan(client, [read_place(text) for text in sources], read_place(target), deep=deep)
+    plan = CopyPlan(
+        client, [read_copy_path(text) for text in sources], read_copy_path(target), deep=deep
+    )
     _confirm_siblings(plan, yes)
     stream = _stream(plan, target)
     quiet = target == "-" and sys.stdout.isatty()
@@ -226,13 +228,13 @@ def receive(
 
 
 def _is_stored_folder(session: Session, text: str) -> bool:
-    place = read_place(text)
+    place = read_copy_path(text)
     return isinstance(place, StoredPath) and has_files(session.client(), place.as_folder())
 
 
 def _looks_stored(text: str) -> bool:
     """Return True if `text` parses as BUCKET/KEY but also exists as a local path."""
-    return isinstance(read_place(text), StoredPath) and os.path.exists(text)
+    return isinstance(read_copy_path(text), StoredPath) and os.path.exists(text)
 
 
 def _stream(plan: CopyPlan, target: str) -> Sink | None:

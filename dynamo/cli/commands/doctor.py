@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from dynamo.cli.health import exit_status, find_problems, tells_no_problems
+from dynamo.cli.health import exit_status, find_problems, no_problems_route_message
 from dynamo.cli.host_checks import Finding, check_clock, check_configuration
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import NOT_THERE, Failure
@@ -37,7 +37,7 @@ def command(session: Session, conf: str | None) -> None:
         answer = client.ask("GET", "/v1/problems", accept=(404,))
         if answer.status == 404:
             node = printable(client.cluster().json()["node"])
-            raise Failure(f"{tells_no_problems(node)} Leave out --json.", NOT_THERE)
+            raise Failure(f"{no_problems_route_message(node)} Leave out --json.", NOT_THERE)
         session.print_answer(answer)
         click.get_current_context().exit(exit_status(answer.json()["problems"]))
     findings, status = [], 0

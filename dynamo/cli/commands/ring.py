@@ -85,8 +85,7 @@ def plan(session: Session, **change: str | None) -> None:
     click.echo(_plan_text(kind, given[kind], answer.json()))
     if answer.json()["why_not"]:
         click.echo(
-            "This change would currently be rejected: "
-            f"{_in_words_of_command(answer.json()['why_not'])}"
+            f"This change would currently be rejected: {_with_cli_flags(answer.json()['why_not'])}"
         )
 
 
@@ -227,7 +226,7 @@ def _confirm_plan(
     """Print the plan of a ring change, ask for confirmation, and return the plan."""
     made: Json = client.ask("GET", "/v1/ring/plan", {kind: name}).json()
     if made["why_not"] and not force:
-        raise Failure(_in_words_of_command(made["why_not"]))
+        raise Failure(_with_cli_flags(made["why_not"]))
     click.echo(_plan_text(kind, name, made), err=True)
     if kind == "leave" and not (force or made.get("fragments_fit", True)):
         raise Failure(
@@ -280,7 +279,7 @@ def _copies_text(kind: str, name: str, made: Json) -> str:
     return f"Files never have fewer than {copies}. Clients are not affected."
 
 
-def _in_words_of_command(why: str) -> str:
+def _with_cli_flags(why: str) -> str:
     """Rewrite an API error message to mention --force instead of the JSON field."""
     return printable(why.replace('send {"force": true}', "use --force"))
 

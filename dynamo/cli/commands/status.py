@@ -8,15 +8,15 @@ from typing import Any
 
 import click
 
-from dynamo.cli.capacity import room_sentences
+from dynamo.cli.capacity import capacity_lines
 from dynamo.cli.deleted_buckets import ask_deleted, print_deleted
 from dynamo.cli.health import (
     DISK_STATES,
     REDUNDANCY_CODES,
     SLOW_STATES,
-    away_since,
     belongs,
     change_text,
+    down_since,
     exit_status,
     find_problems,
     processes_of,
@@ -70,12 +70,12 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         news = click.style(printable(worst["says"]), fg=STYLES[worst["severity"]])
     click.echo(f"{printable(cluster['cluster'])}: {news}")
     now = parsedate_to_datetime(answer.headers["Date"]).timestamp()
-    away = {name: now - since for name, since in away_since(problems).items()}
+    down = {name: now - since for name, since in down_since(problems).items()}
     slow = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
     whole = {member["name"] for member in members if not member.get("disks")}
     failing = (p for p in problems if p["code"] in DISK_STATES and p["about"] in whole)
     slow |= {p["about"]: DISK_STATES[p["code"]] for p in failing}
-    _print_nodes(members, away, slow, everybody or processes, processes)
+    _print_nodes(members, down, slow, everybody or processes, processes)
     _print_disks(members, everybody)
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
@@ -87,7 +87,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
     room = client.ask("GET", "/v1/room", accept=(404,))  # Older releases lack the route.
-    for line in room_sentences(room.json()) if room.status == 200 else ():
+    for line in capacity_lines(room.json()) if room.status == 200 else ():
         print_text(line)
     if worst is not None:
         _advise(worst)
@@ -101,18 +101,20 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
 
 def _print_nodes(
     members: Sequence[Mapping[str, Any]],
-    away: Mapping[str, float],
+    down: Mapping[str, float],
     slow: Mapping[str, str],
     everybody: bool,
     in_parts: bool,
 ) -> None:
-    """Print the node table. `away` maps nodes to their downtime in seconds, and `slow` maps slow or
+    """Print the node table. `down` maps nodes to their downtime in seconds, and `slow` maps slow or
     failing nodes to their state labels."""
-    states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
-    states |= {name: state for name, state in slow.items() if name not in away}
-    well = [member for member in members if states[member["name"]] == "healthy"]
+    states = {m["name"]: state_of(m, down.get(m["name"])) for m in members}
+    states |= {name: state for name, state in slow.items() if name not in down}
+    healthy = [member for member in members if states[member["name"]] == "healthy"]
     # Healthy nodes are listed next to a slow one, so that latencies can be compared.
-    hidden = not everybody and (len(well) > ROWS_MAX or (len(well) < len(members) and not slow))
+    hidden = not everybody and (
+        len(healthy) > ROWS_MAX or (len(healthy) < len(members) and not slow)
+    )
     has_processes, rows = any("processes" in member for member in members), []
     times = TIMES if any("round_trip" in member for member in members) else {}
     for member in members:
@@ -126,9 +128,9 @@ def _print_nodes(
     if rows:
         head = HEAD + ("PROCESSES",) * has_processes + tuple(times)
         print_table(head, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
-    if hidden and well:
-        verb = "is" if len(well) == 1 else "are"
-        print_text(f"{names([m['name'] for m in well])} {verb} healthy (--all lists all nodes)")
+    if hidden and healthy:
+        verb = "is" if len(healthy) == 1 else "are"
+        print_text(f"{names([m['name'] for m in healthy])} {verb} healthy (--all lists all nodes)")
 
 
 def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.health import ask_redundancy, look_at_cluster
+from dynamo.cli.health import ask_redundancy, check_cluster
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, with_cluster
@@ -38,7 +38,7 @@ def command(session: Session, timeout: float) -> None:
     shown, told_at, delivered = "", began - NEWS_S, set[str]()
     with Bar(timing) as bar:
         while True:
-            answer, waits_for = look_at_cluster(session, delivered)
+            answer, waits_for = check_cluster(session, delivered)
             now = timing.now()
             if answer is not None and not waits_for:
                 break

@@ -47,7 +47,7 @@ def command(session: Session) -> None:
                     kind == b"reset"
                 ):  # The node dropped events, for example after a member was removed.
                     _catch_up(session, past, known)
-        client.give_up_node()
+        client.fail_over_now()
         session.timing.sleep(0.5)
 
 

@@ -39,7 +39,7 @@ class CopyItem(NamedTuple):
     """The reason why this cannot be copied, "" for a normal file."""
 
 
-def read_place(text: str) -> Place:
+def read_copy_path(text: str) -> Place:
     """Parse a path argument. It is local if it has no slash, or starts with /, ./, ../ or ~/."""
     if not text:
         raise Failure("A path is empty. Is a shell variable not set?", WRONG_USE)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import click
 
-from dynamo.cli.health import Json, belongs, look_at_cluster
+from dynamo.cli.health import Json, belongs, check_cluster
 from dynamo.cli.rollout.kubernetes import Pod, StatefulSet
 from dynamo.client.failure import NOT_ALLOWED, TRY_LATER, Failure
 from dynamo.client.node_client import Timing
@@ -27,7 +27,7 @@ CHECK_S = 60.0
 AWAY = ("dead", "left")
 
 
-class ClusterLook(NamedTuple):
+class ClusterHealthCheck(NamedTuple):
     """The cluster as one of its nodes sees it."""
 
     members: Sequence[Json] | None
@@ -37,7 +37,7 @@ class ClusterLook(NamedTuple):
     """Why the cluster is not healthy, or ""."""
 
 
-def choose_pod(pods: Sequence[Pod], view: ClusterLook) -> Pod | None:
+def choose_pod(pods: Sequence[Pod], view: ClusterHealthCheck) -> Pod | None:
     """Return an outdated pod that is safe to stop now, if any.
 
     A node that is already down can always be replaced, which may even fix it. An unready pod may
@@ -49,10 +49,10 @@ def choose_pod(pods: Sequence[Pod], view: ClusterLook) -> Pod | None:
         is_missed = view.members is not None and pod.name not in there
         if not pod.is_running or (is_missed and not pod.is_ready):
             return pod
-    return outdated[0] if outdated and not why_not_well(pods, view) else None
+    return outdated[0] if outdated and not why_not_healthy(pods, view) else None
 
 
-def why_not_well(pods: Sequence[Pod], view: ClusterLook) -> str:
+def why_not_healthy(pods: Sequence[Pod], view: ClusterHealthCheck) -> str:
     """Return why it is unsafe to stop another node, or ""."""
     absent = [pod.name for pod in pods if not pod.is_ready]
     if absent and not view.waits_for:
@@ -119,15 +119,15 @@ class Rollout:
             self._set.remove(pod)
             click.echo(f"Replacing {pod.name}.")
             return True
-        if why := why_not_well(pods, view):
+        if why := why_not_healthy(pods, view):
             raise Failure(why, TRY_LATER)
         return False
 
-    def _look(self, pods: Sequence[Pod]) -> ClusterLook:
+    def _look(self, pods: Sequence[Pod]) -> ClusterHealthCheck:
         why = "No pod is ready."
         for pod in (pod for pod in pods if pod.is_ready):
             try:
-                answer, why = look_at_cluster(self._session_of(pod.name), self._delivered)
+                answer, why = check_cluster(self._session_of(pod.name), self._delivered)
             except Failure as failure:
                 if failure.exit_code != NOT_ALLOWED:
                     raise
@@ -138,8 +138,8 @@ class Rollout:
                 )
                 continue
             if answer is not None:
-                return ClusterLook(answer.json()["members"], why)
-        return ClusterLook(None, why)
+                return ClusterHealthCheck(answer.json()["members"], why)
+        return ClusterHealthCheck(None, why)
 
     def _retry(self, step: Callable[[], bool | None], seconds: float, gives_up: str) -> bool | None:
         """Run a step again while it raises `TRY_LATER`, and print the reasons."""

@@ -40,7 +40,7 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
     """
     host, _, port = seeds[0].rpartition(":") if seeds else ("", "", "")
     seed = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
-    routed = next(filter(None, map(_way_to, (*seed, *ELSEWHERE))), "")
+    routed = next(filter(None, map(_source_address, (*seed, *ELSEWHERE))), "")
     own = [routed] if routed else list(_interface_addresses())
     if not own:
         click.echo(
@@ -60,7 +60,7 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
     return own[0]
 
 
-def _way_to(there: tuple[str, int]) -> str:
+def _source_address(there: tuple[str, int]) -> str:
     """Return the local source address for reaching `there`, or "" if there is no route."""
     try:
         family = socket.getaddrinfo(*there, type=socket.SOCK_DGRAM)[0][0]

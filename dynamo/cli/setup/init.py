@@ -98,7 +98,7 @@ def command(
     try:
         values = _values(seeds, name, address, (*named, *counted, *settings))
         if name is None:
-            _avoid_twin(conf, values, address)
+            _avoid_name_clash(conf, values, address)
         config = _configure(conf, values)
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem))), WRONG_USE) from None
@@ -118,7 +118,7 @@ def command(
         run_node(conf)
 
 
-def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:
+def _avoid_name_clash(conf: str, values: dict[str, Any], address: str) -> None:
     """Append the address to a new node's name if a seed has the same host name, as clones do."""
     from dynamo.config.first_start import other_seeds
     from dynamo.config.seed_inquiry import has_seed_named

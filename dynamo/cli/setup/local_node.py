@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.known_members import memory_file
+from dynamo.client.known_members import member_cache_file
 from dynamo.runtime.atomic_file import replace_file
 
 if TYPE_CHECKING:
@@ -27,16 +27,16 @@ CONF_HELP = (
 )
 
 
-def _note_file() -> Path | None:
+def _last_conf_file() -> Path | None:
     """Return the state file that records the last configuration written by `dynamo init`."""
-    memory = memory_file()
+    memory = member_cache_file()
     return Path(memory).with_name("last_conf") if memory else None
 
 
 def remember_conf(path: str) -> None:
     """Record the configuration's path, so that other subcommands find it from any directory."""
     with suppress(OSError):
-        if note := _note_file():
+        if note := _last_conf_file():
             note.parent.mkdir(parents=True, exist_ok=True)
             replace_file(note, os.fsencode(os.path.abspath(path)))
 
@@ -45,7 +45,7 @@ def find_conf() -> str:
     """Return the configuration of this machine's node. Raise `Failure` if there is none."""
     paths = [CONF, DEFAULT_CONF]
     with suppress(OSError):
-        if note := _note_file():
+        if note := _last_conf_file():
             paths.append(os.fsdecode(note.read_bytes()))
     path = next(filter(os.path.exists, paths), None)
     if path is None:

@@ -23,7 +23,7 @@ SAMPLES_MAX = 120
 """The history size: hourly samples for one day, and daily samples for three months."""
 
 
-class RoomSample(NamedTuple):
+class UsageSample(NamedTuple):
     """Disk and bucket usage at one point in time."""
 
     at: int
@@ -36,7 +36,7 @@ class RoomSample(NamedTuple):
     """The bytes used on this node's disk, including data of other programs."""
 
 
-class DiskPace(NamedTuple):
+class GrowthRate(NamedTuple):
     """The growth rate of a disk's usage."""
 
     bytes_per_day: int
@@ -47,16 +47,16 @@ class DiskPace(NamedTuple):
 
 
 @attrs.frozen
-class RoomHistory:
+class UsageHistory:
     """One node's usage samples, oldest first. Future samples from a wrong clock are ignored."""
 
-    samples: tuple[RoomSample, ...] = ()
+    samples: tuple[UsageSample, ...] = ()
 
     steady_since: int = 0
     """The last time of rebalancing. That is not growth, so the disk's rate ignores older
     samples."""
 
-    def until(self, now: float) -> list[RoomSample]:
+    def until(self, now: float) -> list[UsageSample]:
         return [sample for sample in self.samples if sample.at <= now]
 
     def is_due(self, now: float) -> bool:
@@ -65,17 +65,17 @@ class RoomHistory:
         earliest = max(now - HOUR_S + 1, self.steady_since if has_settled else 0)
         return all(sample.at < earliest for sample in self.until(now))
 
-    def add(self, new: RoomSample) -> RoomHistory:
+    def add(self, new: UsageSample) -> UsageHistory:
         """Return the history with `new` added, and earlier days thinned to one sample each."""
-        kept: list[RoomSample] = []
+        kept: list[UsageSample] = []
         for sample in sorted((*self.samples, new)):
             is_first_of_day = not kept or kept[-1].at // DAY_S != sample.at // DAY_S
             if is_first_of_day or 0 <= new.at - sample.at <= DAY_S:
                 kept.append(sample)
         nearest = sorted(kept, key=lambda sample: abs(sample.at - new.at))[:SAMPLES_MAX]
-        return RoomHistory(tuple(sorted(nearest)), min(self.steady_since, new.at))
+        return UsageHistory(tuple(sorted(nearest)), min(self.steady_since, new.at))
 
-    def disk_pace(self, now: float, used: int, free: int) -> DiskPace | None:
+    def disk_growth_rate(self, now: float, used: int, free: int) -> GrowthRate | None:
         """Return the growth rate over the last week, or None with less than an hour of history.
 
         The last day's rate is used instead if it is higher and would fill the disk within a week.
@@ -83,7 +83,7 @@ class RoomHistory:
         steady = [sample for sample in self.until(now) if sample.at >= self.steady_since]
         starts = (_start(steady, now, seconds) for seconds in (WEEK_S, DAY_S))
         paces = [
-            DiskPace(round((used - start.disk) * DAY_S / (now - start.at)), now - start.at)
+            GrowthRate(round((used - start.disk) * DAY_S / (now - start.at)), now - start.at)
             for start in starts
             if start is not None
         ]
@@ -99,7 +99,7 @@ class RoomHistory:
         return None if start is None else (files - start.files, now - start.at)
 
 
-def _start(samples: Sequence[RoomSample], now: float, seconds: float) -> RoomSample | None:
+def _start(samples: Sequence[UsageSample], now: float, seconds: float) -> UsageSample | None:
     """Return the sample whose age is nearest to `seconds`. It is at least an hour old."""
     old = (sample for sample in samples if now - sample.at >= HOUR_S)
     return min(old, key=lambda sample: abs(now - sample.at - seconds), default=None)

@@ -19,7 +19,7 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.log import make_logger
-from dynamo.ops.capacity.rules import DiskPace, RoomHistory, RoomSample
+from dynamo.ops.capacity.rules import GrowthRate, UsageHistory, UsageSample
 
 ROOM = b"room:1"
 """The key in `meta`. The value is `steady_since` followed by the samples. A format change needs a
@@ -45,15 +45,15 @@ def usable_bytes(space: DiskSpace) -> int:
 
 
 @attrs.define(eq=False)
-class RoomStore:
+class UsageStore:
     """One node's usage history. `wall_clock` returns Unix time."""
 
     disk: Disk
     committer: GroupCommitter
     wall_clock: Callable[[], float]
-    history: RoomHistory = attrs.field(factory=RoomHistory)
+    history: UsageHistory = attrs.field(factory=UsageHistory)
 
-    pace: DiskPace | None = None
+    pace: GrowthRate | None = None
     """The disk's growth rate at the last `measure`."""
 
     def load(self) -> None:
@@ -61,8 +61,8 @@ class RoomStore:
             data = read_fact(self.disk.engine.view(), ROOM)
             if data is not None:
                 rows = _SAMPLE.iter_unpack(data[_STEADY_SINCE.size :])
-                samples = tuple(map(RoomSample._make, rows))
-                self.history = RoomHistory(samples, *_STEADY_SINCE.unpack_from(data))
+                samples = tuple(map(UsageSample._make, rows))
+                self.history = UsageHistory(samples, *_STEADY_SINCE.unpack_from(data))
         except (Corrupt, struct.error):
             log.warn("The disk usage history is corrupt and has been reset. No file is lost.")
         self.measure()
@@ -72,16 +72,16 @@ class RoomStore:
         space = self.disk.health.space
         if space is not None:
             used, free = space.size - space.free, usable_bytes(space)
-            self.pace = self.history.disk_pace(self.wall_clock(), used, free)
+            self.pace = self.history.disk_growth_rate(self.wall_clock(), used, free)
             self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
 
-    def note_moving(self) -> None:
+    def record_rebalancing(self) -> None:
         """Record that rebalancing is in progress. This is persisted with the next sample."""
         self.history = attrs.evolve(self.history, steady_since=int(self.wall_clock()))
 
     def add(self, files: int, space: DiskSpace) -> Deferred[None]:
         """Add a sample for this moment, and store the history. This works on a full disk too."""
-        sample = RoomSample(int(self.wall_clock()), files, space.size - space.free)
+        sample = UsageSample(int(self.wall_clock()), files, space.size - space.free)
         self.history = history = self.history.add(sample)
         rows = (_SAMPLE.pack(*each) for each in history.samples)
         data = _STEADY_SINCE.pack(history.steady_since) + b"".join(rows)

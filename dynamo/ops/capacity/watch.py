@@ -15,7 +15,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 from dynamo.ops.capacity.rules import DAY_S, MemberDisk, find_capacity
-from dynamo.ops.capacity.store import RoomStore, usable_bytes
+from dynamo.ops.capacity.store import UsageStore, usable_bytes
 from dynamo.ops.cluster.operator_json import (
     BucketSizeJson,
     DisksJson,
@@ -36,10 +36,10 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class RoomWatch:
+class CapacityWatch:
     """One node's view of the cluster's capacity."""
 
-    store: RoomStore
+    store: UsageStore
     totals: BucketTotals
     buckets: BucketTable
     node_state: NodeState
@@ -61,7 +61,7 @@ class RoomWatch:
         if store.disk.health.space is None or not view.joined:
             return
         if view.second_ring is not None or self.node_state.refilling:
-            store.note_moving()
+            store.record_rebalancing()
         store.measure()
         if not self._is_sampling and store.history.is_due(store.wall_clock()):
             self._is_sampling = True

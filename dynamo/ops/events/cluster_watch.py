@@ -62,7 +62,7 @@ class ClusterWatch:
     def look(self) -> None:
         """Log all changes since the last poll."""
         self._look_at_ring()
-        if self._look_at_members():
+        if self._publish_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
         self.log.set_state("problems", "", encode(problems_json(self.problems)))
         self._ask_next()
@@ -75,7 +75,7 @@ class ClusterWatch:
             content = {"version": self.view.ring.version, "stage": layout.stage}
             self.log.set_state("ring", "", encode(content))
 
-    def _look_at_members(self) -> bool:
+    def _publish_members(self) -> bool:
         """Publish the members whose status changed. Return True if there were any."""
         view, revision = self.view, self.view.peers.revision
         news = {member.name: member for member in view.members_after(self._revision)}

@@ -23,7 +23,7 @@ from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import HANGS_S
 from dynamo.log import write_error
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
-from dynamo.ops.capacity.store import RoomStore, usable_bytes
+from dynamo.ops.capacity.store import UsageStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
@@ -58,7 +58,7 @@ class Examiner:
         self,
         kernel: Kernel,
         config: Config,
-        room: RoomStore,
+        room: UsageStore,
         certificate: FileCertificate | IssuedCertificate | None,
         *,
         asks_for_keys: bool,
@@ -92,11 +92,11 @@ class Examiner:
         tombstones_wait = self._lasting("tombstones", reap.waits_for)
         copy_counts = self._view.copy_counts()
         return attrs.evolve(
-            look_at_members(self._view, self._defaults),
+            snapshot_members(self._view, self._defaults),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
             unused_processes=self._view.why_fewer_processes(),
             disks=self._disks(),
-            process_room=self._process_room(),
+            process_capacities=self._process_capacities(),
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
             neighbours=tuple(self._neighbours()),
@@ -147,7 +147,7 @@ class Examiner:
             full=health.full,
             reserve=RESERVE_BYTES,
             full_in_s=seconds_until_full(free, pace.bytes_per_day) if pace else None,
-            pace_known_s=pace.known_s if pace else 0.0,
+            growth_history_s=pace.known_s if pace else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,
             free=free,
             inodes=space.inodes if space else 0,
@@ -165,7 +165,7 @@ class Examiner:
         hosts[host_of(self._view.name)] = self._kernel.env.disks.listed
         return {member_name(host, d.index): d for host, disks in hosts.items() for d in disks}
 
-    def _process_room(self) -> tuple[int, ...]:
+    def _process_capacities(self) -> tuple[int, ...]:
         view, spaces = self._view, [self._disk.health.space]
         names = () if self._kernel.env.disks.listed else view.layout.members_of(view.name)
         peers = filter(None, map(view.peers.by_name.get, names))
@@ -283,7 +283,7 @@ class Examiner:
         return why if now - self._waits.setdefault(what, now) >= seconds else ""
 
 
-def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
+def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
     """Return a snapshot of the members, from which the rules decide if this node can serve.
 
     `defaults` has the quorum that the node must be able to reach.
@@ -314,5 +314,5 @@ def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
 
 def why_not_ready(view: Membership, defaults: Defaults) -> str:
     """Return a sentence that says why this node cannot reach its default quorum, or ""."""
-    found = serving_problems(look_at_members(view, defaults))
+    found = serving_problems(snapshot_members(view, defaults))
     return next((problem.says for problem in found if problem.stops), "")

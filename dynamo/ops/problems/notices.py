@@ -26,7 +26,7 @@ OWN_PROBLEMS = frozenset(
 )
 """Local problems that a node reports to its peers, because they cannot detect them."""
 
-TOLD_OTHERWISE = frozenset(
+LOGGED_ONLY = frozenset(
     ("node_away", "copies_missing", "joining", "leaving", "tombstones_wait", "freeing_waits")
 )
 """Problems that are only logged, because they are harmless or covered by another notice."""
@@ -38,7 +38,7 @@ def problem_began(problem: Problem, me: str) -> Notice:
     if problem.severity != "note":
         level = "error" if problem.severity == "bad" else "warn"
     code, text = problem.code, f"{problem.says} {problem.means}"
-    own, quiet = code in OWN_PROBLEMS, code in TOLD_OTHERWISE
+    own, quiet = code in OWN_PROBLEMS, code in LOGGED_ONLY
     node = me if own else problem.about
     return Notice("problem_began", node, text, level=level, own=own, quiet=quiet)
 
@@ -46,6 +46,6 @@ def problem_began(problem: Problem, me: str) -> Notice:
 def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
     """Return the notice that a problem seen by node `me` was resolved after `seconds`."""
     code, text = problem.code, f"Resolved after {spoken_time(seconds)}: {problem.says}"
-    own, quiet = code in OWN_PROBLEMS, code in TOLD_OTHERWISE
+    own, quiet = code in OWN_PROBLEMS, code in LOGGED_ONLY
     node = me if own else problem.about
     return Notice("problem_ended", node, text, own=own, quiet=quiet)

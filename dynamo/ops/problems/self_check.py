@@ -19,7 +19,7 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
 from dynamo.ops.background_api import adopt_pauses
-from dynamo.ops.capacity.watch import RoomWatch
+from dynamo.ops.capacity.watch import CapacityWatch
 from dynamo.ops.problems.examiner import LOOK_S, Examiner
 from dynamo.ops.problems.notices import problem_began, problem_ended
 from dynamo.ops.problems.rules.cluster_rules import find_problems
@@ -50,7 +50,7 @@ class ProblemSource(Protocol):
 class SelfCheck:
     kernel: Kernel
     examiner: Examiner
-    room: RoomWatch
+    room: CapacityWatch
     redundancy: RedundancyWatch
     processes: HostProcesses
     features: Sequence[ProblemSource] = ()

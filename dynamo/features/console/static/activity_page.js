@@ -2,7 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
-import {happenedList} from "./happened.js";
+import {eventList} from "./event_list.js";
 import {byName} from "./ring_shapes.js";
 
 export const title = "Activity";
@@ -13,9 +13,9 @@ let node = "";
 export function show() {
   const events = cluster.happened.filter(event => !node || event.node === node).slice(0, PAGE);
   return html`<div class="title"><h1>Activity</h1>${filter()}</div>
-    ${byDay(events).map(([day, found]) => html`<section class="card day"><h2>${day}</h2>${happenedList(found, clock)}</section>`)}
+    ${byDay(events).map(([day, found]) => html`<section class="card day"><h2>${day}</h2>${eventList(found, clock)}</section>`)}
     ${events.length === PAGE ? html`<p class="dim">Older events are in the node logs.</p>` : nothing}
-    ${events.length ? nothing : html`<section class="card">${happenedList([])}</section>`}`;
+    ${events.length ? nothing : html`<section class="card">${eventList([])}</section>`}`;
 }
 
 const clock = iso => new Date(iso).toLocaleTimeString("en-GB");

@@ -9,10 +9,10 @@ import * as clusterPage from "./cluster_page.js";
 import {cluster, connect, onChange} from "./cluster_state.js";
 import {demoBar} from "./demo_bar.js";
 import {drawWith, redraw} from "./drawing.js";
-import {lostNode, seenBy} from "./seen_by.js";
+import {lostNode, seenBy} from "./serving_node.js";
 import {searchField} from "./search_field.js";
 import {openSession, seesCluster, session} from "./session.js";
-import {isPublic, visitor} from "./visitor.js";
+import {isPublic, visitor} from "./user_menu.js";
 
 export {redraw};
 

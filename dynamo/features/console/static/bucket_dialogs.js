@@ -2,7 +2,7 @@
 import {html} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
-import {clientLines} from "./client_lines.js";
+import {clientExamples} from "./client_examples.js";
 import {undoHint} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
 import {closeFolder} from "./file_listing.js";
@@ -71,6 +71,6 @@ export async function deleteBucket({name, objects, versions}, changed) {
 
 /** Show example client commands for a bucket. */
 export function showPrograms(name) {
-  const lines = clientLines({bucket: name, key: session.key?.id}, () => dialog.draw());
+  const lines = clientExamples({bucket: name, key: session.key?.id}, () => dialog.draw());
   const dialog = openDialog({title: html`Use <bdi>${readable(name)}</bdi> from programs`, isWide: true, content: lines});
 }

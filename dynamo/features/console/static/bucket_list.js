@@ -3,11 +3,11 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {redraw} from "./drawing.js";
 import {deleteBucket, makeBucket, showPrograms} from "./bucket_dialogs.js";
-import {showRights} from "./bucket_rights.js";
+import {showPermissions} from "./bucket_permissions.js";
 import {loadDeletedBuckets} from "./deleted_buckets.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, day, files, size} from "./format.js";
-import {mayMakeBuckets, owns, readRights, session} from "./session.js";
+import {mayMakeBuckets, owns, readPermissions, session} from "./session.js";
 
 /** The maximum number of buckets shown. Above `MANY`, a search field appears. */
 const SHOWN = 100;
@@ -18,7 +18,7 @@ export const buckets = {list: null, error: "", begin: ""};
 
 export async function loadBuckets() {
   try {
-    const [told] = await Promise.all([get("v1/buckets"), readRights(), loadDeletedBuckets()]);
+    const [told] = await Promise.all([get("v1/buckets"), readPermissions(), loadDeletedBuckets()]);
     buckets.list = told.buckets;
     buckets.error = "";
   } catch (error) {
@@ -99,7 +99,7 @@ export function bucketCard(name) {
         : "Concurrent writes are kept as siblings."}</p>
     <div class="links">
       ${owns(name) ? html`<a class="button quiet" href="#/settings/${encodeURIComponent(name)}">Settings</a>` : nothing}
-      ${owns(name) && hasKeys ? html`<button class="quiet" @click=${() => showRights(name)}>Permissions</button>` : nothing}
+      ${owns(name) && hasKeys ? html`<button class="quiet" @click=${() => showPermissions(name)}>Permissions</button>` : nothing}
       <button class="quiet" @click=${() => showPrograms(name)}>Use it from programs</button>
       ${owns(name) ? html`<button class="quiet" @click=${() => deleteBucket(bucket, loadBuckets)}>Delete bucket</button>` : nothing}
     </div>

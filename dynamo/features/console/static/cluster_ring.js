@@ -3,13 +3,13 @@
 import {html, nothing, svg} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {cluster} from "./cluster_state.js";
-import {isAway} from "./member_state.js";
+import {isDown} from "./member_state.js";
 import {innerNodes} from "./ring_nodes.js";
 import {innerTicks, memberAt} from "./ring_ticks.js";
-import {SHAPE, countMoving, drawPlaces, ownersOf, placesOf, slotsOf} from "./ring_places.js";
+import {SHAPE, countMoving, drawPartitions, ownersOf, partitionsOf, slotsOf} from "./ring_partitions.js";
 import {NAMED_MAX, bands, sector} from "./ring_shapes.js";
 import {ringTable} from "./ring_table.js";
-import {explain, hint} from "./ring_words.js";
+import {explain, hint} from "./ring_captions.js";
 
 /** The member and the sector under the pointer. */
 const pointed = {name: null, slot: null};
@@ -24,7 +24,7 @@ export function clusterRing() {
     <svg class=${`ring ${pointed.name ? "pointing" : ""}`} viewBox="-250 -250 500 500" role="group"
       aria-label="The ring, with a link to each node" @pointermove=${pointAt} @pointerleave=${pointAway} @click=${openPointed}>
       ${ring ? places(ring, many) : nothing}
-      ${pointed.name && ring ? svg`<path class="place mine" d=${placesOf(ring, pointed.name)}></path>` : nothing}
+      ${pointed.name && ring ? svg`<path class="place mine" d=${partitionsOf(ring, pointed.name)}></path>` : nothing}
       ${pointed.slot !== null && ring ? frame(ring) : nothing}
       ${many ? innerTicks(pointed) : innerNodes(pointNode)}
     </svg>
@@ -40,12 +40,12 @@ export function movedShare() {
 }
 
 function places(ring, many) {
-  const away = new Set(cluster.members.filter(isAway).map(member => member.name));
+  const away = new Set(cluster.members.filter(isDown).map(member => member.name));
   const {whole = 1, short = 0, unreadable = 0, unknown = 0} = cluster.partitions ?? {};
   const total = whole + short + unreadable + unknown;
   const seen = {away, many, shares: {gone: short / total, lost: unreadable / total}, moved: movedShare()};
   const key = JSON.stringify([[...away], many, short, unreadable, seen.moved.toFixed(2)]);
-  if (drawn.ring !== ring || drawn.key !== key) drawn = {ring, key, places: drawPlaces(ring, seen)};
+  if (drawn.ring !== ring || drawn.key !== key) drawn = {ring, key, places: drawPartitions(ring, seen)};
   return [...drawn.places].map(([kind, path]) => svg`<path class=${`place ${kind}`} d=${path}></path>`);
 }
 

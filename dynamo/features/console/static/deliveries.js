@@ -30,7 +30,7 @@ async function refresh(mine) {
   mine.isDue = false;
   try {
     const {deliveries} = await get(mine.path, {signal: AbortSignal.timeout(IDLE_MS)});
-    Object.assign(mine, {deliveries: deliveries.sort(byNeed), error: null});
+    Object.assign(mine, {deliveries: deliveries.sort(byUrgency), error: null});
   } catch (error) {
     mine.error = error;
   }
@@ -42,7 +42,7 @@ async function refresh(mine) {
 }
 
 const rank = ({state, refused}) => Object.keys(DOTS).indexOf(state) * 2 + !refused;
-const byNeed = (a, b) => rank(a) - rank(b) || a.bucket.localeCompare(b.bucket) || a.target.localeCompare(b.target);
+const byUrgency = (a, b) => rank(a) - rank(b) || a.bucket.localeCompare(b.bucket) || a.target.localeCompare(b.target);
 
 /** Render the Cluster page's card, if any bucket has a webhook or mirror. */
 export function deliveriesCard() {

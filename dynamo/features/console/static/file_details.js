@@ -5,14 +5,14 @@ import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {opennessOf} from "./bucket_list.js";
-import {copies, followCopies} from "./file_copies.js";
+import {copies, followReplicas} from "./file_replicas.js";
 import {currentAuthor, fileHistory, readHistory, wasDeleted} from "./file_history.js";
 import {listing, load} from "./file_listing.js";
 import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
 import {fileTags, readTags} from "./file_tags.js";
 import {askToDelete} from "./file_table.js";
-import {versionChoice} from "./file_versions.js";
+import {siblingChoice} from "./file_siblings.js";
 import {count, day, size} from "./format.js";
 import {may} from "./session.js";
 import {linkFor, shareFile} from "./share.js";
@@ -49,7 +49,7 @@ export async function readFile() {
   const {bucket, key} = opened;
   try {
     const path = pathOf(bucket, key);
-    followCopies(bucket, key, signal, readFile);
+    followReplicas(bucket, key, signal, readFile);
     readHistory(bucket, key);
     const response = await ask("HEAD", path, {signal});
     const context = response.headers.get("X-Dynamo-Context");
@@ -118,7 +118,7 @@ export function fileDetails() {
       : error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${readFile}>Try again</button></p>` : nothing}
     ${!file && !versions && !error ? html`<p class="dim">Reading…</p>` : nothing}
-    ${versions ? versionChoice(opened, readFile) : nothing}
+    ${versions ? siblingChoice(opened, readFile) : nothing}
     ${file ? one(file) : nothing}
     ${fileHistory(version => readVersion(bucket, key, version), () => Promise.all([readFile(), load()]))}
     ${error ? nothing : copies()}

@@ -172,7 +172,7 @@ function pressed(event) {
 }
 
 /** Return whether deleted files can be restored. */
-const wayBack = () => (listing.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "This cannot be undone.");
+const undoText = () => (listing.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "This cannot be undone.");
 
 /** Delete the files and folders of these rows after confirmation. */
 export function askToDelete(bucket, rows, done = () => {}) {
@@ -186,7 +186,7 @@ export function askToDelete(bucket, rows, done = () => {}) {
         <li class="wrap"><bdi>${readable(name)}</bdi></li>`)}
         ${rest > 0 ? html`<li class="dim">and ${count(rest)} more</li>` : nothing}</ul>
       ${folders ? html`<p>All files in ${folders === 1 ? "the folder" : "the folders"} are deleted too.</p>` : nothing}
-      <p class="dim">${wayBack()}</p>`,
+      <p class="dim">${undoText()}</p>`,
     act: () => {
       deleteRows(bucket, rows);
       listing.news = null;
@@ -206,7 +206,7 @@ function askToDeleteAll(bucket, folder, begin) {
     isReady: ({sure}) => Boolean(sure),
     content: () => html`<p class="wrap"><bdi>${readable(folder + begin || bucket)}</bdi></p>
       <label class="check"><input type="checkbox" name="sure"> Delete all ${begin ? "these" : "its"} files, also those on other pages</label>
-      <p class="dim">${wayBack()}</p>`,
+      <p class="dim">${undoText()}</p>`,
     act: () => {
       deletes.add([deleteAll(bucket, folder + begin)]);
       listing.selected.clear();

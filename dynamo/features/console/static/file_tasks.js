@@ -41,7 +41,7 @@ export function upload(bucket, folder, files) {
 }
 
 function uploadTask(bucket, key, file) {
-  const task = {bucket, name: key, size: file?.size ?? 0, retryKey: newRetryKey()};
+  const task = {bucket, name: key, size: file?.size ?? 0, retryKey: newIdempotencyKey()};
   task.run = async (signal, progress) => {
     // The causal context limits what the upload replaces, so a concurrent write becomes a sibling.
     // A retry must reuse the context of the first attempt.
@@ -125,8 +125,8 @@ export function put(path, body, headers, signal, progress) {
  * Resolve a conflict by rewriting one sibling with a context that covers all siblings. Then call
  * `done`.
  */
-export function keepVersion(bucket, key, version, context, done) {
-  const retryKey = newRetryKey();
+export function keepSibling(bucket, key, version, context, done) {
+  const retryKey = newIdempotencyKey();
   let body = null;
   const run = async (signal, progress) => {
     body ??= await (await send("GET", version.path, {signal})).blob();
@@ -159,7 +159,7 @@ export function deleteAll(bucket, prefix, after = "") {
 }
 
 function deleteTask(bucket, key) {
-  const headers = {"Idempotency-Key": newRetryKey()};
+  const headers = {"Idempotency-Key": newIdempotencyKey()};
   const run = async signal => {
     await send("DELETE", pathOf(bucket, key), {headers, signal: within(signal)});
     refreshSoon(bucket);
@@ -174,7 +174,7 @@ export function storedHeaders(headers) {
 }
 
 /** Return a new idempotency key. */
-function newRetryKey() {
+function newIdempotencyKey() {
   retryKeys += 1;
   return `${PAGE_KEY}-${retryKeys}`;
 }

@@ -6,7 +6,7 @@ import {movedShare} from "./cluster_ring.js";
 import {withSigns} from "./file_names.js";
 import {count, duration, names, percent, size} from "./format.js";
 import {planChange} from "./ring_change.js";
-import {hasCodedFiles} from "./room.js";
+import {hasCodedFiles} from "./capacity.js";
 
 const RANKS = ["bad", "warn", "note"];
 /** The SVG path of each severity's icon. */
@@ -37,12 +37,12 @@ export function headline() {
 function problems() {
   const away = cluster.problems.filter(found => found.code === "node_away");
   const rest = cluster.problems.filter(found => found.code !== "node_away" || away.length < 2);
-  const all = away.length > 1 ? [manyAway(away), ...rest] : rest;
+  const all = away.length > 1 ? [manyDown(away), ...rest] : rest;
   const rank = found => RANKS.indexOf(found.severity) * 2 + EFFECTS.has(found.code);
   return all.map(withAction).sort((a, b) => rank(a) - rank(b));
 }
 
-function manyAway(away) {
+function manyDown(away) {
   const {short = 0, unreadable = 0, whole = 0, unknown = 0} = cluster.partitions ?? {};
   const total = count(short + unreadable + whole + unknown);
   // With fewer nodes than replicas, none can be removed.

@@ -1,7 +1,7 @@
 // Dialogs for creating, rotating and revoking access keys.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post, send} from "./api.js";
-import {clientLines} from "./client_lines.js";
+import {clientExamples} from "./client_examples.js";
 import {copyButton} from "./copy_button.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
@@ -49,7 +49,7 @@ export function makeKey(buckets, keys, changed) {
 /** Show a new key with its secret and client examples. */
 function showSecret(key, bucket, error) {
   const line = (label, value) => html`<p class="command"><span>${label}</span><code>${value}</code> ${copyButton(value)}</p>`;
-  const lines = clientLines({bucket: bucket || "photos", key: key.id, secret: key.secret}, () => dialog.draw());
+  const lines = clientExamples({bucket: bucket || "photos", key: key.id, secret: key.secret}, () => dialog.draw());
   const dialog = openDialog({
     title: html`The key ${key.name}`,
     isWide: true,

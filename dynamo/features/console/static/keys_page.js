@@ -5,7 +5,7 @@ import {redraw} from "./drawing.js";
 import {day, names} from "./format.js";
 import {askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
 import {keyPolicy} from "./key_policy.js";
-import {keyRights} from "./key_rights.js";
+import {keyPermissions} from "./key_permissions.js";
 
 export const title = "Keys";
 const ASK_MS = 10000;
@@ -93,7 +93,7 @@ function details(key) {
     <dl class="facts"><div><dt>Key</dt><dd><code>${key.id}</code></dd></div>
       <div><dt>Creates buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : key.policy ? "if its policy allows it" : "no"}</dd></div>
       <div><dt>Expires</dt><dd>${ends(key)}</dd></div></dl>
-    ${keyRights(key, known.buckets ?? [], read)}
+    ${keyPermissions(key, known.buckets ?? [], read)}
     ${keyPolicy(key, read)}
     <div class="links"><button @click=${() => askToRotate(key)}>New secret…</button><button @click=${() => askToRevoke(key, revoked)}>Revoke…</button></div>
   </section>`;

@@ -31,7 +31,7 @@ export function kindOf(member) {
 }
 
 /** Return true if a member is down or unresponsive. */
-export const isAway = member => ["away", "silent"].includes(kindOf(member));
+export const isDown = member => ["away", "silent"].includes(kindOf(member));
 
 const WORDS = {
   away: member => {
@@ -56,7 +56,7 @@ const secondsSince = iso => duration(Math.max(0, (now() - Date.parse(iso)) / 100
 export const wordsOf = member => WORDS[kindOf(member)](member);
 
 /** Sort members by urgency. The sort is stable. */
-export function byNeed(members) {
+export function byUrgency(members) {
   return members
     .map(member => [RANKS.indexOf(kindOf(member)), member])
     .sort(([a], [b]) => a - b)

@@ -2,12 +2,12 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster, memberNamed} from "./cluster_state.js";
 import {count, duration, percent, size, time, wait} from "./format.js";
-import {happenedList} from "./happened.js";
-import {isAway, kindOf, wordsOf} from "./member_state.js";
+import {eventList} from "./event_list.js";
+import {isDown, kindOf, wordsOf} from "./member_state.js";
 import {disksCard} from "./node_disks.js";
-import {askNode, backgroundWork, repairState} from "./node_work.js";
+import {askNode, backgroundWork, repairState} from "./node_tasks.js";
 import {planChange} from "./ring_change.js";
-import {consoleOf} from "./seen_by.js";
+import {consoleOf} from "./serving_node.js";
 
 export const title = "Node";
 const ASK_MS = 2000;
@@ -40,7 +40,7 @@ export function show([name]) {
       <div class="column">
         ${member.disks ? disksCard(member) : member.processes ? processes(member) : nothing}
         ${name === cluster.node ? html`${backgroundWork()}${repairState()}` : elsewhere(member)}
-        <section class="card" aria-labelledby="events-title"><h2 id="events-title">Events</h2>${happenedList(events)}</section>
+        <section class="card" aria-labelledby="events-title"><h2 id="events-title">Events</h2>${eventList(events)}</section>
       </div>
     </div>`;
 }
@@ -48,7 +48,7 @@ export function show([name]) {
 /** Return the buttons that change the ring. */
 function changes(member) {
   const {name, role} = member;
-  if (isAway(member)) return html`<button @click=${() => planChange("remove", name)}>Remove or replace…</button>`;
+  if (isDown(member)) return html`<button @click=${() => planChange("remove", name)}>Remove or replace…</button>`;
   if (role !== "active" || cluster.members.length < 2) return nothing;
   return html`<button @click=${() => planChange("leave", name)}>Decommission…</button>`;
 }
@@ -96,5 +96,5 @@ function processes(member) {
 }
 
 const elsewhere = member => html`<section class="card"><h2>Background work and repair</h2>
-  <p class="dim">Only ${member.name} itself reports these. ${isAway(member) ? "It is not responding."
+  <p class="dim">Only ${member.name} itself reports these. ${isDown(member) ? "It is not responding."
     : html`<a href=${consoleOf(member)}>Open its own console</a>`}</p></section>`;

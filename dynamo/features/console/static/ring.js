@@ -20,7 +20,7 @@ export function fileRing({ring, members, partition, preference, replicas, large}
   const names = [...new Set([...known, ...copies.map(copy => copy.name)])].sort(byName);
   const places = spread(names, names.length > 8 ? 60 : 52);
   return svg`<svg class="ring file-ring" viewBox="-128 -128 256 256" role="img" aria-label=${said(copies)}>
-    ${placesOf(ring, partition)}
+    ${partitionsOf(ring, partition)}
     <circle class="mark" cx=${point(turn, 122)[0]} cy=${point(turn, 122)[1]} r="4"></circle>
     ${copies.map(copy => lineTo(copy, point(turn, SHAPE.outer - SHAPE.depth - 1), places.get(copy.name)))}
     ${names.map(name => node(name, places.get(name), copies.find(copy => copy.name === name)))}
@@ -52,7 +52,7 @@ const WORDS = {
 
 const said = copies => `${copies.map(copy => (copy.fragment ? `${copy.name} ${wordsOf(copy.fragment)}` : WORDS[copy.state](copy))).join("; ")}.`;
 
-function placesOf(ring, partition) {
+function partitionsOf(ring, partition) {
   const slots = Math.min(SLOTS, ring.owners.length);
   const rows = Array.from({length: slots}, (_, slot) => ring.owners[slot * ring.owners.length / slots]);
   const own = Math.floor(partition / ring.partitions * slots);

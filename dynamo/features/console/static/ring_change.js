@@ -3,7 +3,7 @@ import {html, nothing, render} from "./vendor/lit-html.js";
 import {get, post} from "./api.js";
 import {cluster, memberNamed} from "./cluster_state.js";
 import {duration, size} from "./format.js";
-import {consoleOf} from "./seen_by.js";
+import {consoleOf} from "./serving_node.js";
 
 const QUESTIONS = {
   leave: name => `Decommission ${name}?`,

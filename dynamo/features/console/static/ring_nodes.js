@@ -2,7 +2,7 @@
 import {nothing, svg} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count} from "./format.js";
-import {isAway, kindOf, wordsOf} from "./member_state.js";
+import {isDown, kindOf, wordsOf} from "./member_state.js";
 import {colourOf, curve, shortName, spread} from "./ring_shapes.js";
 
 const CIRCLE = 22;
@@ -20,8 +20,8 @@ export function innerNodes(point) {
 
 /** Return lines from members that hold hints to members that are down. */
 function keepers() {
-  const away = cluster.members.filter(isAway);
-  const keeping = cluster.members.filter(member => member.hints && !isAway(member));
+  const away = cluster.members.filter(isDown);
+  const keeping = cluster.members.filter(member => member.hints && !isDown(member));
   return away.flatMap(gone => keeping.map(member => ({from: member.name, to: gone.name, kind: "keeps"})));
 }
 
@@ -53,6 +53,6 @@ function node(member, [x, y], point) {
     transform=${`translate(${x} ${y})`} aria-label=${`${name}, ${wordsOf(member)}`}
     @pointerenter=${() => point(name)} @pointerleave=${leave} @focus=${() => point(name)} @blur=${leave}>
     <circle r=${CIRCLE}></circle><text>${shortName(name)}</text>
-    ${member.hints && !isAway(member) && cluster.members.length <= LABELLED_MAX ? svg`<text class="keeps" y=${CIRCLE + 14}>hints: ${count(member.hints)}</text>` : nothing}
+    ${member.hints && !isDown(member) && cluster.members.length <= LABELLED_MAX ? svg`<text class="keeps" y=${CIRCLE + 14}>hints: ${count(member.hints)}</text>` : nothing}
   </a>`;
 }

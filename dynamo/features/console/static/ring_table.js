@@ -2,7 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count} from "./format.js";
-import {byNeed, wordsOf} from "./member_state.js";
+import {byUrgency, wordsOf} from "./member_state.js";
 
 const ROWS_MAX = 50;
 let open = false;
@@ -19,8 +19,8 @@ export function ringTable() {
 function table(ring, members, partitions) {
   const {whole, short, unreadable, unknown} = partitions ?? {};
   const bands = Array.from({length: ring.copies}, (_, band) => band);
-  const places = countPlaces(ring);
-  const listed = byNeed(members).slice(0, ROWS_MAX);
+  const places = countPartitions(ring);
+  const listed = byUrgency(members).slice(0, ROWS_MAX);
   return html`<p>Of ${count(ring.partitions)} partitions, ${count(whole)} have all replicas, ${count(short)} lack one or more, and ${count(unreadable)} cannot be read.${unknown ? ` ${count(unknown)} are not verified.` : ""}</p>
     <table><thead><tr><th>Node</th><th>State</th>${bands.map(band => html`<th class="number">Replica ${band + 1}</th>`)}</tr></thead>
       <tbody>${listed.map(member => html`<tr><th scope="row">${member.name}</th><td>${wordsOf(member)}</td>
@@ -29,7 +29,7 @@ function table(ring, members, partitions) {
 }
 
 /** Count each node's partitions by its position in the preference list. */
-function countPlaces(ring) {
+function countPartitions(ring) {
   if (counted.ring === ring) return counted.places;
   const places = new Map(ring.members.map(name => [name, Array(ring.copies).fill(0)]));
   const each = ring.partitions / ring.owners.length;

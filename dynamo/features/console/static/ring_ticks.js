@@ -2,7 +2,7 @@
 import {nothing, svg} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count, size} from "./format.js";
-import {byNeed, isAway, kindOf} from "./member_state.js";
+import {byUrgency, isDown, kindOf} from "./member_state.js";
 import {byName, point, sector, shortName} from "./ring_shapes.js";
 
 const OUTER = 158;
@@ -20,7 +20,7 @@ export function innerTicks(pointed) {
     const strong = kind === "well" ? 0 : 3;
     drawn.set(kind, (drawn.get(kind) ?? "") + sector(from, Math.max(to, from + strong / 900), INNER - strong, OUTER + strong));
   }
-  const named = new Set(byNeed(cluster.members).slice(0, NAMES_MAX).filter(member => kindOf(member) !== "well"));
+  const named = new Set(byUrgency(cluster.members).slice(0, NAMES_MAX).filter(member => kindOf(member) !== "well"));
   const labelled = ticks.filter(({member}) => named.has(member) || member.name === pointed.name);
   return svg`${[...drawn].map(([kind, path]) => svg`<path class=${`tick ${kind}`} d=${path}></path>`)}
     ${labels(labelled)}${summary()}`;
@@ -76,7 +76,7 @@ function labels(ticks) {
 
 function summary() {
   const {members, ring} = cluster;
-  const there = members.filter(member => !isAway(member)).length;
+  const there = members.filter(member => !isDown(member)).length;
   const zones = new Set(members.map(member => member.zone)).size;
   const bytes = members.reduce((sum, member) => sum + member.bytes, 0);
   return svg`<g class="summary">

@@ -60,7 +60,7 @@ export async function openSession(listener) {
 }
 
 /** Reload the permissions of the user's key. */
-export async function readRights() {
+export async function readPermissions() {
   if (session.client !== "key") return;
   const {client, key} = await askAs(stored().key);
   if (client === session.client) session.key = key;

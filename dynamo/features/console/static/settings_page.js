@@ -1,7 +1,7 @@
 // The settings of a bucket. Each is a sentence, with a button that changes it.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
-import {s3Address} from "./client_lines.js";
+import {s3Address} from "./client_examples.js";
 import {askAgain, deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";

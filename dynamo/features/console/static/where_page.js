@@ -1,7 +1,7 @@
 // The page that shows the live state of one file's replicas.
 import {html} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
-import {holders, isDeleted, ringOf} from "./file_copies.js";
+import {holders, isDeleted, ringOf} from "./file_replicas.js";
 import {locate} from "./file_fragments.js";
 import {readable} from "./file_names.js";
 import {day, size} from "./format.js";

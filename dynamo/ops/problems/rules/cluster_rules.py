@@ -11,13 +11,13 @@ from shlex import quote
 from dynamo.kernel.hosts import by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.disk_rules import disk_problems
-from dynamo.ops.problems.rules.host_rules import look_at_log, process_problems, with_hosts
+from dynamo.ops.problems.rules.host_rules import check_log_remedy, process_problems, with_hosts
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
 from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_speed, speed_up
 from dynamo.text.phrases import spoken_count, spoken_names, spoken_time
 
-GONE_FOR_GOOD_S = 3600.0
+LONG_OUTAGE_S = 3600.0
 """A member that is down for longer than this is unlikely to return on its own."""
 
 CLOCK_S = 1.0
@@ -152,7 +152,7 @@ def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
         (speed_up(seen), seen.slow),
         (start, down),
         (opening, blocked),
-        (look_at_log(lacking), lacking),
+        (check_log_remedy(lacking), lacking),
         (mount, disks),
     )
     return tuple(remedy for remedy, nodes in ways if nodes)
@@ -189,7 +189,7 @@ def _neighbour_problems(seen: Snapshot, other: Neighbour) -> Iterator[Problem]:
 
 def _away(seen: Snapshot, other: Neighbour) -> Problem:
     state = "was stopped" if other.liveness == "left" else "is down"
-    long = ", for over an hour" if other.away_s >= GONE_FOR_GOOD_S else ""
+    long = ", for over an hour" if other.away_s >= LONG_OUTAGE_S else ""
     serves = seen.joined and seen.alive >= seen.needed and not seen.partitions.unreadable
     harmless = " All data is still available." if serves and not seen.has_unavailable_data else ""
     if serves and _may_lack_files(seen) and seen.copies_least < seen.copies:
@@ -206,7 +206,7 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
             "its machine is overloaded or its process is paused. If not, restart it."
         )
     # The remedy that is more likely to be right comes first.
-    remedies = (_if_gone(seen, other.name), Remedy(start))
+    remedies = (_permanent_loss_remedy(seen, other.name), Remedy(start))
     says, do = f"{other.name} {state}{long}.{harmless}", remedies[:: 1 if long else -1]
     if other.is_removed:
         says, do = _removal(seen, other.name)
@@ -231,10 +231,13 @@ def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
         )
     verb = "is" if len(away) == 1 else "are"
     says = f"The removal of {name} is blocked, because {spoken_names(away)} {verb} down too."
-    return says, (Remedy(f"Start {spoken_names(away)} again."), *(_if_gone(seen, n) for n in away))
+    return says, (
+        Remedy(f"Start {spoken_names(away)} again."),
+        *(_permanent_loss_remedy(seen, n) for n in away),
+    )
 
 
-def _if_gone(seen: Snapshot, name: str) -> Remedy:
+def _permanent_loss_remedy(seen: Snapshot, name: str) -> Remedy:
     """Return the remedy for a permanently lost member: removal if possible, else replacement."""
     away = [other for other in seen.neighbours if other.away_s]
     staying = seen.members - 1 - sum(other.is_removed for other in away)

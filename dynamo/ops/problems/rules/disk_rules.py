@@ -21,7 +21,7 @@ LOW_BYTES = 2 * 10**9
 
 def disk_problems(seen: Snapshot) -> Iterator[Problem]:
     yield from _failures(seen)
-    yield from _room_problems(seen)
+    yield from _space_problems(seen)
     yield from _damages(seen)
     yield from _set_aside(seen)
 
@@ -56,7 +56,7 @@ def _failures(seen: Snapshot) -> Iterator[Problem]:
         yield Problem("disk_hangs", severity, me, says, means, (look,), stops=True)
 
 
-def _room_problems(seen: Snapshot) -> Iterator[Problem]:
+def _space_problems(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
     make_room = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.where}'")
     inodes = ""
@@ -91,7 +91,7 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
 
 def _early_warning(disk: DiskState, me: str) -> str:
     """Return a warning if the disk is low on space or will soon be full, otherwise ""."""
-    ahead_s = MONTH_S if disk.pace_known_s >= TRUSTED_S else WEEK_S
+    ahead_s = MONTH_S if disk.growth_history_s >= TRUSTED_S else WEEK_S
     if disk.full_in_s is not None and disk.full_in_s < ahead_s:
         hours = max(round(disk.full_in_s / 3600), 1)
         soon = f"{hours / 24:.0f} days" if hours >= 48 else spoken_count(hours, "hour")

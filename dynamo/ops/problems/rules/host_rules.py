@@ -85,7 +85,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
             f"{host} is up, but {len(names)} of its {count} processes {verb} down ({noun} "
             f"{spoken_names(str(index_of(name) + 1) for name in names)}).",
             f"{harm} If a process has exited, {host} restarts it.",
-            (look_at_log([host]), speed_up(seen) if is_slow else Remedy(opening)),
+            (check_log_remedy([host]), speed_up(seen) if is_slow else Remedy(opening)),
         )
 
 
@@ -95,8 +95,13 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
         is_out = name in seen.silent_processes and name in named and _is_out(named[name])
         if disk.state != "lost" and (disk.fault or is_out):
             yield _disk_away(seen, name, disk)
-    if seen.process_room and max(seen.process_room) > UNEQUAL * min(seen.process_room):
-        least, most = spoken_size(min(seen.process_room)), spoken_size(max(seen.process_room))
+    if seen.process_capacities and max(seen.process_capacities) > UNEQUAL * min(
+        seen.process_capacities
+    ):
+        least, most = (
+            spoken_size(min(seen.process_capacities)),
+            spoken_size(max(seen.process_capacities)),
+        )
         command = f"dynamo disk add {quote(seen.name)} {quote(seen.disk.where)} --node {seen.node}"
         yield Problem(
             "disks_unequal",
@@ -120,7 +125,7 @@ def _disk_away(seen: Snapshot, name: str, disk: HostDisk) -> Problem:
         add = f"dynamo disk add {quote(host)} FOLDER --node {seen.node}"
         back = Remedy("If the disk still exists, specify its directory.", add)
     remedies = [
-        back if disk.fault else look_at_log([host]),
+        back if disk.fault else check_log_remedy([host]),
         Remedy("If it is broken, mount a new disk there, and run:", f"dynamo disk replace {named}"),
         Remedy("Or remove the disk.", f"dynamo disk remove {named}"),
     ]
@@ -140,6 +145,6 @@ def _belongs(process: Neighbour) -> bool:
     return process.is_running or process.away_s > 0
 
 
-def look_at_log(hosts: Iterable[str]) -> Remedy:
+def check_log_remedy(hosts: Iterable[str]) -> Remedy:
     """Return the remedy for hosts with processes that are down."""
     return Remedy(f"If this persists, check the log of {spoken_names(hosts)}.")

@@ -161,7 +161,7 @@ class DiskState:
     full_in_s: float | None = None
     """Expected time until the disk is full, in seconds. None if it does not fill up."""
 
-    pace_known_s: float = 0.0
+    growth_history_s: float = 0.0
     """The length of the history behind the `full_in_s` forecast."""
 
     size: int = 0
@@ -233,7 +233,7 @@ class Snapshot:
     disks: Mapping[str, HostDisk] = attrs.field(factory=dict)
     """The listed disks of live nodes, by member name."""
 
-    process_room: tuple[int, ...] = ()
+    process_capacities: tuple[int, ...] = ()
     """The disk capacity of each process, if this node has no disk list."""
 
     has_unavailable_data: bool = False

@@ -13,7 +13,7 @@ const SHOWN = 30;
 const state = {begin: "", error: "", isBusy: false};
 
 /** Render a key's permissions. `changed()` reloads the keys after each change. */
-export function keyRights(key, buckets, changed) {
+export function keyPermissions(key, buckets, changed) {
   const given = rightsOf(key).filter(({prefix}) => prefix);
   const found = buckets.filter(name => name.includes(state.begin));
   const places = [...[null, ...found.slice(0, SHOWN)].map(bucket => ({bucket, prefix: null})), ...foldersOf(given)];

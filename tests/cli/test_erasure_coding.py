@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from tests.cli.test_change import PLAN
+from tests.cli.test_bucket_and_ring_commands import PLAN
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
 CODE = {

@@ -11,7 +11,7 @@ from twisted.internet.error import ConnectionDone, ConnectionRefusedError
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
-from dynamo.demo.load_balancer import HEAD_SECONDS, KEPT_MAX, FrontDoor, Visitor
+from dynamo.demo.load_balancer import HEAD_SECONDS, KEPT_MAX, DemoLoadBalancer, Visitor
 from dynamo.features.console.api import ConsoleApi
 from dynamo.http.site import site
 from tests.support.http import Response, Wire, read_responses, request_bytes
@@ -38,7 +38,7 @@ class House:
             wall_clock=lambda: 0.0,
             body_limit=100,
         )
-        self.door = FrontDoor(self.reactor, pages, self._choose)
+        self.door = DemoLoadBalancer(self.reactor, pages, self._choose)
         self.wire = ClientWire()
         self.visitor: Visitor = self.door.buildProtocol(None)  # type: ignore[assignment]
         self.wire.protocol = self.visitor

@@ -55,7 +55,7 @@ const environment = ({key, secret}, more = {}) =>
  * Return a render function for the examples and the client selector. `redraw` is called when the
  * selection changes. Without `secret`, the examples contain a placeholder.
  */
-export function clientLines({bucket, key, secret}, redraw) {
+export function clientExamples({bucket, key, secret}, redraw) {
   const s3 = s3Address();
   const names = s3 ? Object.keys(PROGRAMS) : ["curl"];
   let chosen = names[0];

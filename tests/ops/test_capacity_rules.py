@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from dynamo.ops.capacity.rules import (
     SAMPLES_MAX,
     MemberDisk,
-    RoomHistory,
-    RoomSample,
+    UsageHistory,
+    UsageSample,
     find_capacity,
 )
 from dynamo.ops.problems.rules.disk_rules import disk_problems
@@ -20,13 +20,13 @@ HOUR, DAY, GB = 3600, 86400, 10**9
 START = 20_000 * DAY
 
 
-def grown(days: int, per_day: int = 24 * GB) -> tuple[RoomHistory, int, int]:
+def grown(days: int, per_day: int = 24 * GB) -> tuple[UsageHistory, int, int]:
     """Return the history of a store that grew evenly, with the time and the size at its end."""
-    history = RoomHistory()
+    history = UsageHistory()
     for hour in range(24 * days + 1):
         now, used = START + hour * HOUR, hour * per_day // 24
         assert history.is_due(now)
-        history = history.add(RoomSample(now, used, 3 * used))
+        history = history.add(UsageSample(now, used, 3 * used))
         assert not history.is_due(now + HOUR - 1)
     return history, now, used
 
@@ -36,32 +36,32 @@ def test_a_history_stays_small_and_reaches_back_three_months() -> None:
     assert len(history.samples) == SAMPLES_MAX
     assert now - history.samples[0].at >= 90 * DAY
     assert history.growth(now, used) == (7 * 24 * GB, 7 * DAY)
-    assert history.disk_pace(now, 3 * used, 1000 * GB) == (72 * GB, 7 * DAY)
+    assert history.disk_growth_rate(now, 3 * used, 1000 * GB) == (72 * GB, 7 * DAY)
 
 
 def test_no_pace_is_told_in_the_first_hour() -> None:
-    history = RoomHistory().add(RoomSample(START, 0, 0))
-    assert history.disk_pace(START + HOUR - 1, GB, GB) is None
-    assert history.disk_pace(START + HOUR, GB, GB) == (24 * GB, HOUR)
+    history = UsageHistory().add(UsageSample(START, 0, 0))
+    assert history.disk_growth_rate(START + HOUR - 1, GB, GB) is None
+    assert history.disk_growth_rate(START + HOUR, GB, GB) == (24 * GB, HOUR)
 
 
 def test_a_fast_day_counts_only_if_it_would_fill_the_disk_within_a_week() -> None:
     history, now, _ = grown(8, per_day=0)
-    assert history.disk_pace(now, 70 * GB, 1000 * GB) == (10 * GB, 7 * DAY)
-    assert history.disk_pace(now, 70 * GB, 400 * GB) == (70 * GB, DAY)
+    assert history.disk_growth_rate(now, 70 * GB, 1000 * GB) == (10 * GB, 7 * DAY)
+    assert history.disk_growth_rate(now, 70 * GB, 400 * GB) == (70 * GB, DAY)
 
 
 def test_copies_that_moved_here_are_no_growth() -> None:
-    history = RoomHistory((RoomSample(START, 0, 0),), steady_since=START + 600)
+    history = UsageHistory((UsageSample(START, 0, 0),), steady_since=START + 600)
     assert (history.is_due(START + 601), history.is_due(START + 700)) == (False, True)
-    history = history.add(RoomSample(START + 700, 0, 500 * GB))
-    assert history.disk_pace(START + 700 + HOUR, 500 * GB, GB) == (0, HOUR)
+    history = history.add(UsageSample(START + 700, 0, 500 * GB))
+    assert history.disk_growth_rate(START + 700 + HOUR, 500 * GB, GB) == (0, HOUR)
 
 
 @given(st.sampled_from([1000, START + 3650 * DAY]))
 def test_a_wrong_clock_does_not_end_the_history(wrong: int) -> None:
     history, now, used = grown(8)
-    history = history.add(RoomSample(wrong, 0, 0))
+    history = history.add(UsageSample(wrong, 0, 0))
     assert history.is_due(now + HOUR)
     assert history.growth(now, used) == (7 * 24 * GB, 7 * DAY)
 
@@ -86,8 +86,8 @@ def test_a_shared_disk_counts_once() -> None:
 @pytest.mark.parametrize(
     ("state", "says"),
     [
-        (DiskState(full_in_s=20 * DAY, pace_known_s=3 * DAY), "will be full in 20 days"),
-        (DiskState(full_in_s=20 * DAY, pace_known_s=HOUR), None),
+        (DiskState(full_in_s=20 * DAY, growth_history_s=3 * DAY), "will be full in 20 days"),
+        (DiskState(full_in_s=20 * DAY, growth_history_s=HOUR), None),
         (DiskState(size=1000 * GB, free=150 * GB, stored=800 * GB), "has only 150 GB left"),
         (DiskState(size=1000 * GB, free=150 * GB, stored=GB), None),
         (DiskState(size=1000 * GB, free=GB), "has only 1.0 GB left"),

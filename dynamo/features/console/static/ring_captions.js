@@ -2,8 +2,8 @@
 import {html} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count, names} from "./format.js";
-import {isAway} from "./member_state.js";
-import {ownersOf} from "./ring_places.js";
+import {isDown} from "./member_state.js";
+import {ownersOf} from "./ring_partitions.js";
 
 const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven"];
 const spelled = number => NUMBERS[number] ?? count(number);
@@ -22,7 +22,7 @@ export function hint({name, slot}, many) {
 export function explain(many) {
   const {change, members, returned, ring} = cluster;
   if (!ring) return "";
-  const away = members.filter(isAway).map(member => member.name);
+  const away = members.filter(isDown).map(member => member.name);
   if (returned.size) return back();
   if (change) return moving(change);
   if (away.length) return missing(away, many);

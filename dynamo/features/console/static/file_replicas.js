@@ -14,7 +14,7 @@ const known = {told: null, error: ""};
  * Poll a file's replicas until `signal` is aborted. Call `changed` if the file is written or
  * deleted.
  */
-export async function followCopies(bucket, key, signal, changed) {
+export async function followReplicas(bucket, key, signal, changed) {
   Object.assign(known, {told: null, error: ""});
   while (!signal.aborted) {
     if (!document.hidden) {
@@ -38,7 +38,7 @@ function versionsOf({replicas}) {
 }
 
 /** Return `{name, state, text, keeper}` for each owner, from the result of `locate`. */
-export function describeCopies({preference, replicas, large}) {
+export function describeReplicas({preference, replicas, large}) {
   const byName = new Map(replicas.map(replica => [replica.name, replica]));
   const newest = new Set();
   for (const {versions} of replicas) for (const {id} of versions) newest.add(id);
@@ -87,7 +87,7 @@ export const ringOf = told =>
   (cluster.ring ? fileRing({ring: cluster.ring, members: cluster.members, ...told}) : nothing);
 
 /** List a file's owners with their replica states, followed by its fragment holders. */
-export const holders = told => html`<ol class="holders">${describeCopies(told).map(({name, state, text, keeper}, at) => html`<li>
+export const holders = told => html`<ol class="holders">${describeReplicas(told).map(({name, state, text, keeper}, at) => html`<li>
   <i class=${state === "has" ? "" : "none"}>${at + 1}</i>
   <span><b>${name}</b> ${text}${keeper ? html`; <b>${keeper}</b> holds a hint for it` : nothing}</span></li>`)}</ol>
   ${fragmentLists(told)}`;

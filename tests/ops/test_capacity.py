@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dynamo.cli.capacity import room_sentences
+from dynamo.cli.capacity import capacity_lines
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.capacity.store import ROOM
@@ -52,7 +52,7 @@ def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
     store.pass_days(7, free=62 * GB)
     room = store.room()
     assert [sample["used"] for sample in room["history"]] == [1000, 5000, 5000]
-    assert list(room_sentences(room)) == [
+    assert list(capacity_lines(room)) == [
         "Files take 5 kB. Remaining capacity: 62 GB with 3 replicas each. The disks have 186 GB "
         "free of 300 GB.",
         "Buckets: photos 5 kB.",
@@ -67,7 +67,7 @@ def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
 
 def test_a_member_that_is_away_is_named_and_the_files_still_count() -> None:
     store = Store()
-    assert list(room_sentences(store.room())) == [], "no disk is known"
+    assert list(capacity_lines(store.room())) == [], "no disk is known"
     store.pass_days(0, free=90 * GB)
     store.cluster.up[2].kill()
     store.cluster.pass_time(30)

@@ -7,7 +7,7 @@ import {session} from "./session.js";
 
 const VERBS = {read: "may read", write: "may write", owner: "owns it"};
 
-export function showRights(bucket) {
+export function showPermissions(bucket) {
   const path = `${pathOf(bucket)}/keys`;
   const state = {told: null, names: new Map(), error: ""};
   const attempt = async work => {

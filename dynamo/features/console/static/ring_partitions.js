@@ -13,7 +13,7 @@ export const slotsOf = ring => Math.min(SLOTS, ring.owners.length);
  * each. `shares` has the fractions of degraded (`gone`) and unavailable (`lost`) partitions.
  * `moved` is the progress of a ring change, from 0 to 1.
  */
-export function drawPlaces(ring, {away, many, shares, moved}) {
+export function drawPartitions(ring, {away, many, shares, moved}) {
   const isGone = owner => away.has(ring.members[owner]);
   const kindOf = row => {
     const gone = row.filter(isGone).length;
@@ -98,7 +98,7 @@ export function ownersOf(ring, slot) {
 }
 
 /** Return the SVG path of the cells that a member owns. */
-export function placesOf(ring, name) {
+export function partitionsOf(ring, name) {
   const {add, drawn} = pencil(ring);
   for (let slot = 0; slot < slotsOf(ring); slot += 1) {
     const band = ownersOf(ring, slot).indexOf(name);

@@ -22,7 +22,7 @@ let isDue = true;
 export const hasCodedFiles = () => coded.some(bucket => bucket.coded_bytes);
 
 /** Render the card, which polls the node while it is shown. */
-export function roomCard() {
+export function capacityCard() {
   if (isDue) refresh();
   // The user lacks permission, or the node's release has no such route.
   if ([401, 403, 404].includes(error?.status)) return nothing;

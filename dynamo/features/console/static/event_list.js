@@ -5,7 +5,7 @@ import {withSigns} from "./file_names.js";
 import {time} from "./format.js";
 
 /** Render events. `at` formats their timestamps. */
-export function happenedList(events, at = time) {
+export function eventList(events, at = time) {
   if (!events.length && !cluster.hasPast) return html`<p class="late dim">Loading…</p>`;
   if (!events.length) return html`<p class="dim">Nothing has happened since the node started.</p>`;
   return html`<ol class="happened">${events.map(event => html`<li>

@@ -2,7 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {duration} from "./format.js";
-import {isAway} from "./member_state.js";
+import {isDown} from "./member_state.js";
 import {menu} from "./menu.js";
 
 const OFFERED = 8;
@@ -11,7 +11,7 @@ const OFFERED = 8;
 export const consoleOf = (member, page = location.hash) => `${location.protocol}//${member.api}/${page}`;
 
 /** Return other members that seem to be up, at most a few. */
-const others = () => cluster.members.filter(member => member.name !== cluster.node && !isAway(member)).slice(0, OFFERED);
+const others = () => cluster.members.filter(member => member.name !== cluster.node && !isDown(member)).slice(0, OFFERED);
 
 /** Render the menu that names the serving node and links to the consoles of others. */
 export function seenBy() {

@@ -3,11 +3,11 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {copyButton} from "./copy_button.js";
 import {nameOnDisk, quoted} from "./file_names.js";
 import {preview} from "./file_preview.js";
-import {keepVersion, KEPT_BYTES_MAX, storedHeaders} from "./file_tasks.js";
+import {keepSibling, KEPT_BYTES_MAX, storedHeaders} from "./file_tasks.js";
 import {size, time} from "./format.js";
 import {may, session} from "./session.js";
 
-export function versionChoice({bucket, key, versions, context}, done) {
+export function siblingChoice({bucket, key, versions, context}, done) {
   const isMine = may("write", bucket, key);
   return html`<p class="notice">${versions.length > 2 ? "Several" : "Two"} clients wrote this file at the same time, and the store kept the writes as siblings.
       ${isMine ? "Choose the one to keep." : "A user with write permission can choose the one to keep."}</p>
@@ -16,7 +16,7 @@ export function versionChoice({bucket, key, versions, context}, done) {
       <p class="dim">written through ${version.node} · ${size(version.size)}</p>
       <div class="links">
         ${isMine && canKeep(version)
-          ? html`<button class="main" @click=${() => keepVersion(bucket, key, version, context, done)}>Keep this one</button>`
+          ? html`<button class="main" @click=${() => keepSibling(bucket, key, version, context, done)}>Keep this one</button>`
           : nothing}
         <a class="button" href=${version.link} download=${nameOnDisk(key)}>Download</a>
       </div>

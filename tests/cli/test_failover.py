@@ -15,7 +15,7 @@ from dynamo.client.known_members import (
     STARTS_MAX,
     KnownCluster,
     KnownMembers,
-    memory_file,
+    member_cache_file,
 )
 from dynamo.client.node_client import TRIES_MAX, WAITS_S_MAX
 from dynamo.client.node_list import NodeList, node_url
@@ -166,7 +166,7 @@ def test_no_answer_is_one_sentence_and_status_1() -> None:
 def test_the_command_proposes_no_new_node_if_one_was_used_here() -> None:
     """It is only down. A new node would take its place."""
     url = "http://127.0.0.1:1"
-    KnownMembers(memory_file()).remember(url, KnownCluster("c", [url], 0))
+    KnownMembers(member_cache_file()).remember(url, KnownCluster("c", [url], 0))
     result = run_command("ls", url="127.0.0.1:1")
     assert "No node responds" in result.stderr
     assert "dynamo init" not in result.stderr
