@@ -69,7 +69,7 @@ def test_the_first_page_tells_the_room(show: Open, room: dict[str, Any], width: 
         "photos 610 GB",
         f"{HOSTILE} 120 GB",
         "3 others 30 GB",
-        "Files grew by 126 GB in 7 days.",
+        "Usage grew by 126 GB in 7 days.",
         "444 GB, 42 days ago",
         "At this rate n2 will be full in 4 months.",
     ):

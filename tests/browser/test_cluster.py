@@ -55,7 +55,7 @@ def test_a_node_that_goes_away_and_comes_back_is_seen_everywhere(show: Open) -> 
     assert page.js("document.querySelectorAll('.place.gone').length") == 1
     assert page.js("document.querySelectorAll('.line.keeps').length") == 3
     assert "Orange: replicas on n3." in page.text(".explain")
-    page.wait("document.querySelector('.happened').innerText.includes('n3 is away')")
+    page.wait("document.querySelector('.happened').innerText.includes('n3 is down')")
 
     cluster.start("n3")
     page.wait("document.querySelectorAll('.line.returns').length === 3")
@@ -151,7 +151,7 @@ def test_a_task_is_paused_and_resumed(show: Open) -> None:
     cluster = ServedCluster(3, secret="without a secret, that is the first problem")
     page = show(cluster, "node/n1")
     page.wait_for_text("seen by n1")
-    page.click("[aria-label='Pause: Scrub']")
+    page.click("[aria-label='Pause: Disk scrub']")
     page.wait("document.querySelector('.work .warn')?.innerText === 'paused'")
     assert paused(cluster) == ["scrub"]
     page.js("location.hash = '#/'")

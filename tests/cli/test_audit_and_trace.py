@@ -1,4 +1,4 @@
-"""Tests of the verbs `dynamo audit` and `dynamo trace`."""
+"""Tests of the subcommands `dynamo audit` and `dynamo trace`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of the verbs that change something: bucket, rm and ring."""
+"""Tests of the subcommands that change something: bucket, rm and ring."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of the verbs webhook, secret and token."""
+"""Tests of the subcommands webhook, secret and token."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of what the verbs say and refuse about erasure codes."""
+"""Tests of what the subcommands say and refuse about erasure codes."""
 
 from __future__ import annotations
 

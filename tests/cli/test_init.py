@@ -1,4 +1,4 @@
-"""Tests of the verbs for new nodes: init, start and invite."""
+"""Tests of the subcommands for new nodes: init, start and invite."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of the verbs for access: key, link and login."""
+"""Tests of the subcommands for access: key, link and login."""
 
 from __future__ import annotations
 

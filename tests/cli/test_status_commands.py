@@ -1,4 +1,4 @@
-"""Tests of the verbs that show how a cluster is: status, doctor, where, watch and wait."""
+"""Tests of the subcommands that show how a cluster is: status, doctor, where, watch and wait."""
 
 from __future__ import annotations
 

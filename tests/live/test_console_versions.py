@@ -210,7 +210,7 @@ async def test_one_login_shows_the_cluster_and_the_files(node, browser):
     for name, word, why in (
         ("nonsense", "x", "the cluster has no such key"),
         (key_id, "x", "the secret does not belong to it"),
-        (key_id, "“x”", "invalid character"),
+        (key_id, "“x”", "it contains an invalid character"),
     ):
         log_in(page, name, word)
         page.wait_for_text(f"The access key is wrong: {why}", SOON_S)

@@ -8,9 +8,9 @@ import {count, duration, percent} from "./format.js";
 const WORDS = {
   handoff: "Hinted handoff",
   antientropy: "Anti-entropy repair",
-  scrub: "Scrub",
+  scrub: "Disk scrub",
   mending: "Corruption repair",
-  transfer: "Rebalancing",
+  transfer: "Partition transfer",
   refill: "Disk recovery",
   clearing: "Cleanup after rebalancing",
   tombstones: "Tombstone collection",
