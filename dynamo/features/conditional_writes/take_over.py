@@ -9,12 +9,9 @@ no longer help to choose a proposal.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
-from typing import Any, NoReturn, TypeVar
+from collections.abc import Sequence
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import (
@@ -31,16 +28,15 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.replica.transfer import with_chunks
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_outcomes
 
 PATIENCE_S = 2.0
 """Timeout for querying a member's highest ballot. The transfer then continues without it."""
 
-NO_BALLOTS = -1
-"""Placeholder ballot for a member whose release has no conditional writes."""
 
-T = TypeVar("T")
 log = make_logger()
 
 
@@ -55,24 +51,33 @@ class ProposalTakeOver:
 
     async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:
         """Copy these members' Paxos state. Return the errors by member."""
-        highest, failed = await _ask_each(members, self._highest_of)
+        highest, failed = await self._read_highest(members)
         ballot = max(highest.values(), default=0)
         if ballot > 0:
             # Ballots follow the clock, and a higher one may still be in flight.
             ballot = max(ballot, self.agreed_clock.wall_ms() << LOGICAL_BITS) + AHEAD
             await self.acceptor.promise_all(ballot)
-            using = [name for name, number in highest.items() if number != NO_BALLOTS]
-            failed |= (await _ask_each(using, lambda name: self._copy(name, ballot)))[1]
+            outcomes = await all_outcomes(self._copy(name, ballot) for name in highest)
+            for name, (ok, result) in zip(highest, outcomes, strict=True):
+                if not ok:
+                    result.trap(DynamoError)
+                    failed[name] = result.value
         return failed
 
-    async def _highest_of(self, name: str) -> int:
-        """Return the highest ballot that a member has promised."""
-        asked = self.view.replica(name).call(TakeOver(0))
-        asked.addTimeout(PATIENCE_S, self.clock, partial(_silent, name))
-        try:
-            return (await asked).highest
-        except PeerRefused:
-            return NO_BALLOTS
+    async def _read_highest(
+        self, members: Sequence[str]
+    ) -> tuple[dict[str, int], dict[str, DynamoError]]:
+        """Return each member's highest promised ballot, and the errors of those that failed."""
+        replies, errors = await ask_members(self.view, self.clock, members, TakeOver(0), PATIENCE_S)
+        highest, failed = {}, dict[str, DynamoError]()
+        for name in members:
+            if name in replies:
+                highest[name] = replies[name].highest
+            elif not isinstance(error := errors.get(name), DynamoError):
+                failed[name] = PeerUnreachable(name, f"did not respond within {PATIENCE_S:g} s")
+            elif not isinstance(error, PeerRefused):  # Releases without Paxos refuse the request.
+                failed[name] = error
+        return highest, failed
 
     async def _copy(self, name: str, ballot: int) -> None:
         """Have a member promise the ballot, and store its proposals for files that this node
@@ -99,24 +104,3 @@ class ProposalTakeOver:
             await with_chunks(self.view, here, lambda: self.acceptor.store(proposal))
         except (MissingChunks, NoSuchBucket) as error:
             log.debug("Skipping a Paxos proposal that cannot be completed: {why}", why=error)
-
-
-async def _ask_each(
-    names: Sequence[str], ask: Callable[[str], Coroutine[Any, Any, T]]
-) -> tuple[dict[str, T], dict[str, DynamoError]]:
-    """Run `ask` for all members concurrently. Return the results and errors by member."""
-    calls = [Deferred.fromCoroutine(ask(name)) for name in names]
-    outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
-    results, errors = {}, {}
-    for name, (ok, outcome) in zip(names, outcomes, strict=True):
-        if ok:
-            results[name] = outcome
-        elif outcome.check(DynamoError):
-            errors[name] = outcome.value
-        else:
-            outcome.raiseException()
-    return results, errors
-
-
-def _silent(name: str, result: object, seconds: float) -> NoReturn:
-    raise PeerUnreachable(name, f"did not respond within {seconds:g} s")

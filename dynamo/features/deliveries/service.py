@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import DeferredList, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.deliveries.coroutine_group import CoroutineGroup
 from dynamo.features.deliveries.http_client.client import HttpClients
@@ -38,6 +38,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.runtime.repeater import Repeater
 
 LOOK_S = 0.5
 """Interval between checks of member health."""
@@ -101,7 +102,7 @@ class DeliveryService:
         self._assigned_at: object = None
         """The membership revision of the last assignment, or None to force a new one."""
         self._ask_at = 0.0
-        self._timer: IDelayedCall | None = None
+        self._timer = Repeater(self._clock, self._look)
         self._work = CoroutineGroup()
         self._is_running = False
 
@@ -117,9 +118,7 @@ class DeliveryService:
     async def stop(self) -> None:
         """Stop all workers, and wait briefly for their checkpoints."""
         self._is_running = False
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.stop()
         for order in list(self._workers):
             self._end(order)
         if self._work:
@@ -216,16 +215,14 @@ class DeliveryService:
             del self._orders[bucket.name]
         self._assigned_at = None
         # Apply the new rules before the next write.
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = self._clock.callLater(0, self._look)
+        self._timer.wake()
 
-    def _look(self) -> None:
-        self._timer = self._clock.callLater(LOOK_S, self._look) if self._orders else None
+    async def _look(self) -> float | None:
         self._assign()
         if self._relied_on and self._clock.seconds() >= self._ask_at:
             self._ask_at = self._clock.seconds() + ASK_S * max(1, len(self._relied_on) / 8)
             self._work.begin(self._hear())
+        return LOOK_S if self._orders else None
 
     def _assign(self) -> None:
         """Reassign deliveries if anything has changed, and start or stop local workers."""

@@ -9,7 +9,6 @@ from typing import Any, NoReturn, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
-from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.process import ProcessReader
 from twisted.internet.task import deferLater
 
@@ -35,6 +34,7 @@ from dynamo.kernel.storage.directory.identity import OutOfRing
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.runtime.repeater import Repeater
 
 LOOK_S = 0.1
 """Initial status report interval while the member is not ready. It grows to `LOOK_MAX_S`. A ready
@@ -89,7 +89,7 @@ class Member:
         self._node, self._config, self._reactor, self._decoder = node, node.config, reactor, decoder
         self._usual_port = member_config(start.host.config, start.index).listen.cluster.port
         self._may_stop: Deferred[None] = Deferred()
-        self._timer: IDelayedCall | None = None
+        self._timer = Repeater(reactor, self._poll_status)
         self._pause_s = LOOK_S
         self._is_stopping = self._is_retiring = False
         self._token, self._handles = start.token, start.lanes
@@ -167,18 +167,20 @@ class Member:
 
     def _ring_changed(self) -> None:
         self._pause_s = LOOK_S
-        self._look_in(0.0)
+        self._timer.wake()
 
-    def _look_in(self, seconds: float | None) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        if seconds is not None and not self._is_stopping:
-            self._timer = self._reactor.callLater(seconds, self._look)
+    async def _poll_status(self) -> float | None:
+        return self._send_status(self._node.self_check.why_not_ready())
 
     def _look(self) -> None:
         self._report_status(self._node.self_check.why_not_ready())
 
     def _report_status(self, why: Problem | None) -> None:
+        if (delay_s := self._send_status(why)) is not None:
+            self._timer.wake(delay_s)
+
+    def _send_status(self, why: Problem | None) -> float | None:
+        """Report to the supervisor. Return the delay until the next poll, or None if ready."""
         node = self._node
         if why is None and self._receiver is None:
             self._begin_passing()
@@ -187,7 +189,7 @@ class Member:
         in_ring, disks = self._find_in_ring(layout), self._find_disks(layout)
         _report(supervisor_messages.ProcessStatus(why, is_open, port, in_ring, disks))
         self._pause_s = LOOK_S if why is None else min(self._pause_s * 1.05, LOOK_MAX_S)
-        self._look_in(None if why is None else self._pause_s)
+        return None if why is None else self._pause_s
 
     def _begin_passing(self) -> None:
         """Start forwarding requests to and from the other processes of this host."""
@@ -246,7 +248,7 @@ class Member:
 
     def _shut_down(self) -> Deferred[None]:
         self._is_stopping = True
-        self._look_in(None)
+        self._timer.stop()
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:

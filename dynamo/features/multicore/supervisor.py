@@ -20,16 +20,18 @@ from twisted.logger import LogLevel
 from twisted.python.failure import Failure
 
 from dynamo import log as logging
+from dynamo.bounds import backoff
 from dynamo.config.first_start import Preparation
 from dynamo.features.multicore import directories, ports, supervisor_messages
 from dynamo.features.multicore.child import STILL_LOOKS, Child
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.roster import Roster
 from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Run
 
-PAUSES_S = (0.0, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
-"""Restart delays, indexed by the number of consecutive exits."""
+RESTART_BACKOFF_S = (0.5, 30.0)
+"""Initial and maximum restart delay after repeated exits. The first restart is immediate."""
 
 CALM_S = 20.0
 """Uptime after which a process's restart backoff is reset."""
@@ -78,6 +80,7 @@ class HostSupervisor(Service):
         self._token = secrets.token_hex(8)
         self._has_started = self._is_patience_over = False
         self._stopped: Deferred[None] | None = None
+        self._heartbeat = Repeater(reactor, self._look)
         self._timers: dict[int | str, IDelayedCall] = {}
         self.on_started: Callable[[], object] = lambda: None
         """Called when all processes have started, and the ports are open."""
@@ -97,7 +100,7 @@ class HostSupervisor(Service):
                 return
         self._roster.start()
         self._steer()
-        self._look()
+        self._heartbeat.wake()
 
     def stopService(self) -> Deferred[None]:
         super().stopService()
@@ -109,7 +112,6 @@ class HostSupervisor(Service):
             child.signal(signal.SIGTERM)
         limits = self._host.config.limits
         self._later("stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all)
-        self._later("look", LOOK_S, self._look)
         self._steer()
         return stopped
 
@@ -273,7 +275,7 @@ class HostSupervisor(Service):
                 self._refuse(why)
                 return
             self._roster.note_refusal(index, why)
-        pause_s = PAUSES_S[min(ends, len(PAUSES_S)) - 1]
+        pause_s = backoff(ends - 2, *RESTART_BACKOFF_S) if ends > 1 else 0.0
         log.error(
             "{process} {what} Restarting {when}.",
             process=process,
@@ -317,8 +319,7 @@ class HostSupervisor(Service):
         self.running = False
         self.on_refused(f"{self._node.name} cannot start: {why}")
 
-    def _look(self) -> None:
-        self._later("look", LOOK_S, self._look)
+    async def _look(self) -> float:
         self._looks += 1
         for child in list(self._children.values()):
             if child.status is None:
@@ -334,6 +335,7 @@ class HostSupervisor(Service):
                 self._kill_if_hung(child)
         if self._looks == self._last_served + UNSERVED_LOOKS:
             self._lanes.shut()
+        return LOOK_S
 
     def _kill_if_hung(self, child: Child) -> None:
         """Kill a hung worker. Per-disk workers time out sooner if another can take their
@@ -360,6 +362,7 @@ class HostSupervisor(Service):
         if self._stopped is not None and not self._children:
             stopped, self._stopped = self._stopped, None
             self._cancel_timers()
+            self._heartbeat.stop()
             self._lanes.close()
             if self._has_started:
                 log.info("{node} has stopped", node=self._node.name)

@@ -51,10 +51,9 @@ def rest_s(tries: int, size: int) -> float:
     if tries <= len(QUICK_RESTS_S):
         return QUICK_RESTS_S[tries - 1]
     weight = size / SMALL_BYTES
-    growing_s = (
-        PAUSE_MAX_S * min(max(weight, 1), 6) * 4.0 ** min(tries - len(QUICK_RESTS_S) - 1, 10)
-    )
-    return min(growing_s, REST_MAX_S, REST_SMALL_S * max(1, weight) ** 2)
+    max_s = min(REST_MAX_S, REST_SMALL_S * max(1, weight) ** 2)
+    doublings = 2 * (tries - len(QUICK_RESTS_S) - 1)
+    return backoff(doublings, PAUSE_MAX_S * min(max(weight, 1), 6), max_s)
 
 
 @attrs.define(eq=False)
