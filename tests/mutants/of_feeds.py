@@ -13,8 +13,8 @@ from dynamo.errors import DynamoError
 from tests.features.feed import test_feed as tests
 from tests.mutants.patch import Edit, Mutant
 
-PAGE = "dynamo.features.feed.rules.page:PageWork"
-LOOKER = "dynamo.features.feed.file_lookup:Looker"
+PAGE = "dynamo.features.feed.rules.page:PageBuilder"
+LOOKER = "dynamo.features.feed.file_lookup:FileLookup"
 READER = "dynamo.features.feed.reader:FeedReader"
 RESPONDER = "dynamo.features.feed.responder:FeedResponder"
 LOGS = "dynamo.features.feed.storage.logs"
@@ -173,6 +173,8 @@ MUTANTS = (
         "feed-orders-by-the-fastest-clock",
         "One clock that is ahead lifts the orders above all that the others will give.",
         tests.test_a_clock_that_is_ahead_does_not_lift_the_orders,
-        Edit("dynamo.features.feed.rules.sequencers:take_orders", "median_low(", "max("),
+        Edit(
+            "dynamo.features.feed.rules.sequencers:allocate_sequence_numbers", "median_low(", "max("
+        ),
     ),
 )

@@ -45,7 +45,7 @@ class OldProposals(Task):
     async def step(self) -> bool:
         """Resolve one proposal, or scan for stale ones. Return True if more work is pending."""
         if not self._due:
-            await self._look()
+            await self._scan()
             return bool(self._due)
         records = self.acceptor.records
         proposal = proposal_rows.read_row(records.engine.view(), self._due.pop())
@@ -66,7 +66,7 @@ class OldProposals(Task):
         self._seen.clear()
         return False
 
-    async def _look(self) -> None:
+    async def _scan(self) -> None:
         acceptor = self.acceptor
         rows = islice(proposal_rows.walk(acceptor.records.engine.view()), ROWS)
         found = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}

@@ -40,13 +40,13 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 
-LOOK_S = 0.5
+TICK_S = 0.5
 """Interval between checks of member health."""
 
-ASK_S = 2.0
+POLL_S = 2.0
 """Interval and timeout for polling a member. The interval grows beyond eight members."""
 
-SILENCES_MAX = 4
+MISSED_POLLS_MAX = 4
 """Consecutive missed polls after which a member's deliveries are reassigned."""
 
 CHANGES_MAX, SHARE_MIN = 20_000, 32
@@ -56,7 +56,7 @@ SAVE_LAST_S = 1.0
 """How long shutdown waits for the final checkpoints."""
 
 
-class _Order(NamedTuple):
+class _BucketDelivery(NamedTuple):
     """A delivery of one generation of a bucket."""
 
     bucket: str
@@ -90,19 +90,19 @@ class DeliveryService:
         self._buckets = coordinator.buckets.table
         self._clock: IReactorTime = http.reactor
         self._context = WorkerContext(feed=feed, clock=self._clock, keep_s=keep_s)
-        self._orders: dict[str, tuple[_Order, ...]] = {}
+        self._orders: dict[str, tuple[_BucketDelivery, ...]] = {}
         """The deliveries of each bucket that has any."""
-        self._senders: dict[_Order, str] = {}
+        self._senders: dict[_BucketDelivery, str] = {}
         """The member that runs each delivery, "" if none can."""
-        self._workers: dict[_Order, DeliveryWorker] = {}
+        self._workers: dict[_BucketDelivery, DeliveryWorker] = {}
         self._relied_on: list[str] = []
         """The other members that run a delivery, or that would if they could."""
         self._heard: dict[str, DeliveriesReply] = {}
-        self._silences: Counter[str] = Counter()
+        self._missed_polls: Counter[str] = Counter()
         self._assigned_at: object = None
         """The membership revision of the last assignment, or None to force a new one."""
         self._ask_at = 0.0
-        self._timer = Repeater(self._clock, self._look)
+        self._timer = Repeater(self._clock, self._tick)
         self._work = CoroutineGroup()
         self._is_running = False
 
@@ -175,15 +175,17 @@ class DeliveryService:
         return tuple(sorted(named))
 
     async def _ask(self, members: list[str], op: DeliveriesRead) -> dict[str, DeliveriesReply]:
-        replies, _ = await ask_members(self._view, self._clock, members, op, ASK_S)
+        replies, _ = await ask_members(self._view, self._clock, members, op, POLL_S)
         return {name: replies[name] for name in members if name in replies}
 
-    async def _hear(self) -> None:
+    async def _poll_members(self) -> None:
         """Poll the members that rank above this one for some delivery."""
         members = self._relied_on
         replies = await self._ask(members, DeliveriesRead(True))
         before = self._blockers()
-        self._silences = Counter({n: self._silences[n] + 1 for n in members if n not in replies})
+        self._missed_polls = Counter(
+            {n: self._missed_polls[n] + 1 for n in members if n not in replies}
+        )
         heard = {**self._heard, **replies}
         self._heard = {name: heard[name] for name in members if name in heard}
         if self._blockers() != before:
@@ -192,7 +194,7 @@ class DeliveryService:
     def _blockers(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
         """Return the targets that each member cannot serve, or None if it is unresponsive."""
         lacking = {name: reply.lacking for name, reply in self._heard.items() if reply.lacking}
-        silent = [name for name, count in self._silences.items() if count >= SILENCES_MAX]
+        silent = [name for name, count in self._missed_polls.items() if count >= MISSED_POLLS_MAX]
         return {**lacking, **dict.fromkeys(silent)}
 
     # Assignment.
@@ -207,7 +209,7 @@ class DeliveryService:
     def _read_orders(self, bucket: Bucket) -> None:
         kinds = self.kinds.values() if bucket.is_there else ()
         deliveries = (each for kind in kinds for each in kind.list_deliveries(bucket))
-        orders = tuple(_Order(bucket.name, bucket.bucket_id, each) for each in deliveries)
+        orders = tuple(_BucketDelivery(bucket.name, bucket.bucket_id, each) for each in deliveries)
         if orders == self._orders.get(bucket.name, ()) or not self._is_running:
             return
         self._orders[bucket.name] = orders
@@ -217,12 +219,12 @@ class DeliveryService:
         # Apply the new rules before the next write.
         self._timer.wake()
 
-    async def _look(self) -> float | None:
+    async def _tick(self) -> float | None:
         self._assign()
         if self._relied_on and self._clock.seconds() >= self._ask_at:
-            self._ask_at = self._clock.seconds() + ASK_S * max(1, len(self._relied_on) / 8)
-            self._work.begin(self._hear())
-        return LOOK_S if self._orders else None
+            self._ask_at = self._clock.seconds() + POLL_S * max(1, len(self._relied_on) / 8)
+            self._work.begin(self._poll_members())
+        return TICK_S if self._orders else None
 
     def _assign(self) -> None:
         """Reassign deliveries if anything has changed, and start or stop local workers."""
@@ -253,7 +255,7 @@ class DeliveryService:
             if order not in self._workers:
                 self._start_worker(order)
 
-    def _start_worker(self, order: _Order) -> None:
+    def _start_worker(self, order: _BucketDelivery) -> None:
         delivery = order.delivery
         kind = self.kinds[delivery.kind]
         scheduler = self.schedulers.setdefault(order.target, TargetScheduler(0))
@@ -263,7 +265,7 @@ class DeliveryService:
         worker = self._workers[order] = DeliveryWorker(self._context, record, sender, scheduler)
         worker.start()
 
-    def _end(self, order: _Order) -> None:
+    def _end(self, order: _BucketDelivery) -> None:
         """Stop a worker. Save its checkpoint, or delete it if the delivery was removed."""
         worker = self._workers.pop(order)
         worker.stop()
@@ -278,7 +280,7 @@ def _by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...], Deli
     return {(each.member, each.bucket, each.kind, each.id): each for each in told}
 
 
-def _describe_unheard(order: _Order, member: str) -> DeliveryStatus:
+def _describe_unheard(order: _BucketDelivery, member: str) -> DeliveryStatus:
     """Return the status of a delivery that is unassigned or whose member did not respond."""
     named = name_delivery(order.bucket, order.delivery)
     return DeliveryStatus(**named, state="unknown" if member else "unserved", member=member)

@@ -54,7 +54,7 @@ LATE_MS = 600_000
 REFUSED_SHARES = 50
 """Size of a mirror's retry list, in feed pages. The audit rediscovers any overflow."""
 
-AUDIT_LOOK_S, AUDIT_DUE_LOOK_S = 1.0, 0.25
+AUDIT_POLL_S, AUDIT_DUE_POLL_S = 1.0, 0.25
 """Polling intervals while the next audit step is not yet due, and while it is due but blocked."""
 
 log = make_logger()
@@ -105,7 +105,7 @@ class TargetScheduler:
         finally:
             self._is_starting = False
 
-    def end_try(self, worker: DeliveryWorker) -> None:
+    def end_attempt(self, worker: DeliveryWorker) -> None:
         """Release the slot of a finished attempt, and start the next one."""
         self._running -= 1
         self.wake(worker)
@@ -138,7 +138,7 @@ class DeliveryWorker:
         self._has_forgotten = False
         """True if a rejected file was dropped from the backlog during this audit round."""
         self._work = CoroutineGroup()
-        self._room: Deferred[None] | None = None
+        self._has_capacity: Deferred[None] | None = None
         """Fires when the backlog has capacity for the next page."""
         self._pause: IDelayedCall | None = None
         self._is_stopped = self._is_saving = self._is_changed = False
@@ -208,7 +208,7 @@ class DeliveryWorker:
                 position = await (self._read(position) if position else self._load())
                 retries = 0
             except PositionExpired:
-                position = self._begin_anew()
+                position = self._start_full_scan()
             except Exception as error:
                 if self._is_stopped:
                     return
@@ -232,10 +232,10 @@ class DeliveryWorker:
     async def _read(self, position: str) -> str:
         """Add the next feed page to the backlog, and return the following position."""
         context, delivery, backlog = self._context, self.delivery, self._backlog
-        while backlog.keeping_back >= context.share:
+        while backlog.blocking_checkpoint >= context.share:
             self._unread_ms = self._unread_ms or self._wall_ms()
-            self._room = Deferred()
-            await self._room
+            self._has_capacity = Deferred()
+            await self._has_capacity
         page = await context.feed.read(
             self.record.bucket,
             position,
@@ -252,14 +252,14 @@ class DeliveryWorker:
             self._progress.skips_before_ms = 0
         # A stored position must not expire, even if the bucket never changes.
         if page.changes or backlog.since_ms - self._progress.since_ms > context.keep_s * 1000 / 8:
-            self._note_change()
+            self._schedule_save()
         if not backlog:
             self._progress.failing_since_ms = 0  # A rule change may have dropped the failed events.
         self._scheduler.wake(self)
         await deferLater(self._clock, 0.0 if page.has_more else GATHER_S)
         return page.next
 
-    def _begin_anew(self) -> str:
+    def _start_full_scan(self) -> str:
         """Fall back to a full scan after the feed position has expired. Return the new position."""
         progress, since_ms = self._progress, self._backlog.since_ms
         progress.gap_ms, self._unread_ms = self._wall_ms(), since_ms
@@ -270,13 +270,13 @@ class DeliveryWorker:
             "It will receive the changed files, but may miss deletes.",
             **name_delivery(self.record.bucket, self.delivery),
         )
-        self._note_change()
+        self._schedule_save()
         return EVERYTHING
 
     # Sending.
 
     def send_next(self) -> bool:
-        """Start sending the next batch, if any is due. `TargetScheduler.end_try` follows."""
+        """Start sending the next batch, if any is due. `TargetScheduler.end_attempt` follows."""
         if self._is_stopped:
             return False
         now = self._clock.seconds()
@@ -300,9 +300,12 @@ class DeliveryWorker:
             self._refuse(changes, result.value)
         elif not self._is_stopped:
             self._fail(changes, result.value)
-        self._scheduler.end_try(self)
-        if self._room is not None and self._backlog.keeping_back < self._context.share:
-            room, self._room = self._room, None
+        self._scheduler.end_attempt(self)
+        if (
+            self._has_capacity is not None
+            and self._backlog.blocking_checkpoint < self._context.share
+        ):
+            room, self._has_capacity = self._has_capacity, None
             if not room.called:
                 room.callback(None)
 
@@ -312,7 +315,7 @@ class DeliveryWorker:
         self._scheduler.sent += count
         progress.sent += count
         progress.last_success_ms, progress.failing_since_ms = self._wall_ms(), 0
-        self._note_change()
+        self._schedule_save()
 
     def _count_failure(self, why: str) -> None:
         self._scheduler.failed += 1
@@ -322,31 +325,31 @@ class DeliveryWorker:
     def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
         progress, backlog, why = self._progress, self._backlog, self._explain(error)
         sizes = {key: each.refused_bytes for key, each in error.files.items()}
-        before = (backlog.keeping_back, backlog.unrefused, progress.last_error)
+        before = (backlog.blocking_checkpoint, backlog.unrefused, progress.last_error)
         if len(sizes) < len(changes):
             self._count_sent(len(changes) - len(sizes))
-        if backlog.refuse(changes, sizes, self._clock.seconds(), self._room_aside()):
+        if backlog.refuse(changes, sizes, self._clock.seconds(), self._retry_capacity()):
             progress.has_more_refused = self._has_forgotten = True
         self._count_failure(why)
         since_ms = progress.failing_since_ms or progress.last_error_ms
         progress.failing_since_ms = since_ms if backlog.unrefused else 0
-        if before != (backlog.keeping_back, backlog.unrefused, why):
-            self._note_change()
+        if before != (backlog.blocking_checkpoint, backlog.unrefused, why):
+            self._schedule_save()
 
-    def _room_aside(self) -> int:
+    def _retry_capacity(self) -> int:
         """Return the capacity of the retry list."""
         return self._context.share * (1 if self._auditor is None else REFUSED_SHARES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
         progress, backlog, why = self._progress, self._backlog, self._explain(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
-        before = (backlog.keeping_back, progress.failing_since_ms, progress.last_error)
-        now, room = self._clock.seconds(), self._room_aside()
+        before = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
+        now, room = self._clock.seconds(), self._retry_capacity()
         self._count_failure(why)
         if backlog.fail(changes, now, is_down=is_down, room=room) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
-        if before != (backlog.keeping_back, progress.failing_since_ms, why):
-            self._note_change()
+        if before != (backlog.blocking_checkpoint, progress.failing_since_ms, why):
+            self._schedule_save()
 
     async def _check(self) -> None:
         """Probe the target while idle, so that an outage is noticed without traffic."""
@@ -367,10 +370,10 @@ class DeliveryWorker:
         while not self._is_stopped:
             backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
-            if self._progress.has_more_refused and len(backlog) < self._room_aside() // 2:
+            if self._progress.has_more_refused and len(backlog) < self._retry_capacity() // 2:
                 sender.hurry()
             is_due = self._clock.seconds() >= sender.audit_at
-            pause_s = AUDIT_DUE_LOOK_S if is_due else AUDIT_LOOK_S
+            pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
             if is_due and has_caught_up and backlog.unrefused < self._context.share // 2:
                 try:
                     why, pause_s = await self._audit_step(sender), 0.0
@@ -385,7 +388,7 @@ class DeliveryWorker:
     async def _audit_step(self, sender: AuditingSender) -> str:
         """Run one audit step, and return any non-fatal error message."""
         backlog, progress = self._backlog, self._progress
-        is_full = len(backlog) >= self._room_aside()
+        is_full = len(backlog) >= self._retry_capacity()
         async with self._holding(self._scheduler.checks):
             audited = await sender.audit(lambda key: is_full or key in backlog)
         backlog.add_missed(audited.missed)
@@ -393,7 +396,7 @@ class DeliveryWorker:
         if audited.ends_round:
             if progress.has_more_refused and not self._has_forgotten:
                 progress.has_more_refused = False
-                self._note_change()
+                self._schedule_save()
             self._has_forgotten = False
         self._scheduler.wake(self)
         return audited.trouble
@@ -424,7 +427,7 @@ class DeliveryWorker:
 
     # Saving.
 
-    def _note_change(self) -> None:
+    def _schedule_save(self) -> None:
         self._is_changed = True
         if not self._is_saving and not self._is_stopped:
             self._is_saving = True
@@ -433,7 +436,7 @@ class DeliveryWorker:
     async def _save_soon(self) -> None:
         try:
             while self._is_changed and not self._is_stopped:
-                set_aside = len(self._backlog) - self._backlog.keeping_back
+                set_aside = len(self._backlog) - self._backlog.blocking_checkpoint
                 await deferLater(self._clock, SAVE_S * (1 + set_aside // 100))
                 await self.save()
         finally:

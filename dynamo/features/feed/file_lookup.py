@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
 from dynamo.features.feed.messages import FeedLook
-from dynamo.features.feed.rules.page import FileFinding, PageWork
+from dynamo.features.feed.rules.page import FileFinding, PageBuilder
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import (
     FileCopy,
@@ -39,13 +39,13 @@ MAJORITY = RequestOptions(r="quorum", w="quorum", quorum="strict", timeout=3.0)
 
 
 @attrs.define(eq=False)
-class Looker:
+class FileLookup:
     """Looks up the current state of the files on one feed page."""
 
     coordinator: Coordinator
     bucket: Bucket
     scope: Scope
-    page: PageWork
+    page: PageBuilder
 
     members: set[str]
     """The members that have responded to every request for this page."""

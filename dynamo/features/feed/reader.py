@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import NotOffered, NotReady
-from dynamo.features.feed.file_lookup import PATIENCE_S, Looker
+from dynamo.features.feed.file_lookup import PATIENCE_S, FileLookup
 from dynamo.features.feed.long_polling import Waiters
 from dynamo.features.feed.messages import FeedRead
 from dynamo.features.feed.rules.changes import (
@@ -23,7 +23,7 @@ from dynamo.features.feed.rules.changes import (
     ChangePage,
     PositionExpired,
 )
-from dynamo.features.feed.rules.page import MemberNews, PageWork
+from dynamo.features.feed.rules.page import MemberNews, PageBuilder
 from dynamo.features.feed.rules.position import (
     Position,
     Scope,
@@ -31,8 +31,8 @@ from dynamo.features.feed.rules.position import (
     encode_position,
     tag_of,
 )
-from dynamo.features.feed.rules.sequencers import take_orders
-from dynamo.features.feed.rules.subscriptions import LISTENED, listened_until_ms
+from dynamo.features.feed.rules.sequencers import allocate_sequence_numbers
+from dynamo.features.feed.rules.subscriptions import LISTENED, subscribed_until_ms
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import hosts_of
@@ -53,7 +53,7 @@ BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
 LOOKED_MAX = 128
 """Maximum files per lookup request, so that members can serve clients in between."""
 
-LOOKS_MAX = 16
+LOOKUPS_MAX = 16
 """Maximum concurrent lookup rounds on this node."""
 
 WORK_S = 5.0
@@ -86,8 +86,8 @@ class FeedReader:
     """The feed's retention: how long a position stays valid."""
 
     waiters: Waiters
-    _look_slots: DeferredSemaphore = attrs.field(
-        factory=lambda: DeferredSemaphore(LOOKS_MAX), init=False
+    _lookup_slots: DeferredSemaphore = attrs.field(
+        factory=lambda: DeferredSemaphore(LOOKUPS_MAX), init=False
     )
 
     @property
@@ -106,7 +106,7 @@ class FeedReader:
     ) -> ChangePage:
         scope, began = Scope(prefix.encode(), with_minor), self._clock.seconds()
         given = None if after is None or after == EVERYTHING else decode_position(after, scope)
-        found = await self._listen(bucket)
+        found = await self._subscribe(bucket)
         position = given or await self._begin(found, scope, with_all=after is not None)
         outcome = _Outcome((), position, False, 0.0)
         while after is not None or wait_s:
@@ -128,11 +128,11 @@ class FeedReader:
         since_ms = outcome.position.since_ms
         return ChangePage(outcome.changes, text, outcome.has_more, since_ms, outcome.is_complete)
 
-    async def _listen(self, name: str) -> Bucket:
+    async def _subscribe(self, name: str) -> Bucket:
         """Return a bucket, after ensuring that its change logs are kept for another `keep_ms`."""
         coordinator = self.coordinator
         bucket, now_ms = await coordinator.find_bucket(name), coordinator.wall_ms()
-        until_ms = listened_until_ms(bucket.properties)
+        until_ms = subscribed_until_ms(bucket.properties)
         if until_ms >= now_ms + self.keep_ms:
             return bucket
         protocol = coordinator.view.protocol
@@ -144,7 +144,7 @@ class FeedReader:
 
         def prolong(known: BucketProperties) -> dict[str, str]:
             # A concurrent consumer may have extended the subscription already.
-            return {} if listened_until_ms(known) >= now_ms + self.keep_ms else {LISTENED: text}
+            return {} if subscribed_until_ms(known) >= now_ms + self.keep_ms else {LISTENED: text}
 
         return await coordinator.change_documents(name, prolong)
 
@@ -202,15 +202,15 @@ class FeedReader:
         coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
         news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
-        page = PageWork(position, news, set(members), limit, with_minor=scope.with_minor)
+        page = PageBuilder(position, news, set(members), limit, with_minor=scope.with_minor)
         is_late = position.since_ms < asked_ms - self.keep_ms
         if is_late and page.strangers:
             days = spoken_time(self.keep_ms / 1000)
             raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
         await self._settle(page, is_waiting)
-        first, remembered = take_orders(news, position.order, limit)
-        looker = Looker(coordinator, bucket, scope, page, set(news), remembered, is_late)
-        await self._look(looker)
+        first, remembered = allocate_sequence_numbers(news, position.order, limit)
+        lookup = FileLookup(coordinator, bucket, scope, page, set(news), remembered, is_late)
+        await self._look_up_files(lookup)
         behind, has_more = page.finish(first + limit, asked_ms)
         # A member that returned entries sends no wake-up, so poll it again soon.
         pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
@@ -218,35 +218,37 @@ class FeedReader:
             pause_s = RETRY_S
         changes = _changes_of(page, bucket, first, asked_ms)
         outcome = _Outcome(changes, behind, has_more, pause_s, page.is_complete)
-        if looker.why_held and len(outcome.changes) < limit:
-            outcome = await self._read_ahead(looker, outcome, limit - len(outcome.changes))
+        if lookup.why_held and len(outcome.changes) < limit:
+            outcome = await self._read_ahead(lookup, outcome, limit - len(outcome.changes))
         if page.is_held_up and not (page.has_moved or outcome.has_more):
             raise NotReady(
                 "The change feed is temporarily unavailable. "
-                f"{looker.why_held or 'A node is unresponsive.'}"
+                f"{lookup.why_held or 'A node is unresponsive.'}"
             )
         return outcome
 
-    async def _look(self, looker: Looker) -> None:
+    async def _look_up_files(self, lookup: FileLookup) -> None:
         """Look up a page's files until the page is complete or its time budget is spent."""
-        page, until = looker.page, self._clock.seconds() + WORK_S
+        page, until = lookup.page, self._clock.seconds() + WORK_S
         while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
-            page.take(await self._look_slots.run(looker.look, files))
+            page.take(await self._lookup_slots.run(lookup.look, files))
             await self._sleep(0)  # Yield to the reactor, since local lookups may be synchronous.
 
-    async def _read_ahead(self, held: Looker, before: _Outcome, limit: int) -> _Outcome:
+    async def _read_ahead(self, held: FileLookup, before: _Outcome, limit: int) -> _Outcome:
         """Add the changes that follow unreadable files in blocked logs."""
         start, scope = held.page.place_ahead(before.position), held.scope
         if not start.read:
             return before
         news = await self._fetch_news(start, scope, limit, is_waiting=False)
         waiting = {name: each for name, each in news.items() if tag_of(name) in start.read}
-        page = PageWork(
+        page = PageBuilder(
             start, waiting, set(waiting), limit, with_minor=scope.with_minor, is_ahead=True
         )
         await self._settle(page, is_waiting=False)
-        first, remembered = take_orders(news, start.order, limit)
-        await self._look(attrs.evolve(held, page=page, members=set(news), order=remembered))
+        first, remembered = allocate_sequence_numbers(news, start.order, limit)
+        await self._look_up_files(
+            attrs.evolve(held, page=page, members=set(news), order=remembered)
+        )
         position, has_more = page.finish_ahead(before.position, first + limit)
         found = _changes_of(page, held.bucket, first, self.coordinator.wall_ms())
         newer = {change.key for change in found}
@@ -254,7 +256,7 @@ class FeedReader:
         # Set `has_more` after reading ahead, since the consumer is not caught up.
         return _Outcome(changes, position, before.has_more or has_more or bool(found), RETRY_S)
 
-    async def _settle(self, page: PageWork, is_waiting: bool) -> None:
+    async def _settle(self, page: PageBuilder, is_waiting: bool) -> None:
         """Wait until the page's newest write has had time to reach all owners."""
         age_ms = page.youngest_ms
         settle_s = BUSY_SETTLE_S if is_waiting and len(page.holders) > BUSY_FILES else SETTLE_S
@@ -266,7 +268,7 @@ class FeedReader:
 
 
 def _changes_of(
-    page: PageWork, bucket: Bucket, first_order: int, now_ms: int
+    page: PageBuilder, bucket: Bucket, first_order: int, now_ms: int
 ) -> tuple[Change, ...]:
     plain_id = NULL if versioning_of(bucket.properties) else ""
     return tuple(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.feed.rules.replica_states import is_deleted_since
-from dynamo.features.feed.rules.subscriptions import is_listened, listened_until_ms
+from dynamo.features.feed.rules.subscriptions import is_listened, subscribed_until_ms
 from dynamo.features.feed.storage import logs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.membership.cluster_clock import AgreedClock
@@ -60,5 +60,5 @@ class LogTrimming(Task):
         if bucket is None:
             return bucket_id in self.records.buckets.gone
         # The first read may arrive before the subscription in the bucket configuration.
-        had_reader = listened_until_ms(bucket.properties) > 0
+        had_reader = subscribed_until_ms(bucket.properties) > 0
         return had_reader and not is_listened(bucket.properties, now_ms)

@@ -19,7 +19,7 @@ from dynamo.features.mirrors.rules.configuration import (
     Decision,
     MirrorRule,
     bad_mirror,
-    check_bucket_there,
+    check_target_bucket,
     make_mirror_id,
     mirrors_of,
     replace_mirrors,
@@ -177,7 +177,7 @@ class MirrorsApi:
         """Create or update a mirror, and rescan all files."""
         wanted, mirrors = await read_json(request, _NewMirror, BODY_BYTES_MAX), self.mirrors
         source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
-        there = check_bucket_there(wanted.bucket or source.name)
+        there = check_target_bucket(wanted.bucket or source.name)
         name, remote = wanted.remote, mirrors.remotes.all().get(wanted.remote)
         if remote is None or not remote.is_for(source, there):
             raise bad_mirror(
@@ -185,7 +185,7 @@ class MirrorsApi:
                 "https:// URL, or ask an operator to run `dynamo remote add`."
             )
         route = (name, there, check_prefix(wanted.prefix))
-        _require_right(request, "GetObject", source, wanted.prefix)
+        _require_permission(request, "GetObject", source, wanted.prefix)
         request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
         capabilities = await mirrors.try_route(source, route, remote)
 
@@ -247,9 +247,9 @@ class MirrorsApi:
         wanted = await read_json(request, _Resumption)
         decision = wanted.decision
         source, mirror = await self._find(bucket, mirror_id)
-        _require_right(request, "GetObject", source, mirror.prefix)
+        _require_permission(request, "GetObject", source, mirror.prefix)
         if decision == "fetch":
-            _require_right(request, "PutObject", source, mirror.prefix)
+            _require_permission(request, "PutObject", source, mirror.prefix)
             remote = self.mirrors.remotes.all().get(mirror.remote)
             if request.access.kind not in ("admin", "everybody") and not (
                 remote and remote.only_for
@@ -283,7 +283,7 @@ class MirrorsApi:
         """Compare one page of files with the target, and optionally repair differences."""
         wanted = await read_json(request, _Verification, BODY_BYTES_MAX)
         source, mirror = await self._find(bucket, mirror_id)
-        _require_right(request, "GetObject", source, mirror.prefix)
+        _require_permission(request, "GetObject", source, mirror.prefix)
         try:
             replicator, after = (
                 self.mirrors.find_replicator(source, mirror),
@@ -296,7 +296,7 @@ class MirrorsApi:
             _Difference(
                 key=key,
                 difference=each.difference,
-                mended=each.is_mended,
+                mended=each.is_repaired,
                 reason=each.reason or None,
                 risk=each.risk or None,
                 held=each.is_held,
@@ -359,7 +359,7 @@ class MirrorsApi:
 _DELETES: dict[bool | str, Deletes] = {True: "all", "markers": "markers", False: "none"}
 
 
-def _require_right(request: Request, action: str, bucket: Bucket, prefix: str) -> None:
+def _require_permission(request: Request, action: str, bucket: Bucket, prefix: str) -> None:
     """Raise `AccessDenied` unless the client has the permission that the mirror would use."""
     if request.access.kind != "admin":
         access_of(request).require_all(action, bucket.name, prefix)

@@ -11,7 +11,7 @@ from hashlib import blake2b
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.read_copies import read_copy, size_in
 from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Copy, OverwriteGuard
@@ -115,7 +115,7 @@ def _is_taken(held: Original, stamp: int) -> bool:
     return held.known.stamp is not None and held.known.stamp >= stamp
 
 
-def _meta_in(head: TargetAnswer) -> dict[str, str]:
+def _meta_in(head: TargetResponse) -> dict[str, str]:
     """Return the headers of a copy in the form of `Version.meta`."""
     meta, start = {}, META.decode()
     for name, text in decoded_headers(head).items():

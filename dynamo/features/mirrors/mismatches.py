@@ -19,7 +19,7 @@ class Mismatch(NamedTuple):
     """A difference between a source file and its copy on the target."""
 
     difference: Difference
-    is_mended: bool = False
+    is_repaired: bool = False
     reason: str = ""
 
     is_due: bool = False
@@ -42,8 +42,8 @@ def join_mismatches(one: Mismatch | None, other: Mismatch) -> Mismatch:
         return other
 
     def weight(each: Mismatch) -> tuple[bool, ...]:
-        is_left = not each.is_mended and each.difference != "kept"
-        return each.difference == "failed", each.is_held, is_left, each.is_mended
+        is_left = not each.is_repaired and each.difference != "kept"
+        return each.difference == "failed", each.is_held, is_left, each.is_repaired
 
     return max(one, other, key=weight)._replace(
         is_due=one.is_due or other.is_due,

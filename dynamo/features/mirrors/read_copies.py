@@ -10,7 +10,7 @@ from email.utils import parsedate_to_datetime
 
 import attrs
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.rules.last_copies import Copy
@@ -27,7 +27,7 @@ PIECE_BYTES = 4 * 1024 * 1024
 _NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
 
 
-def describe_head(head: TargetAnswer, sender: str) -> Copy:
+def describe_head(head: TargetResponse, sender: str) -> Copy:
     """Build a `Copy` from a HEAD response. `sender` is the source bucket's id in labels."""
     copy = Copy(etag_in(head), 0, time_in(head, b"last-modified"), is_ours=False)
     return _with_label(copy, (label_in(head), sender_in(head)), sender)
@@ -48,7 +48,7 @@ def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
     return copy
 
 
-def time_in(answer: TargetAnswer, header: bytes) -> int:
+def time_in(answer: TargetResponse, header: bytes) -> int:
     """Parse an HTTP date header to Unix milliseconds, or return 0."""
     with suppress(ValueError, OverflowError):
         text = answer.headers.get(header, b"").decode("latin-1")
@@ -63,7 +63,7 @@ def modified_ms(listed: Listed) -> int:
     return 0
 
 
-def size_in(head: TargetAnswer) -> int:
+def size_in(head: TargetResponse) -> int:
     """Return a HEAD response's Content-Length. Raise `DeliveryFailed` if the file is missing."""
     text = head.headers.get(b"content-length", b"")
     if head.status != 200 or not text.isdigit():
@@ -72,7 +72,7 @@ def size_in(head: TargetAnswer) -> int:
 
 
 async def read_copy(
-    target: RemoteBucket, key: str, id_there: str, head: TargetAnswer
+    target: RemoteBucket, key: str, id_there: str, head: TargetResponse
 ) -> AsyncGenerator[bytes, None]:
     """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
     query, size = {"versionId": id_there} if id_there else {}, size_in(head)

@@ -21,7 +21,7 @@ from dynamo.features.mirrors.rules.offers import (
     Reply,
     describe_held,
     judge,
-    needs_asking,
+    needs_confirmation,
     notes_for,
     stamp_for,
 )
@@ -137,7 +137,7 @@ class OfferReceiver:
             return replace(state, verdict="wants")
         if held is not None and not held.deleted:
             has_mirrors = bool(state.has_mirrors)
-            if step == "replace" and needs_asking(held, offer, site, has_mirrors=has_mirrors):
+            if step == "replace" and needs_confirmation(held, offer, site, has_mirrors=has_mirrors):
                 return replace(state, verdict="asks")
             self._require_unlocked(held, offer, is_kept=step == "join notes")
             is_kept_by_put = versioning_of(self.bucket.properties) == "Enabled"
@@ -186,7 +186,7 @@ class OfferReceiver:
         )  # Ignore the claimed author.
         notes = notes_for(offer, self.request.site, stamp, self._now())
         if not offer.is_deleted:
-            await self._require_room(offer)
+            await self._require_quota(offer)
             notes = join_documents(self._default_lock(offer), notes)
         if offer.content_key:
             meta[KEY_META] = await self.encryption.wrap(offer.content_key, CLUSTER_KEY)
@@ -220,7 +220,7 @@ class OfferReceiver:
                 draft = await target.receive(Upload(body=body, is_plain=True))
             await target.commit(finish(draft))
 
-    async def _require_room(self, offer: Offer) -> None:
+    async def _require_quota(self, offer: Offer) -> None:
         limit, more = self.bucket.properties.max_bytes, len(offer.body or b"")
         if (
             limit is not None

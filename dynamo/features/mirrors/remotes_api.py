@@ -15,8 +15,8 @@ from dynamo.features.deliveries.rules.names import name_target
 from dynamo.features.mirrors.rules.configuration import (
     Remote,
     bad_mirror,
-    check_bucket_there,
     check_remote_name,
+    check_target_bucket,
 )
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.http.certificates import read_authorities
@@ -133,7 +133,7 @@ class RemotesApi:
             bucket, _, there = wanted.only_for.partition("/")
             source = await mirrors.coordinator.find_bucket(check_bucket(bucket))
             remote = replace(remote, only_for=wanted.only_for, bucket_id=source.bucket_id)
-            route = name, check_bucket_there(there), check_prefix(wanted.prefix)
+            route = name, check_target_bucket(there), check_prefix(wanted.prefix)
             await mirrors.try_route(source, route, remote)
         await mirrors.remotes.store(name, remote)
         return json_answer(_describe(name, remote))

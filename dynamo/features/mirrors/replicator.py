@@ -21,7 +21,7 @@ from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
     choose_rule,
     mirrors_of,
-    note_site,
+    record_target_id,
 )
 from dynamo.features.mirrors.rules.last_copies import Copy, OverwriteGuard
 from dynamo.features.mirrors.rules.offers import RESOURCE, Greeting
@@ -67,7 +67,7 @@ class Capabilities:
     """The handshake response, or None if the native protocol cannot be used."""
 
 
-async def _look_at(target: RemoteBucket, source: Bucket) -> Capabilities | None:
+async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | None:
     """Probe the target bucket, enabling versioning if needed. Return None if it is missing.
 
     Raise `DeliveryFailed` if it is unusable.
@@ -125,16 +125,18 @@ async def prepare(
 
     async def note(site: str) -> None:
         now_ms = coordinator.wall_ms()
-        edit = partial(note_site, destination=(remote, target.name), site=site, now_ms=now_ms)
+        edit = partial(
+            record_target_id, destination=(remote, target.name), site=site, now_ms=now_ms
+        )
         if edit((await coordinator.find_bucket(source.name)).properties):
             await coordinator.change_documents(source.name, edit)
 
-    found = await _look_at(target, source)
+    found = await _probe_target(target, source)
     if found is None:
         # Record the loss first, because a recreated bucket may look like the old one.
         await note("")
         await make_bucket(target, source)
-        found = await _look_at(target, source)
+        found = await _probe_target(target, source)
     if found is None:
         raise DeliveryFailed(f"The target did not create the bucket {target.name}.", is_down=True)
     await note(found.site)
@@ -161,7 +163,7 @@ class Replicator:
     _labels: Labels = attrs.field(factory=lambda: Labels(LABELS_MAX))
     _capabilities: Capabilities | None = None
     _recheck_at: float = 0.0
-    _looking: DeferredLock = attrs.field(factory=DeferredLock)
+    _probe_lock: DeferredLock = attrs.field(factory=DeferredLock)
 
     @property
     def batch_max(self) -> int:
@@ -272,9 +274,9 @@ class Replicator:
 
     async def find_capabilities(self, *, is_fresh: bool = False) -> Capabilities:
         """Return the target's cached capabilities. Raise `DeliveryFailed` if it is unusable."""
-        return await self._looking.run(self._look, is_fresh)
+        return await self._probe_lock.run(self._refresh_capabilities, is_fresh)
 
-    async def _look(self, is_fresh: bool) -> Capabilities:
+    async def _refresh_capabilities(self, is_fresh: bool) -> Capabilities:
         bucket = await self.coordinator.find_bucket(self.bucket.name)
         if bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")

@@ -18,7 +18,7 @@ from dynamo.features.mirrors.remotes import read_remotes
 from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
     Remote,
-    check_bucket_there,
+    check_target_bucket,
     make_mirror_id,
     mirrors_of,
     replace_mirrors,
@@ -162,7 +162,7 @@ def _read_destination(
     found = _ARN.fullmatch(arn)
     if found is None:
         raise invalid_argument("Specify the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
-    there, named = check_bucket_there(found[2]), found[1] or child_text(destination, "Account")
+    there, named = check_target_bucket(found[2]), found[1] or child_text(destination, "Account")
     usable = [name for name, remote in remotes.items() if remote.is_for(bucket, there)]
     if named in usable:
         return str(named), there, arn if found[1] else ""

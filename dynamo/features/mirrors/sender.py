@@ -26,7 +26,7 @@ from dynamo.features.mirrors.rules.last_copies import (
     add_spot,
 )
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, arrived_ms
-from dynamo.features.mirrors.rules.problems import explain_holding, offer_ways_out
+from dynamo.features.mirrors.rules.problems import describe_conflicts, describe_resolutions
 from dynamo.features.mirrors.s3_client.labels import label_in
 from dynamo.features.mirrors.source_bucket import SyncTask, WantedFile
 from dynamo.features.mirrors.sync_to_s3 import AT_ONCE
@@ -43,7 +43,7 @@ AWAITED_PAGES = 8
 HURRY_AGAIN_S = 3600.0
 """Minimum interval between fast audit rounds triggered by a mismatch."""
 
-ON_THE_WAY_MS = 5000
+IN_FLIGHT_MS = 5000
 """Grace period in which a new file may be missing on the target."""
 
 SKEW_MS = 250
@@ -97,7 +97,7 @@ class MirrorSender:
 
     async def check(self) -> None:
         """Probe the target bucket, recreating it if lost. Raise `DeliveryFailed` if unusable."""
-        await self._opening.run(self._take_up)
+        await self._opening.run(self._open)
 
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
         findings, replace = self._findings, msgspec.structs.replace
@@ -120,11 +120,13 @@ class MirrorSender:
         )
         if status.failing_since_ms:
             return status
-        return replace(status, last_error=f"{explain_holding(status)} {offer_ways_out(status)}")
+        return replace(
+            status, last_error=f"{describe_conflicts(status)} {describe_resolutions(status)}"
+        )
 
     # Startup.
 
-    async def _take_up(self) -> None:
+    async def _open(self) -> None:
         """Probe the target. On first use, load the audit state and record a new `BlindSpot`."""
         replicator = self.replicator
         if not self._is_open:
@@ -139,7 +141,7 @@ class MirrorSender:
             announced_ms = await replicator.stored.load_announced_ms()
             self._findings = await replicator.stored.load_findings()
             self._begin(capabilities, announced_ms)
-        has_changed = self._note_way(capabilities)
+        has_changed = self._record_protocol(capabilities)
         if has_changed or not self._is_open:
             await self._save()
             self._is_open = True
@@ -163,7 +165,7 @@ class MirrorSender:
             if mirror.decided_ms == mirror.resumed_ms:
                 findings.held, findings.has_more_held = {}, False
 
-    def _note_way(self, capabilities: Capabilities) -> bool:
+    def _record_protocol(self, capabilities: Capabilities) -> bool:
         """Record since when this mirror's copies are identifiable. Return True on a change."""
         findings, makes_offers = self._findings, capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
@@ -201,9 +203,9 @@ class MirrorSender:
         guard = await replicator.make_guard(findings)
         found = await replicator.copy(files, task, guard, note_sent=self._read_back)
         decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
-        decisions = (self._carry_out(w, found[w.key], guard) for w in decided)
+        decisions = (self._resolve_conflict(w, found[w.key], guard) for w in decided)
         for wanted, left in zip(decided, await results_in_batches(decisions, AT_ONCE), strict=True):
-            found[wanted.key] = left or Mismatch("different", is_mended=True)
+            found[wanted.key] = left or Mismatch("different", is_repaired=True)
         findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))
         was_stopped, had_held = findings.is_stopped, bool(findings.held)
         for wanted in files:
@@ -239,7 +241,7 @@ class MirrorSender:
         # Plain S3 targets report times in whole seconds.
         return self.replicator.mirror.decided_ms + (0 if self._findings.makes_offers else 1000)
 
-    async def _carry_out(
+    async def _resolve_conflict(
         self, wanted: WantedFile, held: Mismatch, guard: OverwriteGuard
     ) -> Mismatch | None:
         """Import or discard a file's conflicting target copies. Return any remaining mismatch."""
@@ -295,7 +297,7 @@ class MirrorSender:
         # Queue failed files too, so that the worker retries and reports them.
         due += [key for key, each in failed.items() if not each.is_held and not is_waiting(key)]
         risks: set[Risk] = {each.risk for each in found.values() if each.risk}
-        has_missed = self._note_missed(page, {key: found[key] for key in due}, now_ms)
+        has_missed = self._record_missing(page, {key: found[key] for key in due}, now_ms)
         findings.pass_page(page.next, risks)
         self._is_clean &= not risks
         self._plan_next(page, guard, has_missed=has_missed)
@@ -318,13 +320,13 @@ class MirrorSender:
         gone = (key for key in held if key not in page.files and key > after)
         return files + [WantedFile(key) for key in gone if page.next is None or key <= page.next]
 
-    def _note_missed(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
+    def _record_missing(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
         """Record whether the target has lost files. Return True if an old file needs sending."""
         old = [
             mismatch
             for key, mismatch in due.items()
             for version in (page.files[key].here[:1] if key in page.files else ())
-            if arrived_ms(version.version) < now_ms - ON_THE_WAY_MS
+            if arrived_ms(version.version) < now_ms - IN_FLIGHT_MS
         ]
         if any(mismatch.difference == "missing" for mismatch in old):
             self._findings.missed_ms = now_ms

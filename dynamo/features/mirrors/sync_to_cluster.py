@@ -64,7 +64,7 @@ from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import results_in_batches
 
-UNASKED_BYTES_MAX = 16 * 1024
+EAGER_BYTES_MAX = 16 * 1024
 """Content up to this size is included in the first request, which saves a round trip."""
 
 _replies = msgspec.msgpack.Decoder(list[Reply])
@@ -105,7 +105,7 @@ class ClusterSync:
     _mismatches: dict[str, Mismatch] = attrs.field(factory=dict)
 
     @property
-    def _is_trial(self) -> bool:
+    def _is_dry_run(self) -> bool:
         return self.task in ("audit", "compare")
 
     async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
@@ -122,9 +122,9 @@ class ClusterSync:
                 )
             pairs = zip(some, replies, strict=True)
             made = await results_in_batches(
-                self._for_one_file(s, self._weigh(w, s, r)) for (w, s), r in pairs
+                self._isolate_failure(s, self._handle_reply(w, s, r)) for (w, s), r in pairs
             )
-            resends += [resend for resend in made if resend is not None and not self._is_trial]
+            resends += [resend for resend in made if resend is not None and not self._is_dry_run]
         # Batch small files and send them first, so that large ones do not delay them.
         together: list[_Resend] = []
         for resend in sorted(resends, key=lambda resend: resend.state.version.size):
@@ -141,7 +141,7 @@ class ClusterSync:
         try:
             states = await self.source.read(wanted)
         except DynamoError as error:
-            self._note(wanted.key, explain_failure(error, 0))
+            self._record_mismatch(wanted.key, explain_failure(error, 0))
             return []
         unknown = sorted(filter(is_id, wanted.ids_there - {state.id for state in states}))
         states += [Original(wanted.key, version_id, ABSENT) for version_id in unknown]
@@ -152,7 +152,7 @@ class ClusterSync:
         if is_delete_marker(version):
             # A delete marker with version id `null` would overwrite data.
             return deletes == "all" or (deletes == "markers" and state.id != NULL)
-        if version.deleted and not self._is_trial:
+        if version.deleted and not self._is_dry_run:
             is_free = self.guard.unasked_after_ms(state.key, state.known) is not None
             if deletes == "none" or not (self.greeting.now_ms or is_free or not version.stamp):
                 return False
@@ -165,12 +165,14 @@ class ClusterSync:
             return True
         return not is_echo(version, make_offer(state.key, state.id, version), self.greeting.site)
 
-    async def _weigh(self, wanted: WantedFile, state: Original, reply: Reply) -> _Resend | None:
+    async def _handle_reply(
+        self, wanted: WantedFile, state: Original, reply: Reply
+    ) -> _Resend | None:
         """Handle the target's first reply: record any mismatch, and return what to send next."""
         if reply.verdict == "has" and self.task in ("compare", "repair"):
-            return await self._look_closer(state, reply)
+            return await self._verify_copy(state, reply)
         if reply.verdict in ("has", "stored", "refused"):
-            self._note_end(state, reply)
+            self._record_result(state, reply)
             return None
         if reply.verdict == "newer":
             # The target's newer copy may stem from a source write made since our read.
@@ -178,28 +180,28 @@ class ClusterSync:
             old, state = state, await self.source.read_one(unreported, state.id)
             if state.version.place != old.version.place and state.version.stamp >= reply.stamp:
                 return _Resend(wanted, state)
-            if not self._may_overrule(reply):
+            if not self._may_overwrite_newer(reply):
                 if reply.has_file:
                     # Client writes on the target replicate back, so they need no operator.
-                    found = self._judge(state, reply)
-                    self._note(
+                    found = self._classify_copy(state, reply)
+                    self._record_mismatch(
                         state.key, found._replace(is_due=False, is_held=found.risk == "lost")
                     )
                 elif not state.version.deleted:
-                    self._note(state.key, Mismatch("newer"))
+                    self._record_mismatch(state.key, Mismatch("newer"))
                 return None
         if not reply.has_file:
             if not state.version.deleted:
-                self._note_trial(state, Mismatch("missing", is_due=True))
+                self._record_if_dry_run(state, Mismatch("missing", is_due=True))
             return _Resend(wanted, state, reply.stamp if reply.verdict == "newer" else None)
-        mismatch = self._judge(state, reply)
+        mismatch = self._classify_copy(state, reply)
         if not mismatch.is_due:
-            self._note(state.key, mismatch)
+            self._record_mismatch(state.key, mismatch)
             return None
-        self._note_trial(state, mismatch)
+        self._record_if_dry_run(state, mismatch)
         return _Resend(wanted, state, reply.stamp)
 
-    def _judge(self, state: Original, reply: Reply) -> Mismatch:
+    def _classify_copy(self, state: Original, reply: Reply) -> Mismatch:
         """Classify a differing target copy, and decide whether it may be overwritten."""
         copy = Copy(
             reply.etag,
@@ -218,7 +220,7 @@ class ClusterSync:
         is_unknown_marker = copy.is_marker and state.known.stamp is None
         return mismatch._replace(at_risk=(copy,)) if is_unknown_marker else mismatch
 
-    async def _look_closer(self, state: Original, reply: Reply) -> _Resend | None:
+    async def _verify_copy(self, state: Original, reply: Reply) -> _Resend | None:
         """Compare the tags, locks and optionally content of a version that both sides have."""
         version, reason = state.version, ""
         if reply.has_other_notes:
@@ -231,12 +233,12 @@ class ClusterSync:
         may_come_back = reply.has_other_notes and self.greeting.has_mirrors
         is_left = self.task == "compare" or may_come_back or not self.greeting.now_ms
         if is_left:
-            self._note(state.key, Mismatch("different", reason=reason))
+            self._record_mismatch(state.key, Mismatch("different", reason=reason))
         return (
             None if is_left else _Resend(WantedFile(state.key), state, reply.stamp, is_forced=True)
         )
 
-    def _may_overrule(self, reply: Reply) -> bool:
+    def _may_overwrite_newer(self, reply: Reply) -> bool:
         """Return True if the source's version may replace a newer one on the target."""
         if not self.greeting.has_mirrors:
             return True
@@ -250,11 +252,11 @@ class ClusterSync:
     def _first_offer(self, state: Original) -> Offer:
         version = state.version
         is_at_hand = not (version.stripped or version.chunks or version.deleted)
-        if self.task == "follow" and is_at_hand and version.size <= UNASKED_BYTES_MAX:
-            return replace(self._describe(state), body=version.body)
-        return self._describe(state)
+        if self.task == "follow" and is_at_hand and version.size <= EAGER_BYTES_MAX:
+            return replace(self._metadata_offer(state), body=version.body)
+        return self._metadata_offer(state)
 
-    def _describe(self, state: Original) -> Offer:
+    def _metadata_offer(self, state: Original) -> Offer:
         """Build the offer for a version, without its content."""
         offer = replace(
             make_offer(state.key, state.id, state.version),
@@ -270,12 +272,12 @@ class ClusterSync:
     async def _resend(self, resends: Sequence[_Resend]) -> None:
         """Send these versions to the target with their content."""
         made = await results_in_batches(
-            self._for_one_file(resend.state, self._full_offer(resend)) for resend in resends
+            self._isolate_failure(resend.state, self._full_offer(resend)) for resend in resends
         )
         ready = [each for each in made if each is not None]
         replies = await self._offer([offer for _, offer in ready]) if ready else []
         for (state, offer), reply in zip(ready, replies, strict=True):
-            await self._for_one_file(state, self._finish(state, offer, reply))
+            await self._isolate_failure(state, self._finish(state, offer, reply))
 
     async def _finish(self, state: Original, offer: Offer, reply: Reply) -> None:
         if reply.upload_id:
@@ -283,16 +285,18 @@ class ClusterSync:
         if reply.verdict in ("wants", "asks", "newer"):
             raise NotReady("The target copy changed during the transfer.")
         # A concurrent sender may have stored the version first.
-        self._note_end(state, replace(reply, verdict="stored") if reply.verdict == "has" else reply)
+        self._record_result(
+            state, replace(reply, verdict="stored") if reply.verdict == "has" else reply
+        )
 
-    async def _for_one_file(self, state: Original, work: Awaitable[T]) -> T | None:
+    async def _isolate_failure(self, state: Original, work: Awaitable[T]) -> T | None:
         """Await `work`. Record a per-file failure and return None, but propagate an outage."""
         try:
             return await work
         except DynamoError as error:
             if is_outage(error, state.version.size):
                 raise
-            self._note(state.key, explain_failure(error, state.version.size))
+            self._record_mismatch(state.key, explain_failure(error, state.version.size))
             return None
 
     async def _full_offer(self, resend: _Resend) -> tuple[Original, Offer] | None:
@@ -300,7 +304,7 @@ class ClusterSync:
         source, state = self.source, await self.source.load(resend.state)
         if not self._is_offered(resend.wanted, state):
             return None
-        version, offer = state.version, self._describe(state)
+        version, offer = state.version, self._metadata_offer(state)
         # The permission to overwrite applies only if the source version is unchanged.
         if (version.place, version.deleted) == (
             resend.state.version.place,
@@ -335,7 +339,7 @@ class ClusterSync:
         return (await self._offer([offer]))[0]
 
     async def _offer(self, offers: list[Offer]) -> list[Reply]:
-        request = Offers(site=self.site, offers=offers, is_trial=self._is_trial)
+        request = Offers(site=self.site, offers=offers, is_trial=self._is_dry_run)
         body = make_payload(msgspec.msgpack.encode(request))
         answer = await self.target.ask("POST", query={RESOURCE: ""}, body=body)
         try:
@@ -348,19 +352,23 @@ class ClusterSync:
             )
         return replies
 
-    def _note(self, key: str, mismatch: Mismatch) -> None:
+    def _record_mismatch(self, key: str, mismatch: Mismatch) -> None:
         self._mismatches[key] = join_mismatches(self._mismatches.get(key), mismatch)
 
-    def _note_trial(self, state: Original, mismatch: Mismatch) -> None:
+    def _record_if_dry_run(self, state: Original, mismatch: Mismatch) -> None:
         """Record a mismatch only in a dry run. Otherwise it is about to be repaired."""
-        if self._is_trial:
-            self._note(state.key, mismatch)
+        if self._is_dry_run:
+            self._record_mismatch(state.key, mismatch)
 
-    def _note_end(self, state: Original, reply: Reply) -> None:
+    def _record_result(self, state: Original, reply: Reply) -> None:
         """Record whether the target finally stored or rejected a version."""
         version = state.version
         if reply.verdict == "refused":
-            self._note(state.key, explain_failure(DeliveryFailed(reply.reason[:500]), version.size))
+            self._record_mismatch(
+                state.key, explain_failure(DeliveryFailed(reply.reason[:500]), version.size)
+            )
         elif reply.verdict == "stored" and (reply.has_file or not version.deleted):
             had: Difference = "extra" if version.deleted else "different"
-            self._note(state.key, Mismatch(had if reply.has_file else "missing", is_mended=True))
+            self._record_mismatch(
+                state.key, Mismatch(had if reply.has_file else "missing", is_repaired=True)
+            )

@@ -14,7 +14,7 @@ import attrs
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.mismatches import (
@@ -107,7 +107,7 @@ class S3Sync:
     """Size of the last version sent, by key."""
 
     @property
-    def _is_trial(self) -> bool:
+    def _is_dry_run(self) -> bool:
         return self.task in ("audit", "compare")
 
     @property
@@ -123,17 +123,17 @@ class S3Sync:
         first: Mismatch | None = None
         try:
             if why := await self.uploader.probes.explain_name(wanted.key):
-                if await self._is_there(wanted):
+                if await self._exists_on_source(wanted):
                     raise DeliveryFailed(why)
                 return None
             for tries in range(ROUNDS_MAX):
-                match = self._match_versions if self.copies_versions else self._match_current
+                match = self._sync_versions if self.copies_versions else self._sync_current
                 found, is_done = await match(wanted, tries)
-                if self._is_trial:
+                if self._is_dry_run:
                     return found
                 if is_done and found is not None and not found.is_due:
                     return join_mismatches(first, found)
-                first = first or (found and found._replace(is_mended=True, is_due=False))
+                first = first or (found and found._replace(is_repaired=True, is_due=False))
                 if is_done:
                     return first
             raise DeliveryFailed(
@@ -145,10 +145,10 @@ class S3Sync:
                 raise
             return explain_failure(error, size)
 
-    async def _is_there(self, wanted: WantedFile) -> bool:
+    async def _exists_on_source(self, wanted: WantedFile) -> bool:
         return _current_of(await self.source.read(wanted)) is not None
 
-    async def _match_current(self, wanted: WantedFile, tries: int) -> Outcome:
+    async def _sync_current(self, wanted: WantedFile, tries: int) -> Outcome:
         """Synchronize a file's current version. `tries` counts earlier attempts."""
         key = wanted.key
         head = await self._target.head(key)
@@ -160,14 +160,14 @@ class S3Sync:
         states = await self.source.read(wanted)
         original = _current_of(states)
         found: Mismatch | None = Mismatch("missing", is_due=True)
-        if original is None and not self._is_trial:
+        if original is None and not self._is_dry_run:
             await self.uploader.give_up(key)
         if original is None and not has_copy:
             return None, True
         if original is not None and has_copy and self._is_current(original, head):
-            found = await self._look_closer(original, "", head)
-            if found is None or self._is_trial or tries:
-                return found or await self._match_tags(original, {}), True
+            found = await self._verify_copy(original, "", head)
+            if found is None or self._is_dry_run or tries:
+                return found or await self._sync_tags(original, {}), True
         elif has_copy:
             copy = describe_head(head, self.source.sender)
             ruling, risk = self.guard.rule(key, copy, _known_of(states, original))
@@ -176,7 +176,7 @@ class S3Sync:
                 return found, True
         if original is not None and key_kind(original.version) == "customer":
             raise DeliveryFailed(CUSTOMER_KEY)
-        if self._is_trial:
+        if self._is_dry_run:
             return found, False
         etag = head.headers.get(b"etag", b"*")
         condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
@@ -194,26 +194,26 @@ class S3Sync:
         # A repair verifies its upload in another round.
         return found, is_same and not (self.task == "repair" and original and not tries)
 
-    def _is_current(self, original: Original, head: TargetAnswer) -> bool:
+    def _is_current(self, original: Original, head: TargetResponse) -> bool:
         """Return True if the target has this version or an identical one."""
         is_other = label_in(head) != label_of(original)
         return is_copy_of(original, head) and not (
             is_other and self._lacks_encryption(original, head)
         )
 
-    def _lacks_encryption(self, original: Original, head: TargetAnswer) -> bool:
+    def _lacks_encryption(self, original: Original, head: TargetResponse) -> bool:
         is_encrypted = ENCRYPTION in head.headers or self.uploader.probes.always_encrypts
         return bool(key_kind(original.version)) and not is_encrypted
 
-    async def _put(self, original: Original, condition: Headers) -> TargetAnswer:
+    async def _put(self, original: Original, condition: Headers) -> TargetResponse:
         self._sizes[original.key] = original.version.size
         answer = await self.uploader.put(self.source, original, condition)
         if self.note_sent is not None:
             await self.note_sent(original.key)
         return answer
 
-    async def _look_closer(
-        self, original: Original, id_there: str, head: TargetAnswer | None = None
+    async def _verify_copy(
+        self, original: Original, id_there: str, head: TargetResponse | None = None
     ) -> Mismatch | None:
         """During verification, compare a copy's size, ETag, headers and optionally content."""
         if self.task not in ("compare", "repair"):
@@ -232,42 +232,42 @@ class S3Sync:
             return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
         return None
 
-    async def _match_versions(self, wanted: WantedFile, tries: int) -> Outcome:
+    async def _sync_versions(self, wanted: WantedFile, tries: int) -> Outcome:
         """Synchronize a file's version history. `tries` counts earlier attempts."""
         key, there = wanted.key, await self._list_versions(wanted.key)
         if await self._shows_no_history(wanted, there):
-            return await self._match_current(wanted, tries)  # Avoids duplicate versions on retry.
+            return await self._sync_current(wanted, tries)  # Avoids duplicate versions on retry.
         copies = [await self._describe(each) for each in there]
         states = await self.source.read(wanted)
         live = [state for state in states if not state.version.deleted]
         here = [state for state in live if key_kind(state.version) != "customer"]
         by_label = {_label(state): state for state in here}
-        labels, left = self._sort_out(key, copies, states)
+        labels, left = self._classify_versions(key, copies, states)
         is_unknown = left is not None and not states and not self.guard.is_repair
         if left is not None and (left.is_held or (is_unknown and FOREIGN in labels)):
             return left, True
         flaw: Mismatch | None = None
         for at, label in enumerate(labels):
             if label != MARKER and label in by_label:
-                found = await self._look_closer(by_label[label], there[at].id)
+                found = await self._verify_copy(by_label[label], there[at].id)
                 flaw = flaw or found
-                if found is not None and not (tries or self._is_trial):
+                if found is not None and not (tries or self._is_dry_run):
                     labels[at] = _FLAWED
         plan = plan_versions(
-            fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_trial),
+            fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_dry_run),
             labels,
             copies_deletes=self.guard.deletes != "none",
             fills_past=self._fills_past(here),
         )
         if plan.added or plan.removed:
-            if not self._is_trial:
-                await self._carry_out(key, plan, by_label, there)
+            if not self._is_dry_run:
+                await self._apply_plan(key, plan, by_label, there)
             difference: Difference = "different" if there else "missing"
             found = flaw or Mismatch(difference if here else "extra", is_due=True)
-            return join_mismatches(left, found) if self._is_trial else found, False
+            return join_mismatches(left, found) if self._is_dry_run else found, False
         for each, label in zip(there, labels, strict=True):
             if label in by_label and label != MARKER:
-                changed = await self._match_tags(by_label[label], {"versionId": each.id})
+                changed = await self._sync_tags(by_label[label], {"versionId": each.id})
                 flaw = flaw or changed
         if len(here) < len(live):
             raise DeliveryFailed(CUSTOMER_KEY)
@@ -280,7 +280,7 @@ class S3Sync:
         is_asked = self.task in ("compare", "repair") or self.guard.released_ms > 0
         return is_asked or not may_have_expired
 
-    def _sort_out(
+    def _classify_versions(
         self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
     ) -> tuple[list[str], Mismatch | None]:
         """Return the target's version labels for `plan_versions`, and any remaining mismatch.
@@ -317,7 +317,7 @@ class S3Sync:
             left = join_mismatches(left, found)
         return labels, left
 
-    async def _carry_out(
+    async def _apply_plan(
         self, key: str, plan: VersionPlan, by_label: dict[str, Original], there: Sequence[Listed]
     ) -> None:
         for label in plan.added:
@@ -336,7 +336,7 @@ class S3Sync:
         key = wanted.key
         if key.endswith("/"):
             if not there:
-                return not await self._is_there(wanted)
+                return not await self._exists_on_source(wanted)
             return [each.id for each in there] == [NULL]
         if there:
             return False
@@ -388,14 +388,14 @@ class S3Sync:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
             self.labels[key, version_id] = label
 
-    async def _match_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:
+    async def _sync_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:
         """Synchronize the tags of a target copy, and return any mismatch."""
         note = next((note for note in original.version.notes if note.name == TAGS), None)
         # A version's initial tags were uploaded with its content.
         is_first = bool(query) and (note is None or not note.stamp)
         if self.task == "audit" or (self.task == "follow" and is_first):
             return None
-        tags, writes = tags_of(original.version), not self._is_trial
+        tags, writes = tags_of(original.version), not self._is_dry_run
         found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
         if found == "lacking" and self.task != "follow":
             return Mismatch(

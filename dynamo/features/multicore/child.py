@@ -18,7 +18,7 @@ import dynamo
 from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.log_relay import LogRelay
 
-STILL_LOOKS = 3
+STALLED_HEARTBEATS = 3
 """Missed heartbeats after which a worker counts as stalled."""
 
 
@@ -45,7 +45,7 @@ class Child(ProcessProtocol):
     is_finished: bool = False
     """True if the process is shutting down and has finished all client requests."""
 
-    silent_looks: int = 0
+    missed_heartbeats: int = 0
     """Heartbeat intervals since the last report."""
 
     _orders: dict[type[supervisor_messages.Order], supervisor_messages.Order] = attrs.field(
@@ -78,7 +78,7 @@ class Child(ProcessProtocol):
     @property
     def is_still(self) -> bool:
         """True if the process is unresponsive, for example blocked on disk I/O."""
-        return self.silent_looks >= STILL_LOOKS
+        return self.missed_heartbeats >= STALLED_HEARTBEATS
 
     @property
     def is_serving(self) -> bool:
@@ -123,7 +123,7 @@ class Child(ProcessProtocol):
         if childFD != supervisor_messages.REPORTS:
             self.relay.feed(self.index, data)
             return
-        has_changed, self.silent_looks = self.is_still, 0
+        has_changed, self.missed_heartbeats = self.is_still, 0
         for report in self._decoder.feed(data):
             has_changed |= not isinstance(report, supervisor_messages.Present)
             if isinstance(report, supervisor_messages.ProcessStatus):

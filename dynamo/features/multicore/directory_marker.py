@@ -25,7 +25,7 @@ OTHER_PARTS = "other_parts"
 """The marker file. It lists the members whose files have no other replica, one per line."""
 
 
-def keep_note(config: Config, view: Membership, in_thread: Run) -> None:
+def maintain_marker(config: Config, view: Membership, in_thread: Run) -> None:
     """Write this process's marker file, and update it on every ring change."""
     noted, writing = view.layout, DeferredLock()
 
@@ -33,13 +33,13 @@ def keep_note(config: Config, view: Membership, in_thread: Run) -> None:
         nonlocal noted
         if view.layout is not noted:
             noted = view.layout
-            writing.run(in_thread, partial(write_note, config, noted))
+            writing.run(in_thread, partial(write_marker, config, noted))
 
     view.watch_ring(note)
-    write_note(config, noted)
+    write_marker(config, noted)
 
 
-def write_note(config: Config, layout: Layout) -> None:
+def write_marker(config: Config, layout: Layout) -> None:
     """List the other processes in the marker file, or delete it if the ring has other hosts."""
     node, names = config.node, [member.name for member in layout.members]
     is_part = node.name in names and hosts_of(names) == [node.host]
@@ -47,21 +47,21 @@ def write_note(config: Config, layout: Layout) -> None:
     with suppress(OSError):  # The self-check reports a disk that cannot be written.
         if not others:
             (node.data_dir / OTHER_PARTS).unlink(missing_ok=True)
-        elif others != _read_note(node.data_dir):
+        elif others != _read_marker(node.data_dir):
             replace_file(node.data_dir / OTHER_PARTS, "\n".join([*others, ""]).encode())
 
 
 def is_missed_by_others(config: Config) -> bool:
     """Return True if a marker file shows that this process had the only replica of some files."""
     node = config.node
-    if node.process and _read_note(node.data_dir):
+    if node.process and _read_marker(node.data_dir):
         return True  # On a separate disk, only the process's own marker is available.
     first = node.data_dir.parent if node.process else node.data_dir
     folders = (member_directory(first, index) for index in range(PROCESSES_MAX))
-    return any(node.name in _read_note(folder) for folder in folders)
+    return any(node.name in _read_marker(folder) for folder in folders)
 
 
-def _read_note(folder: Path) -> list[str]:
+def _read_marker(folder: Path) -> list[str]:
     with suppress(OSError):
         return (folder / OTHER_PARTS).read_bytes().decode(errors="replace").splitlines()
     return []

@@ -18,7 +18,7 @@ from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
 from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.directories import note_handed_over
-from dynamo.features.multicore.directory_marker import keep_note
+from dynamo.features.multicore.directory_marker import maintain_marker
 from dynamo.features.multicore.forwarding.connection import link_address
 from dynamo.features.multicore.forwarding.owners import OwnerFinder
 from dynamo.features.multicore.forwarding.receiver import RequestReceiver
@@ -36,11 +36,11 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.runtime.repeater import Repeater
 
-LOOK_S = 0.1
-"""Initial status report interval while the member is not ready. It grows to `LOOK_MAX_S`. A ready
+POLL_S = 0.1
+"""Initial status report interval while the member is not ready. It grows to `POLL_MAX_S`. A ready
 member reports after each self-check instead."""
 
-LOOK_MAX_S = 5.0
+POLL_MAX_S = 5.0
 
 DRAIN_S = 2.0
 """Time for an exiting worker's clients to move to other workers."""
@@ -90,7 +90,7 @@ class Member:
         self._usual_port = member_config(start.host.config, start.index).listen.cluster.port
         self._may_stop: Deferred[None] = Deferred()
         self._timer = Repeater(reactor, self._poll_status)
-        self._pause_s = LOOK_S
+        self._pause_s = POLL_S
         self._is_stopping = self._is_retiring = False
         self._token, self._handles = start.token, start.lanes
         self._sender: RequestSender | None = None
@@ -115,11 +115,11 @@ class Member:
             )
         ProcessReader(reactor, self, "orders", supervisor_messages.ORDERS)
         reactor.addSystemEventTrigger("before", "shutdown", self._shut_down)
-        keep_note(self._config, node.kernel.cluster.view, node.kernel.env.in_thread)
+        maintain_marker(self._config, node.kernel.cluster.view, node.kernel.env.in_thread)
         node.kernel.cluster.view.watch_ring(self._ring_changed)
         self._ring_changed()
         node.self_check.on_look = self._report_status
-        self._look()
+        self._report_now()
 
     def childDataReceived(self, name: str, data: bytes) -> None:
         """Decode and execute supervisor commands. Called by `ProcessReader`."""
@@ -155,7 +155,7 @@ class Member:
                 ports.open(partial(listen_on_lanes, self._handles, lanes))
         except CannotListenError as error:
             refuse_start(str(error))
-        self._look()
+        self._report_now()
         self._steer_requests()
 
     def _steer_requests(self) -> None:
@@ -166,13 +166,13 @@ class Member:
             self._sender.keeps_clients = self._node.client_ports.is_open
 
     def _ring_changed(self) -> None:
-        self._pause_s = LOOK_S
+        self._pause_s = POLL_S
         self._timer.wake()
 
     async def _poll_status(self) -> float | None:
         return self._send_status(self._node.self_check.why_not_ready())
 
-    def _look(self) -> None:
+    def _report_now(self) -> None:
         self._report_status(self._node.self_check.why_not_ready())
 
     def _report_status(self, why: Problem | None) -> None:
@@ -183,15 +183,15 @@ class Member:
         """Report to the supervisor. Return the delay until the next poll, or None if ready."""
         node = self._node
         if why is None and self._receiver is None:
-            self._begin_passing()
+            self._start_forwarding()
         port = self._config.listen.cluster.port
         layout, is_open = node.kernel.storage.layout_store.layout, node.client_ports.is_open
         in_ring, disks = self._find_in_ring(layout), self._find_disks(layout)
         _report(supervisor_messages.ProcessStatus(why, is_open, port, in_ring, disks))
-        self._pause_s = LOOK_S if why is None else min(self._pause_s * 1.05, LOOK_MAX_S)
+        self._pause_s = POLL_S if why is None else min(self._pause_s * 1.05, POLL_MAX_S)
         return None if why is None else self._pause_s
 
-    def _begin_passing(self) -> None:
+    def _start_forwarding(self) -> None:
         """Start forwarding requests to and from the other processes of this host."""
         node, config, reactor = self._node, self._config, self._reactor
         by_address = dict(node.client_ports.sites)
@@ -259,7 +259,7 @@ class Member:
         await self._node.finish_clients()
         until = self._reactor.seconds() + self._config.limits.shutdown_grace
         while self._receiver and self._receiver.is_busy and self._reactor.seconds() < until:
-            await deferLater(self._reactor, LOOK_S)
+            await deferLater(self._reactor, POLL_S)
         _report(supervisor_messages.Finished())
         await self._may_stop
         await self._node.stopService()

@@ -1,6 +1,6 @@
 """Starts, monitors, restarts and stops the worker processes of a host.
 
-The supervisor serves no requests and stores no data. After each worker report or exit, `_steer`
+The supervisor serves no requests and stores no data. After each worker report or exit, `_reconcile`
 sends the commands that the new state requires.
 """
 
@@ -23,7 +23,7 @@ from dynamo import log as logging
 from dynamo.bounds import backoff
 from dynamo.config.first_start import Preparation
 from dynamo.features.multicore import directories, ports, supervisor_messages
-from dynamo.features.multicore.child import STILL_LOOKS, Child
+from dynamo.features.multicore.child import STALLED_HEARTBEATS, Child
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.roster import Roster
 from dynamo.ops.problems.rules.snapshot import Problem
@@ -33,7 +33,7 @@ from dynamo.runtime.worker_threads import Run
 RESTART_BACKOFF_S = (0.5, 30.0)
 """Initial and maximum restart delay after repeated exits. The first restart is immediate."""
 
-CALM_S = 20.0
+STABLE_S = 20.0
 """Uptime after which a process's restart backoff is reset."""
 
 START_TRIES = 3
@@ -43,10 +43,10 @@ TOGETHER_S = 3.0
 """How long startup waits for all workers before opening the client ports. Otherwise the first
 clients would all connect to one worker, and find the others' files unavailable."""
 
-LOOK_S = 0.5
+HEARTBEAT_S = 0.5
 """Heartbeat interval. Timeouts count heartbeats, not seconds, in case the machine was suspended."""
 
-UNSERVED_LOOKS = 6
+UNSERVED_HEARTBEATS = 6
 """Heartbeat intervals without any worker after which connections are refused, so clients fail
 over."""
 
@@ -66,7 +66,7 @@ class HostSupervisor(Service):
         self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Run
     ) -> None:
         self._host, self._node, self._roster = host, host.config.node, roster
-        roster.on_change = self._steer
+        roster.on_change = self._reconcile
         self._reactor, self._relay, self._in_thread = reactor, relay, in_thread
         self._children: dict[int, Child] = {}
         self._began: dict[int, float] = {}
@@ -75,12 +75,12 @@ class HostSupervisor(Service):
         self._held: set[int] = set()
         """Indexes of the processes that must not be started, temporarily or permanently."""
         self._lanes = ports.Lanes(roster.count_lanes())
-        self._looks = self._last_served = 0
+        self._heartbeats = self._last_served = 0
         """The heartbeat count, and its value when a started worker was last seen."""
         self._token = secrets.token_hex(8)
         self._has_started = self._is_patience_over = False
         self._stopped: Deferred[None] | None = None
-        self._heartbeat = Repeater(reactor, self._look)
+        self._heartbeat = Repeater(reactor, self._send_heartbeats)
         self._timers: dict[int | str, IDelayedCall] = {}
         self.on_started: Callable[[], object] = lambda: None
         """Called when all processes have started, and the ports are open."""
@@ -99,7 +99,7 @@ class HostSupervisor(Service):
                 self._refuse(f"{address} cannot be opened ({error.strerror}).")
                 return
         self._roster.start()
-        self._steer()
+        self._reconcile()
         self._heartbeat.wake()
 
     def stopService(self) -> Deferred[None]:
@@ -112,7 +112,7 @@ class HostSupervisor(Service):
             child.signal(signal.SIGTERM)
         limits = self._host.config.limits
         self._later("stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all)
-        self._steer()
+        self._reconcile()
         return stopped
 
     def why_not_ready(self) -> Problem | None:
@@ -151,7 +151,7 @@ class HostSupervisor(Service):
 
     def _release(self, index: int) -> None:
         self._held.discard(index)
-        self._steer()
+        self._reconcile()
 
     def _spawn(self, index: int) -> None:
         child = self._children[index] = Child(index, self._relay, self._changed)
@@ -170,9 +170,9 @@ class HostSupervisor(Service):
             self._children.pop(child.index, None)
             if self.running:
                 self._ended(child)
-        self._steer()
+        self._reconcile()
 
-    def _steer(self) -> None:
+    def _reconcile(self) -> None:
         children = list(self._children.values())
         is_idle = all(child.is_finished for child in children)
         for child in children:
@@ -230,7 +230,7 @@ class HostSupervisor(Service):
 
     def _end_patience(self) -> None:
         self._is_patience_over = True
-        self._steer()
+        self._reconcile()
 
     def _note_start(self) -> None:
         entries = self._entries()
@@ -266,7 +266,7 @@ class HostSupervisor(Service):
             elif child.left.is_host_in_ring or not self._has_started or child.status is None:
                 self._clear(index, child.left.has_handed_over)
             return
-        if self._reactor.seconds() - self._began[index] > CALM_S:
+        if self._reactor.seconds() - self._began[index] > STABLE_S:
             self._ends.pop(index, None)
         ends = self._ends[index] = self._ends.get(index, 0) + 1
         if child.refusal or ends >= START_TRIES:
@@ -319,28 +319,28 @@ class HostSupervisor(Service):
         self.running = False
         self.on_refused(f"{self._node.name} cannot start: {why}")
 
-    async def _look(self) -> float:
-        self._looks += 1
+    async def _send_heartbeats(self) -> float:
+        self._heartbeats += 1
         for child in list(self._children.values()):
             if child.status is None:
                 continue  # Startup has no timeout, since rebuilding a large store is slow.
-            self._last_served = self._looks
+            self._last_served = self._heartbeats
             child.order(supervisor_messages.LogFault(logging.write_error()))
-            if not child.silent_looks:
-                child.order(supervisor_messages.RollCall(self._looks))
-            child.silent_looks += 1
-            if child.silent_looks == STILL_LOOKS:
-                self._steer()
+            if not child.missed_heartbeats:
+                child.order(supervisor_messages.RollCall(self._heartbeats))
+            child.missed_heartbeats += 1
+            if child.missed_heartbeats == STALLED_HEARTBEATS:
+                self._reconcile()
             elif self.running:
                 self._kill_if_hung(child)
-        if self._looks == self._last_served + UNSERVED_LOOKS:
+        if self._heartbeats == self._last_served + UNSERVED_HEARTBEATS:
             self._lanes.shut()
-        return LOOK_S
+        return HEARTBEAT_S
 
     def _kill_if_hung(self, child: Child) -> None:
         """Kill a hung worker. Per-disk workers time out sooner if another can take their
         clients."""
-        seconds = child.silent_looks * LOOK_S
+        seconds = child.missed_heartbeats * HEARTBEAT_S
         if seconds == Roster.patience_s or (seconds == self._roster.patience_s and self._entries()):
             text = "{process} has hung for {seconds:g} s, so it is killed."
             log.error(text, process=self._roster.describe(child.index), seconds=seconds)

@@ -26,7 +26,7 @@ _VARIABLES = {"token": "DYNAMO_WEBHOOK_TOKEN", "secret": "DYNAMO_WEBHOOK_SECRET"
 _WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
 
 
-def with_webhook(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_webhook(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that `_read_webhook` takes to a subcommand."""
     ca = "CA certificate of the receiver, if the nodes do not already trust it."
     for option in (
@@ -39,8 +39,8 @@ def with_webhook(verb: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--timeout", type=SECONDS, help="Response timeout in seconds.  [default: 10]"),
         click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
     ):
-        verb = option(verb)
-    return verb
+        subcommand = option(subcommand)
+    return subcommand
 
 
 def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:

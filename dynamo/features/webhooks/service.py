@@ -17,7 +17,7 @@ from twisted.web.http import stringToDatetime
 
 from dynamo.config.schema import Webhook
 from dynamo.features.deliveries.http_client.client import HttpClients
-from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetAnswer
+from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
@@ -107,7 +107,7 @@ class WebhookClient:
             headers = {**headers, b"X-Dynamo-Signature": b"sha256=" + signature}
         ticket, limit = await self._wait_for_ticket(), self._limit
         if self._watch is None:
-            self._watch = self._clock.callLater(limit.stuck_s, self._make_way)
+            self._watch = self._clock.callLater(limit.stuck_s, self._close_idle_if_stuck)
         try:
             answer = await self.client.request(b"POST", path, headers, body, ahead=limit.most - 1)
             if answer.status in _OVERLOADED:
@@ -128,14 +128,14 @@ class WebhookClient:
                 self._watch = None
             self._give_tickets_later()
 
-    def _make_way(self) -> None:
+    def _close_idle_if_stuck(self) -> None:
         """Close idle connections while a request stalls: they may block a single-threaded
         server."""
-        self._watch = self._clock.callLater(self._limit.stuck_s, self._make_way)
+        self._watch = self._clock.callLater(self._limit.stuck_s, self._close_idle_if_stuck)
         if self._limit.is_stuck(self._clock.seconds()):
             self.client.close_idle()
 
-    def _read_pause(self, answer: TargetAnswer) -> float:
+    def _read_pause(self, answer: TargetResponse) -> float:
         """Return the seconds that `Retry-After` asks for (RFC 9110 §10.2.3), or 0."""
         text = answer.headers.get(b"retry-after", b"").strip()
         with suppress(ValueError, IndexError, OverflowError):

@@ -154,7 +154,7 @@ def test_as_of_finds_a_snapshot_that_was_misdated_after_a_clock_jump(old):
         first = folder.read_newest()
         ahead_ms = first.time_ms + 400 * 86_400_000
         ahead = replace(first, time_ms=ahead_ms, catalog=replace(first.catalog, now_ms=ahead_ms))
-        folder.write_state(ahead, is_finished=True)
+        folder.write_snapshot(ahead, is_finished=True)
     old.s3.put("a", b"latest")
     run_daily(old, 1)
     assert "in the future" in old.run(f"restore dir {BUCKET} --as copy --as-of 1h").stderr
@@ -190,7 +190,7 @@ def test_the_next_run_finishes_an_interrupted_prune(old, monkeypatch):
         old.s3.put("dump", LARGE[day:])
         run_daily(old, 1)
     with monkeypatch.context() as patch:
-        patch.setattr(repository.BackupFolder, "delete_piece", interrupt)
+        patch.setattr(repository.BackupRepository, "delete_blob", interrupt)
         old.run("prune dir --keep 1h --yes", 1)
     old.run("check dir")
     assert old.counts("make dir")["freed"] > len(LARGE)

@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.features.mirrors.s3_client.header_encoding import (
+    encode_ascii,
     is_plain,
     is_same_text,
     read_text,
-    spell_plainly,
 )
 from dynamo.features.mirrors.s3_client.signing import guess_region
 from dynamo.text.keys import read_store_key
@@ -55,7 +55,7 @@ def test_the_region_is_read_from_the_host_unless_one_is_given(host, region):
 def test_any_header_has_a_plain_spelling_and_metadata_is_read_back(text):
     value = text.encode()
     for name in (b"content-disposition", b"x-amz-meta-a"):
-        plain = spell_plainly(name, value)
+        plain = encode_ascii(name, value)
         assert is_plain(plain)
         assert is_same_text(name, value, plain)
     assert "=?" in text or read_text(b"x-amz-meta-a", plain) == text

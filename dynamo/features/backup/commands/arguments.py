@@ -12,7 +12,7 @@ from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.features.backup.engine.progress import say
 from dynamo.features.backup.engine.prune import describe_missing
 from dynamo.features.backup.engine.repository import (
-    BackupFolder,
+    BackupRepository,
 )
 
 PASSPHRASE_CHARS_MIN, DISTINCT_CHARS_MIN = 10, 5
@@ -48,9 +48,9 @@ def _read_passphrase(is_new: bool) -> str:
     return str(click.prompt(question, hide_input=True, confirmation_prompt=is_new, err=True))
 
 
-def require_snapshots(folder: BackupFolder) -> list[int]:
+def require_snapshots(folder: BackupRepository) -> list[int]:
     """Return the times of all snapshots, and warn of missing ones. Fail if there is none."""
-    times = folder.list_states()
+    times = folder.list_snapshots()
     if missing := folder.list_missing():
         if not times:
             raise Failure(f"{describe_missing(folder, missing)} None is left.", NOT_THERE)

@@ -17,7 +17,7 @@ from dynamo.features.backup.commands.arguments import ask_passphrase, require_sn
 from dynamo.features.backup.commands.make import make
 from dynamo.features.backup.commands.restore import restore
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.check import find_faults, read_pieces
+from dynamo.features.backup.engine.check import find_faults, verify_blobs
 from dynamo.features.backup.engine.progress import BackupProgress, Warnings, name_time, say
 from dynamo.features.backup.engine.prune import (
     PrunePlan,
@@ -27,12 +27,12 @@ from dynamo.features.backup.engine.prune import (
 )
 from dynamo.features.backup.engine.repository import (
     STATES,
-    BackupFolder,
-    PieceDamaged,
+    BackupFileDamaged,
+    BackupRepository,
     open_to_prune,
     open_to_read,
 )
-from dynamo.features.backup.rules.snapshots import KEEP_MS, name_state
+from dynamo.features.backup.rules.snapshots import KEEP_MS, snapshot_file_name
 from dynamo.text.phrases import names, number, size, spoken_count, spoken_size
 from dynamo.text.timestamps import timestamp
 
@@ -73,11 +73,11 @@ def ls(session: Session, path: Path, as_json: bool) -> None:
     print_table(("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", ""), rows, "BUCKETS FILES SIZE")
 
 
-def _describe(folder: BackupFolder, time_ms: int) -> dict[str, Any]:
+def _describe(folder: BackupRepository, time_ms: int) -> dict[str, Any]:
     try:
-        snapshot = folder.read_state(time_ms)
+        snapshot = folder.read_snapshot(time_ms)
         is_complete = pages.is_complete(folder, snapshot)
-    except PieceDamaged:
+    except BackupFileDamaged:
         unknown = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s"))
         return {"time": timestamp(time_ms), "complete": False, "damaged": True, **unknown}
     totals = pages.add_up(folder, snapshot.buckets)
@@ -106,14 +106,17 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     damaged, incomplete = set[int](), set[int]()
     with open_to_read(path, ask_passphrase) as folder, Bar(session.timing, in_bytes=True) as bar:
         times, progress = require_snapshots(folder), BackupProgress(bar)
-        read_pieces(folder, progress)
+        verify_blobs(folder, progress)
         for time_ms, is_damage, text in find_faults(folder, times[::-1]):
             (damaged if is_damage else incomplete).add(time_ms)
             if is_damage or time_ms == times[-1]:
                 kind = "newest" if time_ms == times[-1] else "older"
                 progress.count(kind, line=f"Snapshot of {name_time(time_ms, now)}: {text}")
-        files = [*folder.damaged_headers(), *(f"{STATES}/{name_state(t)}" for t in sorted(damaged))]
-        missing = [f"{STATES}/{name_state(each)}" for each in folder.list_missing()]
+        files = [
+            *folder.damaged_headers(),
+            *(f"{STATES}/{snapshot_file_name(t)}" for t in sorted(damaged)),
+        ]
+        missing = [f"{STATES}/{snapshot_file_name(each)}" for each in folder.list_missing()]
         if folder.read_unfinished() is not None:
             warnings.add("The latest `dynamo backup make` has failed, or is still running.")
     if older := [name_time(each, now) for each in sorted(incomplete - {times[-1]})]:
@@ -168,14 +171,14 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
     with open_to_prune(path, ask_passphrase) as folder:
         if not is_dry_run and (missing := folder.list_missing()):
             confirm(f"{describe_missing(folder, missing)} Delete their data permanently?", yes)
-            folder.delete_states(missing)
+            folder.delete_snapshots(missing)
         newest, pruner = folder.read_newest(), Pruner(folder, int(session.timing.wall() * 1000))
         usual_ms = KEEP_MS if newest is None else newest.keep_ms
         pruner.prune(keep * 1000 if keep else usual_ms, usual_ms, approve)
         if is_dry_run:
             say("Nothing was deleted, because this is a dry run.")
         elif not pruner.pruned:
-            if not folder.list_states():
+            if not folder.list_snapshots():
                 confirm("There is no snapshot yet, so this deletes all saved data. Prune?", yes)
             pruner.collect_garbage()
             say("No snapshot has expired. A shorter --keep deletes more.")

@@ -20,7 +20,7 @@ from dynamo.client.terminal import Bar
 from dynamo.features.backup.commands.arguments import ask_passphrase, with_folder
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
-from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.create import BackupRun
 from dynamo.features.backup.engine.losses import describe_losses
 from dynamo.features.backup.engine.progress import (
@@ -32,9 +32,14 @@ from dynamo.features.backup.engine.progress import (
     say,
 )
 from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing
-from dynamo.features.backup.engine.repository import DISK_FULL, STATES, BackupFolder, open_to_write
+from dynamo.features.backup.engine.repository import (
+    DISK_FULL,
+    STATES,
+    BackupRepository,
+    open_to_write,
+)
 from dynamo.features.backup.rules.manifest import Catalog
-from dynamo.features.backup.rules.snapshots import BackupState, name_state
+from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
 from dynamo.kernel.model.formats.last_backup import LastBackup
 from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
@@ -66,7 +71,7 @@ def make(
 
     Only a complete backup prunes. Deleting much more than a regular run needs confirmation.
     """
-    with closing(ClusterLink(session)) as link:
+    with closing(BackupClient(session)) as link:
         catalog = link.read_catalog()
         with open_to_write(path, ask_passphrase) as folder:
             # Use the earlier clock, so that one fast clock cannot expire snapshots.
@@ -107,8 +112,8 @@ def make(
 class _Job:
     """One run of `dynamo backup make`."""
 
-    link: ClusterLink
-    folder: BackupFolder
+    link: BackupClient
+    folder: BackupRepository
     catalog: Catalog
     pruner: Pruner
     keep_ms: int | None
@@ -151,7 +156,7 @@ class _Job:
         return snapshot
 
     def _check_setup(self) -> None:
-        path, times = self.folder.path.resolve(), self.folder.list_states()
+        path, times = self.folder.path.resolve(), self.folder.list_snapshots()
         if missing := self.folder.list_missing(times):
             self.warnings.add(describe_missing(self.folder, missing))
         elif not times:
@@ -165,8 +170,9 @@ class _Job:
         limit_ms = self.pruner.now_ms + CLOCK_SKEW_S * 1000
         if future := [each for each in times if each > limit_ms]:
             self.warnings.add(
-                f"The snapshots from {name_state(future[0])} on are dated in the future, and so is "
-                "this one. Check the clocks of this machine and the cluster. If they are right, "
+                f"The snapshots from {snapshot_file_name(future[0])} on are dated in the future, "
+                "and so is this one. Check the clocks of this machine and the cluster. "
+                "If they are right, "
                 f"delete those files from {path / STATES}, run this command again, and then "
                 "`dynamo backup prune`."
             )
@@ -204,7 +210,7 @@ class _Job:
             if is_shorter or self.pruner.is_due(wanted.keep_ms):
                 self.pruner.prune(wanted.keep_ms, snapshot.keep_ms, self._approve)
             if is_shorter:
-                self.folder.write_state(wanted, is_finished=True)
+                self.folder.write_snapshot(wanted, is_finished=True)
         except Failure as failure:
             self.warnings.add(failure.message)
             if is_shorter or failure.exit_code != TRY_LATER:

@@ -15,15 +15,15 @@ from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.paths import read_path
 from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
 from dynamo.features.backup.commands.arguments import ask_passphrase, require_snapshots, with_folder
-from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import (
     name_counts,
     name_time,
     say,
 )
 from dynamo.features.backup.engine.repository import (
-    BackupFolder,
-    PieceDamaged,
+    BackupFileDamaged,
+    BackupRepository,
     open_to_read,
 )
 from dynamo.features.backup.engine.restore import RestoreOptions, RestoreRun
@@ -72,16 +72,16 @@ def restore(
     options = RestoreOptions(bucket=bucket, prefix=prefix, **chosen)
     if options.new_name and not bucket:
         raise Failure("--as requires a bucket name after DIR.", WRONG_USE)
-    with open_to_read(path, ask_passphrase) as folder, closing(ClusterLink(session)) as link:
+    with open_to_read(path, ask_passphrase) as folder, closing(BackupClient(session)) as link:
         now = session.timing.wall()
-        snapshots = Snapshots(folder, _choose_state(folder, as_of, options, now), now)
+        snapshots = Snapshots(folder, _choose_snapshot(folder, as_of, options, now), now)
         run = RestoreRun(link, snapshots, link.read_catalog(), options)
         replaced = run.list_empty_namesakes()
         _confirm_risks(run, replaced, yes or options.is_dry_run)
         counts = run.run(replaced)
         if session.as_json:
             click.echo(json.dumps({kind: counts[kind] for kind in _RESULTS}))
-        missing = _look_back(snapshots, options, has_restored=bool(counts["restored"]))
+        missing = _suggest_snapshots(snapshots, options, has_restored=bool(counts["restored"]))
     _sum_up(counts, options)
     if missing:
         raise Failure(missing, NOT_THERE)
@@ -131,7 +131,7 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
         ask(f"This permanently replaces {spoken_count(differing, 'file')}, even if newer.")
 
 
-def _look_back(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
+def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
     """Point out other snapshots with files that the chosen one lacks, as it may postdate a loss.
 
     Return an error message if the chosen snapshot has none of the requested files, else "".
@@ -189,7 +189,7 @@ def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
 
 
 def _find_misdated(
-    folder: BackupFolder, times: list[int], last_ms: int, now: float
+    folder: BackupRepository, times: list[int], last_ms: int, now: float
 ) -> Iterator[int]:
     """Yield the snapshots that are dated in the future, but were made by `last_ms`.
 
@@ -199,13 +199,13 @@ def _find_misdated(
     if last_ms <= future_ms < times[-1]:
         say("Warning: Some snapshots are dated in the future. `dynamo backup ls` lists them.")
         for time_ms in (each for each in times if each > future_ms):
-            with suppress(PieceDamaged):
-                if folder.read_state(time_ms).catalog.now_ms <= last_ms:
+            with suppress(BackupFileDamaged):
+                if folder.read_snapshot(time_ms).catalog.now_ms <= last_ms:
                     yield time_ms
 
 
-def _choose_state(
-    folder: BackupFolder, as_of: str | None, options: RestoreOptions, now: float
+def _choose_snapshot(
+    folder: BackupRepository, as_of: str | None, options: RestoreOptions, now: float
 ) -> BackupState:
     """Select the snapshot to restore, and print which one it is."""
     times, bucket = require_snapshots(folder), options.bucket
@@ -223,8 +223,8 @@ def _choose_state(
     newest, why = name_time(times[-1], now), ""
     for time_ms in reversed(times):
         try:
-            state = folder.read_state(time_ms)
-        except PieceDamaged:
+            state = folder.read_snapshot(time_ms)
+        except BackupFileDamaged:
             why = why or f"The snapshot of {newest} is damaged."
             continue
         if bucket and all(saved.bucket.name != bucket for saved in state.buckets):

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from dynamo.client.failure import Failure
 from dynamo.client.threads import work_on
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, ClusterLink
+from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, name_record
-from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules import snapshots
 from dynamo.features.backup.rules.manifest import (
     SavedBucket,
@@ -29,7 +29,7 @@ from dynamo.features.backup.rules.manifest import (
     StoredPiece,
 )
 from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted, RecordsWanted
-from dynamo.features.backup.rules.snapshots import PageEntry, cut_pages, has_file_in, pieces_of
+from dynamo.features.backup.rules.snapshots import PageEntry, blobs_of, cut_pages, has_file_in
 from dynamo.kernel.model.formats.versions import NULL
 
 Records = Mapping[str, SavedRecord]
@@ -48,8 +48,8 @@ class _Listed(NamedTuple):
 class BucketSaver:
     """Backs up one bucket incrementally."""
 
-    link: ClusterLink
-    folder: BackupFolder
+    link: BackupClient
+    folder: BackupRepository
     progress: BackupProgress
     bucket: SavedBucket
     earlier: tuple[StoredPiece, ...]
@@ -116,16 +116,16 @@ class BucketSaver:
             return False
         try:
             return all(map(self.folder.has, pages.read_needs(self.folder, page)))
-        except PieceDamaged:
+        except BackupFileDamaged:
             return False
 
     def _read_earlier(self, page: PageEntry) -> Records:
         try:
             records = pages.read_page(self.folder, page, "")
-        except PieceDamaged:
+        except BackupFileDamaged:
             return {}
-        lacking = {piece for piece in pieces_of(records) if not self.folder.has(piece)}
-        return {r.name: r for r in records if not lacking or lacking.isdisjoint(pieces_of([r]))}
+        lacking = {piece for piece in blobs_of(records) if not self.folder.has(piece)}
+        return {r.name: r for r in records if not lacking or lacking.isdisjoint(blobs_of([r]))}
 
     def _list(self, after: str, until: str | None, earlier: Records) -> Iterator[_Listed]:
         for records in cut_pages(self.link.list_records(self.bucket, after, until)):
@@ -137,7 +137,7 @@ class BucketSaver:
         records, last = listed.records, listed.records[-1].name
         kept = [r for each in records if (r := _reuse(each, listed.earlier)) is not None]
         thin = snapshots.thin_bundles(kept)
-        done = {r.name: r for r in kept if not thin or thin.isdisjoint(pieces_of([r]))}
+        done = {r.name: r for r in kept if not thin or thin.isdisjoint(blobs_of([r]))}
         self.progress.advance(sum(record.size for record in done.values()))
         for tries in range(1, TRIES + 1):
             read = self._read([record for record in records if record.name not in done])

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.client.threads import work_on
 from dynamo.features.backup.engine import check, pages
-from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, ClusterLink
+from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, BackupClient
 from dynamo.features.backup.engine.progress import NAMED_MAX, BackupProgress, name_record
-from dynamo.features.backup.engine.repository import PieceDamaged
+from dynamo.features.backup.engine.repository import BackupFileDamaged
 from dynamo.features.backup.engine.restore_verification import find_unreadable
 from dynamo.features.backup.engine.snapshots import Snapshots
 from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
@@ -43,13 +43,13 @@ _Listed = dict[str, tuple[SavedVersion, ...]]
 
 
 @attrs.define(eq=False)
-class BucketSender:
+class BucketRestorer:
     """Restores one bucket, and counts versions by `protocol.Outcome`.
 
     Versions that are unreadable in the backup count as "damaged", and those never saved as "gaps".
     """
 
-    link: ClusterLink
+    link: BackupClient
     snapshots: Snapshots
     progress: BackupProgress
     saved: BucketState
@@ -84,7 +84,7 @@ class BucketSender:
         name = self.saved.bucket.name
         try:
             records = pages.read_page(self.snapshots.folder, page, after)
-        except PieceDamaged:
+        except BackupFileDamaged:
             advice = self.snapshots.advise_on_list(name, after + "\0", page.last)
             line = f"{check.describe_lost_page(name, page)} {advice}"
             self.progress.count("damaged", page.versions, line)
@@ -114,7 +114,7 @@ class BucketSender:
                     self._store([record], {})
                 else:
                     small.append(record)
-            except PieceDamaged:
+            except BackupFileDamaged:
                 self._count(
                     record, "damaged", check.DAMAGED_CONTENT + self._advise(record, "damaged")
                 )
@@ -178,7 +178,7 @@ class BucketSender:
         self.progress.count(kind, len(record.versions), line)
 
     def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
-        """Upload records, retrying failures. Raises `PieceDamaged`."""
+        """Upload records, retrying failures. Raises `BackupFileDamaged`."""
         for tries in range(1, TRIES + 1):
             try:
                 outcomes = self._ask(records, repairs)

@@ -10,39 +10,44 @@ from dynamo.client.threads import work_on
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import THREADS
 from dynamo.features.backup.engine.progress import BackupProgress, name_record
-from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
-from dynamo.features.backup.rules.snapshots import BackupState, PageEntry, name_state, pieces_of
+from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
+from dynamo.features.backup.rules.snapshots import (
+    BackupState,
+    PageEntry,
+    blobs_of,
+    snapshot_file_name,
+)
 
 DAMAGED_CONTENT = "Its content in the backup is damaged or missing."
 
 
-def read_pieces(folder: BackupFolder, progress: BackupProgress) -> None:
+def verify_blobs(folder: BackupRepository, progress: BackupProgress) -> None:
     """Read and verify all blobs, marking the damaged ones."""
 
     def read(found: tuple[str, int]) -> None:
         try:
-            folder.read_piece(found[0])
-        except PieceDamaged:
+            folder.read_blob(found[0])
+        except BackupFileDamaged:
             progress.count("corrupt")
         progress.advance(found[1])
         progress.count("bytes", found[1])
 
-    progress.expect(sum(size for _, size in folder.list_pieces()))
+    progress.expect(sum(size for _, size in folder.list_blobs()))
     progress.begin("Reading")
-    work_on(folder.list_pieces(), lambda: read, THREADS)
+    work_on(folder.list_blobs(), lambda: read, THREADS)
 
 
-def require_intact(folder: BackupFolder, time_ms: int) -> None:
+def require_intact(folder: BackupRepository, time_ms: int) -> None:
     """Raise `Failure` unless a snapshot's file lists are readable and all its blobs exist."""
     for _, is_damage, text in find_faults(folder, [time_ms]):
         if is_damage:
             raise Failure(
-                f"The snapshot {name_state(time_ms)} is damaged, so nothing was pruned. {text} "
-                "Run `dynamo backup check`, then `dynamo backup make`."
+                f"The snapshot {snapshot_file_name(time_ms)} is damaged, so nothing was pruned. "
+                f"{text} Run `dynamo backup check`, then `dynamo backup make`."
             )
 
 
-def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, bool, str]]:
+def find_faults(folder: BackupRepository, times: list[int]) -> Iterator[tuple[int, bool, str]]:
     """Yield (snapshot time, is_damage, message) for each fault in these snapshots.
 
     `is_damage` is False for data that could not be read from the cluster during the backup.
@@ -50,14 +55,16 @@ def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, b
     with closing(pages.NameSet()) as sound:
         for time_ms in times:
             try:
-                for is_damage, text in _check_state(folder, folder.read_state(time_ms), sound):
+                for is_damage, text in _check_snapshot(
+                    folder, folder.read_snapshot(time_ms), sound
+                ):
                     yield time_ms, is_damage, text
-            except PieceDamaged as error:
+            except BackupFileDamaged as error:
                 yield time_ms, True, f"{error} is damaged."
 
 
-def _check_state(
-    folder: BackupFolder, state: BackupState, sound: pages.NameSet
+def _check_snapshot(
+    folder: BackupRepository, state: BackupState, sound: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
     """Yield one snapshot's faults. `sound` caches verified pages, which snapshots often share."""
     for saved in state.buckets:
@@ -76,16 +83,16 @@ def _check_state(
 
 
 def _check_page(
-    folder: BackupFolder, bucket: str, after: str, page: PageEntry
+    folder: BackupRepository, bucket: str, after: str, page: PageEntry
 ) -> Iterator[tuple[bool, str]]:
     try:
         lacking = {piece for piece in pages.read_needs(folder, page) if not folder.has(piece)}
         records = pages.read_page(folder, page, after) if lacking or page.gaps else []
-    except PieceDamaged:
+    except BackupFileDamaged:
         yield True, describe_lost_page(bucket, page)
         return
     for record in records:
-        if not lacking.isdisjoint(pieces_of([record])):
+        if not lacking.isdisjoint(blobs_of([record])):
             yield True, f"{name_record(bucket, record)}: {DAMAGED_CONTENT}"
         elif record.problem:
             yield False, describe_gap(name_record(bucket, record), record.problem)

@@ -33,7 +33,7 @@ PAUSE_S = 0.25
 _PATH = "/v1/backup/"
 
 
-class ClusterLink:
+class BackupClient:
     """A thread-safe pool of connections to a cluster."""
 
     def __init__(self, session: Session) -> None:

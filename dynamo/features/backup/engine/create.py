@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_backup import BucketSaver
-from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, name_amount, say
-from dynamo.features.backup.engine.repository import BackupFolder
+from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.backup.rules.protocol import ChangedFiles, ChangesWanted
 from dynamo.features.backup.rules.restoring import RESTORING
@@ -31,7 +31,7 @@ nearly every page has changed, and a full comparison is faster."""
 COMPARE_MS = 7 * DAY_MS
 """Interval between full comparisons of a bucket, regardless of the change feed."""
 
-NOTE_S = 20.0
+CHECKPOINT_S = 20.0
 """Seconds between two checkpoints."""
 
 
@@ -39,8 +39,8 @@ NOTE_S = 20.0
 class BackupRun:
     """Adds a snapshot of a cluster to a backup."""
 
-    link: ClusterLink
-    folder: BackupFolder
+    link: BackupClient
+    folder: BackupRepository
     progress: BackupProgress
     catalog: Catalog
     compares_all: bool = False
@@ -52,8 +52,8 @@ class BackupRun:
     """Each bucket's latest saved state, from this run or the previous one."""
 
     _saver: BucketSaver | None = attrs.field(default=None, init=False)
-    _noted_at: float = attrs.field(default=0.0, init=False)
-    _noting: Lock = attrs.field(factory=Lock, init=False)
+    _checkpointed_at: float = attrs.field(default=0.0, init=False)
+    _checkpoint_lock: Lock = attrs.field(factory=Lock, init=False)
 
     def run(self, now_ms: int, keep_ms: int | None, *, is_new_cluster: bool) -> BackupState:
         """Store a snapshot and return it. It may be incomplete. Raises `Failure`."""
@@ -68,11 +68,11 @@ class BackupRun:
             self._add_sealing_keys(self.link.read_catalog())
         except BaseException:
             with suppress(Failure):
-                self._note_progress()
+                self._checkpoint()
             raise
         present = [self._buckets.get(bucket.name) for bucket in self.catalog.buckets]
         state = replace(self._state, buckets=tuple(filter(None, present)))
-        self.folder.write_state(state, is_finished=True)
+        self.folder.write_snapshot(state, is_finished=True)
         return state
 
     def _begin(
@@ -90,11 +90,11 @@ class BackupRun:
                         "add --new-cluster."
                     )
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
-        time_ms = max([now_ms, *(each + 1 for each in self.folder.list_states())])
+        time_ms = max([now_ms, *(each + 1 for each in self.folder.list_snapshots())])
         # A shorter retention is stored only after pruning has applied it.
         keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
         self._state = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
-        self._noted_at = timing.now()
+        self._checkpointed_at = timing.now()
         if base is not None:
             self._add_sealing_keys(base.catalog)  # Unreadable files keep their old encrypted copy.
 
@@ -122,7 +122,7 @@ class BackupRun:
             self._saver = BucketSaver(
                 self.link, self.folder, self.progress, bucket, indexes, changed
             )
-            self._saver.save(partial(self._note_progress, NOTE_S))
+            self._saver.save(partial(self._checkpoint, CHECKPOINT_S))
         except Failure as failure:
             if failure.code == "no_such_bucket":
                 say(f"{bucket.name} was deleted during the backup.")
@@ -178,15 +178,15 @@ class BackupRun:
             return base
         return BucketState(self._saver.bucket, tuple(dict.fromkeys((*done, *base.indexes))))
 
-    def _note_progress(self, after_s: float = 0.0) -> None:
+    def _checkpoint(self, after_s: float = 0.0) -> None:
         """Write a checkpoint, unless the last one is less than `after_s` old."""
-        with self._noting:
-            if self.link.timing.now() < self._noted_at + after_s:
+        with self._checkpoint_lock:
+            if self.link.timing.now() < self._checkpointed_at + after_s:
                 return
             buckets = dict(self._buckets)
             if self._saver is not None:
                 name = self._saver.bucket.name
                 buckets[name] = self._so_far(buckets[name])
             state = replace(self._state, buckets=tuple(buckets.values()))
-            self.folder.write_state(state, is_finished=False)
-            self._noted_at = self.link.timing.now()
+            self.folder.write_snapshot(state, is_finished=False)
+            self._checkpointed_at = self.link.timing.now()

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.features.backup.rules.snapshots import BackupState, BucketState
 from dynamo.text.phrases import spoken_count
 
 
-def describe_losses(folder: BackupFolder, old: BackupState, new: BackupState) -> Iterator[str]:
+def describe_losses(folder: BackupRepository, old: BackupState, new: BackupState) -> Iterator[str]:
     """Describe each bucket that lost most of its data. New files do not offset deleted ones."""
     present = {each.bucket.name: each for each in new.buckets}
     for before in old.buckets:
@@ -22,7 +22,7 @@ def describe_losses(folder: BackupFolder, old: BackupState, new: BackupState) ->
             yield f"the bucket {name}" + " (a new one has its name)" * (after is not None)
             continue
         files = size = 0
-        with suppress(PieceDamaged):
+        with suppress(BackupFileDamaged):
             for record in _find_deleted(folder, before, after):
                 files, size = files + len(record.versions), size + record.size
         if 2 * files > totals.versions or 2 * size > totals.size:
@@ -30,7 +30,7 @@ def describe_losses(folder: BackupFolder, old: BackupState, new: BackupState) ->
 
 
 def _find_deleted(
-    folder: BackupFolder, old: BucketState, new: BucketState
+    folder: BackupRepository, old: BucketState, new: BucketState
 ) -> Iterator[SavedRecord]:
     present = (record.name for record in _read_unshared(folder, new, old))
     name: str | None = ""
@@ -42,7 +42,7 @@ def _find_deleted(
 
 
 def _read_unshared(
-    folder: BackupFolder, bucket: BucketState, other: BucketState
+    folder: BackupRepository, bucket: BucketState, other: BucketState
 ) -> Iterator[SavedRecord]:
     """Yield the records of the pages that `other` does not have, sorted by name."""
     shared = {page.piece for _, page in pages.list_pages(folder, other.indexes)}

@@ -11,14 +11,14 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.client.failure import Failure
-from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules.manifest import BundlePart, SavedRecord, StoredPiece
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     BucketState,
     PageEntry,
     StoredPage,
-    pieces_of,
+    blobs_of,
 )
 
 _index = msgspec.msgpack.Decoder(list[PageEntry])
@@ -32,17 +32,17 @@ class SavedTotals(NamedTuple):
     gaps: int = 0
 
 
-def read_index(folder: BackupFolder, index: StoredPiece) -> list[PageEntry]:
-    """Return the pages in an index. Raises `PieceDamaged`, like all readers in this module."""
+def read_index(folder: BackupRepository, index: StoredPiece) -> list[PageEntry]:
+    """Return the pages in an index. Raises `BackupFileDamaged`, like all readers in this module."""
     return _index.decode(folder.get(index))
 
 
-def write_index(folder: BackupFolder, pages: list[PageEntry]) -> StoredPiece:
+def write_index(folder: BackupRepository, pages: list[PageEntry]) -> StoredPiece:
     return folder.put(msgspec.msgpack.encode(pages))
 
 
 def list_pages(
-    folder: BackupFolder, indexes: Iterable[StoredPiece]
+    folder: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> Iterator[tuple[str, PageEntry]]:
     """Yield a bucket's pages, each with the exclusive lower bound of its key range."""
     after = ""
@@ -54,7 +54,7 @@ def list_pages(
 
 
 def split_indexes(
-    folder: BackupFolder, indexes: Iterable[StoredPiece]
+    folder: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> tuple[tuple[StoredPiece, ...], list[str]]:
     """Return the intact indexes, and the paths of the damaged ones."""
     sound, damaged = [], []
@@ -62,12 +62,12 @@ def split_indexes(
         try:
             folder.get(index)
             sound.append(index)
-        except PieceDamaged as error:
+        except BackupFileDamaged as error:
             damaged.append(str(error))
     return tuple(sound), damaged
 
 
-def add_up(folder: BackupFolder, buckets: Iterable[BucketState]) -> SavedTotals:
+def add_up(folder: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
     """Sum up the versions, bytes and gaps of these buckets, skipping damaged indexes."""
     versions = size = gaps = 0
     for bucket in buckets:
@@ -76,30 +76,30 @@ def add_up(folder: BackupFolder, buckets: Iterable[BucketState]) -> SavedTotals:
     return SavedTotals(versions, size, gaps)
 
 
-def is_complete(folder: BackupFolder, snapshot: BackupState) -> bool:
-    """Return True if the run could read every bucket and file. Raises `PieceDamaged`."""
+def is_complete(folder: BackupRepository, snapshot: BackupState) -> bool:
+    """Return True if the run could read every bucket and file. Raises `BackupFileDamaged`."""
     return not any(
         bucket.problem or any(page.gaps for _, page in list_pages(folder, bucket.indexes))
         for bucket in snapshot.buckets
     )
 
 
-def read_needs(folder: BackupFolder, page: PageEntry) -> list[StoredPiece]:
+def read_needs(folder: BackupRepository, page: PageEntry) -> list[StoredPiece]:
     """Return the content blobs that a page references."""
     return _page.decode(folder.get(page.piece)).needs
 
 
-def read_page(folder: BackupFolder, page: PageEntry, after: str) -> list[SavedRecord]:
+def read_page(folder: BackupRepository, page: PageEntry, after: str) -> list[SavedRecord]:
     """Return the records of a page whose names are above `after`."""
     records = _records.decode(zlib.decompress(_page.decode(folder.get(page.piece)).records))
     return records if records[0].name > after else [r for r in records if r.name > after]
 
 
-def write_page(folder: BackupFolder, records: list[SavedRecord]) -> PageEntry:
+def write_page(folder: BackupRepository, records: list[SavedRecord]) -> PageEntry:
     """Write a page of records, packing their inline content into one new blob."""
     if bodies := [version.body for each in records for version in each.versions if version.body]:
         records = list(_bundled(records, folder.put(b"".join(bodies))))
-    stored = StoredPage(pieces_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
+    stored = StoredPage(blobs_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
     return PageEntry(
         last=records[-1].name,
         piece=folder.put(msgspec.msgpack.encode(stored)),

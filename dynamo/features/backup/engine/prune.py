@@ -16,11 +16,11 @@ from dynamo.client.failure import TRY_LATER, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
 from dynamo.features.backup.engine.progress import Warnings, name_time, say
-from dynamo.features.backup.engine.repository import STATES, BackupFolder, PieceDamaged
+from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules import retention
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.retention import SnapshotUsage
-from dynamo.features.backup.rules.snapshots import BackupState, name_state
+from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
 
 
@@ -36,7 +36,7 @@ class PrunePlan(NamedTuple):
 class Pruner:
     """Prunes one backup. Its methods raise `Failure` if they cannot delete safely."""
 
-    folder: BackupFolder
+    folder: BackupRepository
     now_ms: int
     warnings: Warnings = attrs.field(factory=Warnings)
     pruned: int = 0
@@ -44,7 +44,7 @@ class Pruner:
 
     def is_due(self, keep_ms: int) -> bool:
         """Return True if a regular run should prune now."""
-        expired = retention.find_expired(self.folder.list_states(), keep_ms, self.now_ms)
+        expired = retention.find_expired(self.folder.list_snapshots(), keep_ms, self.now_ms)
         return retention.is_batch_due(expired, keep_ms, self.now_ms)
 
     def collect_garbage(self) -> None:
@@ -79,7 +79,7 @@ class Pruner:
 
     def _list_all(self) -> list[int]:
         """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""
-        times = self.folder.list_states()
+        times = self.folder.list_snapshots()
         if missing := self.folder.list_missing(times):
             raise Failure(
                 f"Nothing was pruned. {describe_missing(self.folder, missing)} "
@@ -89,8 +89,8 @@ class Pruner:
 
     def _is_complete(self, time_ms: int) -> bool:
         try:
-            return pages.is_complete(self.folder, self.folder.read_state(time_ms))
-        except PieceDamaged as error:
+            return pages.is_complete(self.folder, self.folder.read_snapshot(time_ms))
+        except BackupFileDamaged as error:
             self.warnings.add(f"{error} is damaged. Run `dynamo backup check`.")
             return False
 
@@ -100,11 +100,11 @@ class Pruner:
             if not is_alone:
                 text = "Nothing was pruned, because a check or a restore is running."
                 raise Failure(text, TRY_LATER)
-            self.folder.delete_states(expired)
+            self.folder.delete_snapshots(expired)
             self.pruned += len(expired)
-            for name, size in self.folder.list_pieces():
+            for name, size in self.folder.list_blobs():
                 if name not in references.kept:
-                    self.folder.delete_piece(name)
+                    self.folder.delete_blob(name)
                     freed += size
             self.folder.mark_clean()
         self.freed += freed
@@ -114,22 +114,22 @@ class Pruner:
             say(f"Deleted {spoken_size(freed)} that failed runs had left behind.")
 
 
-def advise_on_missing(folder: BackupFolder) -> str:
+def advise_on_missing(folder: BackupRepository) -> str:
     """Return the remedy for missing snapshots."""
     command = f"dynamo backup prune {shlex.quote(str(folder.path))}"
     return f"Recover the files, or discard these snapshots with `{command}`."
 
 
-def describe_missing(folder: BackupFolder, missing: Collection[int]) -> str:
+def describe_missing(folder: BackupRepository, missing: Collection[int]) -> str:
     """Return a sentence about snapshots that have disappeared without being pruned."""
     count = spoken_count(len(missing), "snapshot")
-    return f"{folder.path / STATES} lacks {count}, up to {name_state(max(missing))}."
+    return f"{folder.path / STATES} lacks {count}, up to {snapshot_file_name(max(missing))}."
 
 
 class _References:
     """The blobs that snapshots reference. Shared indexes and pages are read only once."""
 
-    def __init__(self, folder: BackupFolder) -> None:
+    def __init__(self, folder: BackupRepository) -> None:
         self._folder, self._content_size = folder, 0
         self.kept, self._expired, self._visited = (pages.NameSet() for _ in range(3))
 
@@ -141,7 +141,7 @@ class _References:
         """Add the blobs of these snapshots to `kept`. Return their usage, newest first."""
         try:
             return [self._mark(each, self.kept) for each in sorted(times, reverse=True)]
-        except PieceDamaged as error:
+        except BackupFileDamaged as error:
             raise Failure(
                 f"Nothing was pruned, because {error} is damaged. Run `dynamo backup check`."
             ) from None
@@ -150,12 +150,12 @@ class _References:
         """Return the usage of the expired snapshots that are readable. Call `keep` first."""
         usages = []
         for each in sorted(times, reverse=True):
-            with suppress(PieceDamaged):
+            with suppress(BackupFileDamaged):
                 usages.append(self._mark(each, self._expired))
         return usages
 
     def _mark(self, time_ms: int, marked: pages.NameSet) -> SnapshotUsage:
-        snapshot, size = self._folder.read_state(time_ms), 0
+        snapshot, size = self._folder.read_snapshot(time_ms), 0
         for blob, is_content in self._walk(snapshot):
             name = self._folder.file_of(blob)
             if name not in self.kept and marked.add(name) and is_content:

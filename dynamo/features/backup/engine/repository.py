@@ -21,7 +21,7 @@ from blake3 import blake3
 from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, TRY_LATER, WRONG_USE, Failure
 from dynamo.features.backup.rules import cipher
 from dynamo.features.backup.rules.manifest import StoredPiece
-from dynamo.features.backup.rules.snapshots import BackupState, name_state, time_of_state
+from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name, snapshot_time
 from dynamo.runtime.atomic_file import is_leftover, replace_file, sync_directory
 
 HEADERS = ("backup.json", "backup.json.copy")
@@ -55,11 +55,11 @@ AskPassphrase = Callable[[bool], str]
 """Returns the passphrase. Its argument is True for a new backup."""
 
 
-class PieceDamaged(Exception):
+class BackupFileDamaged(Exception):
     """A backup file is missing or corrupt. The message is its path."""
 
 
-class BackupFolder:
+class BackupRepository:
     """An open backup repository. It is thread-safe."""
 
     def __init__(self, path: Path, keys: cipher.BackupCipher) -> None:
@@ -73,14 +73,14 @@ class BackupFolder:
     def file_of(self, piece: StoredPiece) -> str:
         return self._cipher.name(piece.digest)
 
-    def _place(self, name: str) -> str:
+    def _blob_path(self, name: str) -> str:
         return f"{self.path}/{PIECES}/{name[:2]}/{name}"
 
     def has(self, piece: StoredPiece) -> bool:
         """Return True if a blob exists, has the right size, and is not marked as damaged."""
         name = self.file_of(piece)
         try:
-            size = os.stat(self._place(name)).st_size
+            size = os.stat(self._blob_path(name)).st_size
         except OSError:
             return False
         return size == piece.size + cipher.SEAL_BYTES and name not in self.damaged
@@ -90,23 +90,23 @@ class BackupFolder:
         piece = StoredPiece(blake3(data).digest(), len(data))
         if not self.has(piece):
             name = self.file_of(piece)
-            _write(self.path, Path(self._place(name)), self._cipher.seal(data, name))
+            _write(self.path, Path(self._blob_path(name)), self._cipher.seal(data, name))
             self.added += len(data)
             self._mark(name, is_damaged=False)
         return piece
 
     def get(self, piece: StoredPiece) -> bytes:
-        """Return the content of a blob. Raises `PieceDamaged`."""
-        return self.read_piece(self.file_of(piece))
+        """Return the content of a blob. Raises `BackupFileDamaged`."""
+        return self.read_blob(self.file_of(piece))
 
-    def read_piece(self, name: str) -> bytes:
+    def read_blob(self, name: str) -> bytes:
         """Read and verify a blob by file name, and update its damage marker."""
-        data = self._cipher.open(_read(Path(self._place(name))), name)
+        data = self._cipher.open(_read(Path(self._blob_path(name))), name)
         if data is not None and self._cipher.name(blake3(data).digest()) != name:
             data = None
         self._mark(name, is_damaged=data is None)
         if data is None:
-            raise PieceDamaged(f"{PIECES}/{name[:2]}/{name}")
+            raise BackupFileDamaged(f"{PIECES}/{name[:2]}/{name}")
         return data
 
     def _mark(self, name: str, *, is_damaged: bool) -> None:
@@ -123,23 +123,23 @@ class BackupFolder:
                 self.damaged.discard(name)
                 mark.unlink()
 
-    def list_pieces(self) -> Iterator[tuple[str, int]]:
+    def list_blobs(self) -> Iterator[tuple[str, int]]:
         """Yield the file name and size of every blob."""
         for first in range(256):
             for name in _list(self.path / PIECES / f"{first:02x}"):
                 if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{first:02x}"):
                     try:
-                        size = os.stat(self._place(name)).st_size
+                        size = os.stat(self._blob_path(name)).st_size
                     except OSError:
                         size = 0  # A check must still try to read it.
                     yield name, size
 
-    def delete_piece(self, name: str) -> None:
+    def delete_blob(self, name: str) -> None:
         """Delete a blob that no snapshot references."""
-        os.unlink(self._place(name))
+        os.unlink(self._blob_path(name))
         self._mark(name, is_damaged=False)
 
-    def list_states(self) -> list[int]:
+    def list_snapshots(self) -> list[int]:
         """Return the times of all snapshots, the oldest first."""
         return _list_times(self.path / STATES)
 
@@ -147,46 +147,46 @@ class BackupFolder:
         """Return the times of the snapshots that have disappeared without being pruned."""
         # List the markers first, because a concurrent backup writes its marker last.
         expected = set(_list_times(self.path / EXPECTED))
-        return sorted(expected.difference(self.list_states() if present is None else present))
+        return sorted(expected.difference(self.list_snapshots() if present is None else present))
 
     def _expect_present(self) -> None:
         expected = self.path / EXPECTED
         expected.mkdir(exist_ok=True)
-        for time_ms in set(self.list_states()).difference(_list_times(expected)):
-            (expected / name_state(time_ms)).touch()
+        for time_ms in set(self.list_snapshots()).difference(_list_times(expected)):
+            (expected / snapshot_file_name(time_ms)).touch()
 
-    def read_state(self, time_ms: int) -> BackupState:
-        """Return a snapshot. Raises `PieceDamaged`."""
-        name = f"{STATES}/{name_state(time_ms)}"
-        state = self._read_state(name)
+    def read_snapshot(self, time_ms: int) -> BackupState:
+        """Return a snapshot. Raises `BackupFileDamaged`."""
+        name = f"{STATES}/{snapshot_file_name(time_ms)}"
+        state = self._read_snapshot(name)
         # Encryption authenticates the content only, so the name has to be checked against it.
         if state.time_ms != time_ms or state.is_checkpoint:
-            raise PieceDamaged(name)
+            raise BackupFileDamaged(name)
         return state
 
     def read_newest(self) -> BackupState | None:
         """Return the newest readable snapshot, or None."""
-        for time_ms in reversed(self.list_states()):
-            with suppress(PieceDamaged):
-                return self.read_state(time_ms)
+        for time_ms in reversed(self.list_snapshots()):
+            with suppress(BackupFileDamaged):
+                return self.read_snapshot(time_ms)
         return None
 
     def read_unfinished(self) -> BackupState | None:
         """Return the checkpoint of an unfinished run, or None."""
         try:
-            return self._read_state(UNFINISHED)
-        except PieceDamaged:
+            return self._read_snapshot(UNFINISHED)
+        except BackupFileDamaged:
             return None
 
-    def _read_state(self, name: str) -> BackupState:
+    def _read_snapshot(self, name: str) -> BackupState:
         data = self._cipher.open(_read(self.path / name), "state")
         if data is None:
-            raise PieceDamaged(name)
+            raise BackupFileDamaged(name)
         return msgspec.msgpack.decode(data, type=BackupState)
 
-    def write_state(self, state: BackupState, *, is_finished: bool) -> None:
+    def write_snapshot(self, state: BackupState, *, is_finished: bool) -> None:
         """Durably write a finished snapshot or a checkpoint."""
-        name = f"{STATES}/{name_state(state.time_ms)}" if is_finished else UNFINISHED
+        name = f"{STATES}/{snapshot_file_name(state.time_ms)}" if is_finished else UNFINISHED
         state = msgspec.structs.replace(state, is_checkpoint=not is_finished)
         sealed = self._cipher.seal(msgspec.msgpack.encode(state), "state")
         with _writing(self.path):
@@ -219,7 +219,7 @@ class BackupFolder:
             for file in (*(self.path / STATES).glob(f"*{DROPPED}"), self.path / DIRTY):
                 file.unlink(missing_ok=True)
 
-    def delete_states(self, times: Iterable[int]) -> None:
+    def delete_snapshots(self, times: Iterable[int]) -> None:
         """Durably delete snapshots and the checkpoint, which must precede deleting their blobs."""
         with suppress(Failure):  # Pruning has to work on a full disk.
             self.mark_dirty()
@@ -227,7 +227,7 @@ class BackupFolder:
             (self.path / UNFINISHED).unlink(missing_ok=True)
             for time_ms in times:
                 for directory in (EXPECTED, STATES):
-                    (self.path / directory / name_state(time_ms)).unlink(missing_ok=True)
+                    (self.path / directory / snapshot_file_name(time_ms)).unlink(missing_ok=True)
             _sync(self.path / STATES)
             _sync(self.path)
 
@@ -243,7 +243,7 @@ class BackupFolder:
 
 
 @contextmanager
-def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupRepository]:
     """Open a backup with a shared lock that blocks pruning."""
     keys = _unlock(path, ask)
     # A copy of the backup may lack the lock file and be read-only.
@@ -252,26 +252,26 @@ def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
     ) as lock:
         with suppress(OSError):
             fcntl.flock(lock, fcntl.LOCK_SH)
-        yield BackupFolder(path, keys)
+        yield BackupRepository(path, keys)
 
 
 @contextmanager
-def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupRepository]:
     """Open a backup as its only writer, initializing it if the directory is new or empty."""
     if not _has_header(path):
-        _require_new_place(path)
+        _require_new_directory(path)
     with _as_only_writer(path):
         with _writing(path):
             keys = _prepare(path, ask)
-        yield BackupFolder(path, keys)
+        yield BackupRepository(path, keys)
 
 
 @contextmanager
-def open_to_prune(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+def open_to_prune(path: Path, ask: AskPassphrase) -> Iterator[BackupRepository]:
     """Open an existing backup as its only writer, without needing free space."""
     keys = _unlock(path, ask)
     with _as_only_writer(path):
-        yield BackupFolder(path, keys)
+        yield BackupRepository(path, keys)
 
 
 @contextmanager
@@ -292,7 +292,7 @@ def _as_only_writer(path: Path) -> Iterator[None]:
         yield
 
 
-def _require_new_place(path: Path) -> None:
+def _require_new_directory(path: Path) -> None:
     """Raise `Failure` unless the directory is suitable for a new backup."""
     whole = path.resolve()
     if not whole.parent.is_dir():
@@ -392,7 +392,7 @@ def _list(folder: Path) -> list[str]:
 
 
 def _list_times(folder: Path) -> list[int]:
-    return sorted(each for each in map(time_of_state, _list(folder)) if each is not None)
+    return sorted(each for each in map(snapshot_time, _list(folder)) if each is not None)
 
 
 def _read(file: Path) -> bytes:

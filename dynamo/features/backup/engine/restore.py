@@ -15,8 +15,8 @@ from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.client.terminal import Bar
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.bucket_restore import BucketSender
-from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.bucket_restore import BucketRestorer
+from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, say
 from dynamo.features.backup.engine.restore_access import AccessRestore, warn
 from dynamo.features.backup.engine.snapshots import Snapshots
@@ -55,7 +55,7 @@ class RestoreOptions:
 class RestoreRun:
     """Restores a snapshot into a cluster."""
 
-    link: ClusterLink
+    link: BackupClient
     snapshots: Snapshots
     cluster: Catalog
     """The cluster before the restore."""
@@ -150,11 +150,11 @@ class RestoreRun:
                 chosen.append((saved, wanted))
         return chosen
 
-    def _make_sender(self, saved: BucketState, target: SavedBucket | None) -> BucketSender:
+    def _make_sender(self, saved: BucketState, target: SavedBucket | None) -> BucketRestorer:
         options = self.options
         original = self._find(saved.bucket) if options.new_name else None
         flags = options.prefix, options.overwrites, options.is_dry_run, True
-        return BucketSender(
+        return BucketRestorer(
             self.link, self.snapshots, self.progress, saved, target, original, *flags
         )
 

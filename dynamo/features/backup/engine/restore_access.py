@@ -17,7 +17,7 @@ from dynamo.features.access.rules.entries import (
     key_id_of,
     right_of,
 )
-from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, say
 from dynamo.features.backup.permissions import settings
 from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
@@ -67,7 +67,7 @@ class AccessRestore:
 
     def __init__(
         self,
-        link: ClusterLink,
+        link: BackupClient,
         history: PermissionHistory,
         cluster: Catalog,
         *,

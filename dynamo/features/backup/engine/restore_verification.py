@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.client.failure import Failure
-from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.rules.manifest import SavedBucket, SavedRecord, SavedVersion
 from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted, RecordsWanted
 from dynamo.features.backup.rules.restoring import is_same_version
@@ -13,7 +13,7 @@ RANGE_BYTES = 16 * 1024 * 1024
 
 
 def find_unreadable(
-    link: ClusterLink, bucket: SavedBucket, records: list[SavedRecord]
+    link: BackupClient, bucket: SavedBucket, records: list[SavedRecord]
 ) -> dict[str, list[int]]:
     """Return the indexes of the unreadable versions, by record key."""
     found = {}
@@ -33,7 +33,7 @@ def find_unreadable(
 
 
 def _is_readable(
-    link: ClusterLink, bucket: SavedBucket, record: SavedRecord, version: SavedVersion
+    link: BackupClient, bucket: SavedBucket, record: SavedRecord, version: SavedVersion
 ) -> bool:
     names = bucket.name, bucket.id, record.key, record.version_id, version.stamp, version.etag
     is_readable = True

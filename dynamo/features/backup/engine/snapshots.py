@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.progress import name_time
-from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
 from dynamo.features.backup.rules.manifest import (
     SavedBucket,
@@ -20,7 +20,7 @@ from dynamo.features.backup.rules.manifest import (
     StoredPiece,
 )
 from dynamo.features.backup.rules.restoring import current_versions
-from dynamo.features.backup.rules.snapshots import BackupState, BucketState, PageEntry, pieces_of
+from dynamo.features.backup.rules.snapshots import BackupState, BucketState, PageEntry, blobs_of
 
 Indexes = tuple[StoredPiece, ...]
 
@@ -31,7 +31,7 @@ _COMPARED_MAX = 1_000_000
 class Snapshots:
     """The snapshot being restored, with lookups in all other snapshots."""
 
-    def __init__(self, folder: BackupFolder, chosen: BackupState, now: float) -> None:
+    def __init__(self, folder: BackupRepository, chosen: BackupState, now: float) -> None:
         self.folder, self.chosen, self._now = folder, chosen, now
         self.history = PermissionHistory(_index(chosen))
         self.unreadable: list[int] = []
@@ -39,7 +39,7 @@ class Snapshots:
         self._buckets = defaultdict[str, dict[int, tuple[int, Indexes]]](dict)
         """Creation time and indexes of each bucket, by bucket name and snapshot time."""
         self._read_page = lru_cache(_CACHED_PAGES)(partial(pages.read_page, folder))
-        times = folder.list_states()
+        times = folder.list_snapshots()
         for time_ms in times:
             self._add(time_ms)
         # An interrupted backup has read the permissions too, but its buckets may be outdated.
@@ -52,8 +52,8 @@ class Snapshots:
             self.history.add(self.history.chosen, time_ms)
             return
         try:
-            state = self.folder.read_state(time_ms)
-        except PieceDamaged:
+            state = self.folder.read_snapshot(time_ms)
+        except BackupFileDamaged:
             if time_ms > self.chosen.time_ms:
                 self.unreadable.append(time_ms)
             return
@@ -79,7 +79,7 @@ class Snapshots:
     def list_records(self, indexes: Indexes, prefix: str) -> Iterator[SavedRecord]:
         """Yield the records whose names have a prefix, except those in damaged pages."""
         for after, page in self._list_pages(indexes, prefix, prefix):
-            with suppress(PieceDamaged):
+            with suppress(BackupFileDamaged):
                 yield from (r for r in self._read_page(page, after) if r.name.startswith(prefix))
 
     def find_later_versions(
@@ -91,7 +91,7 @@ class Snapshots:
             if time_ms < self.chosen.time_ms or created_ms != bucket.created_ms:
                 continue
             for after, page in self._list_pages(indexes, records[0].name, records[-1].name):
-                with suppress(PieceDamaged):
+                with suppress(BackupFileDamaged):
                     for record in self._read_page(page, after):
                         if record.name in found:
                             found[record.name] |= {each.etag: each for each in record.versions}
@@ -107,7 +107,7 @@ class Snapshots:
             record = next(self.list_records(indexes, name), None)
             if record is None or record.name != name or not record.versions:
                 continue
-            if all(map(self.folder.has, pieces_of([record]))):
+            if all(map(self.folder.has, blobs_of([record]))):
                 return f"Another snapshot has a copy: use --as-of '{self.name(time_ms)}'."
         return "No other snapshot has a copy."
 

@@ -88,19 +88,19 @@ class BackupState(msgspec.Struct, frozen=True):
     """True in the file `unfinished`, so that it cannot be mistaken for a snapshot."""
 
 
-def name_state(time_ms: int) -> str:
+def snapshot_file_name(time_ms: int) -> str:
     """Return the name of a snapshot's file."""
     return f"{_EPOCH + time_ms * _MS:%Y-%m-%dT%H-%M-%S}.{time_ms % 1000:03}Z"
 
 
-def time_of_state(name: str) -> int | None:
+def snapshot_time(name: str) -> int | None:
     """Return the time in the name of a snapshot's file, or None for any other name."""
     try:
         then = datetime.strptime(name, "%Y-%m-%dT%H-%M-%S.%fZ").replace(tzinfo=UTC)
     except ValueError:
         return None
     time_ms = (then - _EPOCH) // _MS
-    return time_ms if name_state(time_ms) == name else None
+    return time_ms if snapshot_file_name(time_ms) == name else None
 
 
 def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
@@ -128,7 +128,7 @@ def _share_of_page(record: SavedRecord) -> float:
     return share
 
 
-def pieces_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
+def blobs_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
     """Return the distinct content blobs that these records reference."""
     found: dict[StoredPiece, None] = {}
     for record in records:

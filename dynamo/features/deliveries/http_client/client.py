@@ -25,7 +25,7 @@ from dynamo.features.deliveries.http_client.limits import (
     ClosedEarly,
     LimitedRequest,
     RequestLimits,
-    TargetAnswer,
+    TargetResponse,
 )
 from dynamo.features.deliveries.http_client.tcp import TcpConnector
 from dynamo.features.deliveries.http_client.tls import TlsCreator
@@ -99,7 +99,7 @@ class TargetClient:
         answer_bytes_max: int = ANSWER_BYTES_MAX,
         answer_s: float | None = None,
         ahead: int = 0,
-    ) -> TargetAnswer:
+    ) -> TargetResponse:
         """Return the response, whatever its status. Raise `DeliveryFailed` if there is none.
 
         `path` is encoded and includes the query. `Host` and `Content-Length` are added. A streamed
@@ -138,7 +138,7 @@ class TargetClient:
         path: bytes,
         headers: Headers,
         producer: IBodyProducer | None,
-    ) -> TargetAnswer:
+    ) -> TargetResponse:
         endpoint = _Endpoint(connector, exchange)
         if connector.forwarder is None:
             agent = Agent.usingEndpointFactory(connector.clock, endpoint, self._pool)

@@ -30,7 +30,7 @@ PIECE_BYTES = 128 * 1024
 """Request body bytes that the target must read within each timeout."""
 
 
-class TargetAnswer(NamedTuple):
+class TargetResponse(NamedTuple):
     """An HTTP response from a webhook or mirror target."""
 
     status: int
@@ -102,7 +102,7 @@ class LimitedRequest(Protocol):
     def __init__(self, clock: IReactorTime, limits: RequestLimits) -> None:
         self._clock, self.limits = clock, limits
         self.is_on_old_connection = False
-        self._done: Deferred[TargetAnswer] = Deferred(lambda _: self._end(closes=True))
+        self._done: Deferred[TargetResponse] = Deferred(lambda _: self._end(closes=True))
         self._is_over = False
         self._responding: Deferred[Any] | None = None
         self._guard: GuardedTransport | None = None
@@ -117,7 +117,7 @@ class LimitedRequest(Protocol):
         self._upload = _Upload(self, body, length)
         return self._upload
 
-    def follow(self, responding: Deferred[Any]) -> Deferred[TargetAnswer]:
+    def follow(self, responding: Deferred[Any]) -> Deferred[TargetResponse]:
         """Return a Deferred for the full response. Cancelling it aborts the request."""
         self._responding = responding
         responding.addCallbacks(lambda response: response.deliverBody(self), self._explain)
@@ -198,7 +198,7 @@ class LimitedRequest(Protocol):
         if not self._is_over:
             self._end(closes=is_cut)
             body = bytes(self._body[: self.limits.answer_bytes])
-            self._done.callback(TargetAnswer(self._status, self._headers, body, is_cut))
+            self._done.callback(TargetResponse(self._status, self._headers, body, is_cut))
 
     def _end(self, *, closes: bool) -> None:
         self._is_over = True

@@ -66,7 +66,7 @@ class _Page:
 
 
 @attrs.define(eq=False)
-class _Lane:
+class _Queue:
     pause_max_s: float
     """Maximum backoff while the target is up."""
 
@@ -87,7 +87,7 @@ class _Lane:
 @attrs.define(eq=False)
 class _File:
     change: Change
-    lane: _Lane
+    lane: _Queue
     page: _Page | None
     """The feed page whose checkpoint this file blocks, or None if it is in the retry list."""
 
@@ -116,9 +116,9 @@ class Backlog:
         """Resume from a checkpoint. The first `refused` changes of `set_aside` were rejected."""
         self.position, self.since_ms = position, since_ms
         """The feed position to checkpoint, and its `ChangePage.since_ms`."""
-        self._new, self._again = _Lane(PAUSE_REFUSED_S), _Lane(PAUSE_REFUSED_S)
-        self._refused = _Lane(PAUSE_MAX_S)
-        self._rested = _Lane(0.0)
+        self._new, self._again = _Queue(PAUSE_REFUSED_S), _Queue(PAUSE_REFUSED_S)
+        self._refused = _Queue(PAUSE_MAX_S)
+        self._rested = _Queue(0.0)
         self._lanes = (self._again, self._refused, self._rested, self._new)
         self._resting: list[tuple[float, str]] = []
         """Heap of (retry time, key). It may contain stale entries."""
@@ -144,7 +144,7 @@ class Backlog:
         return len(self._files) - self._refused_count
 
     @property
-    def keeping_back(self) -> int:
+    def blocking_checkpoint(self) -> int:
         """The number of changes that block the checkpoint position."""
         return len(self._files) - self._set_aside
 
@@ -168,7 +168,7 @@ class Backlog:
     def due(self) -> float:
         """When `take` will next return changes, or infinity if nothing is scheduled."""
         resting = self._resting
-        while resting and not self._is_resting(*resting[0]):
+        while resting and not self._is_backing_off(*resting[0]):
             heappop(resting)
         return min(*(lane.due for lane in self._lanes), resting[0][0] if resting else inf)
 
@@ -210,8 +210,8 @@ class Backlog:
         """
         while self._resting and self._resting[0][0] <= now:
             until, key = heappop(self._resting)
-            if self._is_resting(until, key):
-                self._end_rest(self._files[key])
+            if self._is_backing_off(until, key):
+                self._end_backoff(self._files[key])
         is_new_first = self._rested.sending >= RETRIES_BESIDE_NEW and self._new.due <= now
         for lane in self._lanes:
             if lane.waiting and lane.due <= now and not (lane is self._rested and is_new_first):
@@ -257,7 +257,7 @@ class Backlog:
                     self._remove(file)
                     forgotten += 1
                 else:
-                    self._rest(file, size, now)
+                    self._back_off(file, size, now)
         if others := [each for each in changes if sizes.get(each.key, 0) is None]:
             self.fail(others, now, is_down=False, room=room)
         else:
@@ -281,13 +281,13 @@ class Backlog:
             self._end_try(file)
             # If the target seems down but accepts other files, this file is the cause.
             if not is_down or file.successes != self._successes:
-                is_stuck |= not self._blame(file, room)
+                is_stuck |= not self._queue_for_retry(file, room)
             file.successes = self._successes
             file.lane.waiting.append(file)
         self._count_failure(lane, now, PAUSE_MAX_S if is_stuck else lane.pause_max_s)
         return lane is not self._refused
 
-    def _count_failure(self, lane: _Lane, now: float, pause_max_s: float) -> None:
+    def _count_failure(self, lane: _Queue, now: float, pause_max_s: float) -> None:
         lane.failures += 1
         if lane.failures > FAILURES_FREE:
             retries = min(lane.failures - FAILURES_FREE - 1, 10)
@@ -306,8 +306,8 @@ class Backlog:
             # The target accepted a file that it had rejected, so retry the others now.
             resting, self._resting = self._resting, []
             for until, key in sorted(resting):
-                if self._is_resting(until, key):
-                    self._end_rest(self._files[key])
+                if self._is_backing_off(until, key):
+                    self._end_backoff(self._files[key])
 
     def _remove(self, file: _File) -> None:
         del self._files[file.change.key]
@@ -320,7 +320,7 @@ class Backlog:
         else:
             self._release(file.page)
 
-    def _rest(self, file: _File, size: int, now: float) -> None:
+    def _back_off(self, file: _File, size: int, now: float) -> None:
         self._end_try(file)
         self._put_aside(file)
         file.tries += 1
@@ -331,10 +331,10 @@ class Backlog:
         file.rests_until = now + rest_s(1 if file.has_changed else file.tries, size)
         heappush(self._resting, (file.rests_until, file.change.key))
 
-    def _is_resting(self, until: float, key: str) -> bool:
+    def _is_backing_off(self, until: float, key: str) -> bool:
         return key in self._files and self._files[key].rests_until == until
 
-    def _end_rest(self, file: _File) -> None:
+    def _end_backoff(self, file: _File) -> None:
         file.rests_until = None
         file.lane.waiting.append(file)
 
@@ -343,7 +343,7 @@ class Backlog:
         file.has_changed = True
         if file.rests_until is not None:
             file.lane = self._rested
-            self._end_rest(file)
+            self._end_backoff(file)
         elif file.lane is self._refused:
             file.lane.waiting.remove(file)
             file.lane, file.tries = self._again, 1
@@ -360,7 +360,7 @@ class Backlog:
             file.page = None
             self._set_aside += 1
 
-    def _blame(self, file: _File, room: int) -> bool:
+    def _queue_for_retry(self, file: _File, room: int) -> bool:
         """Move a failed file to a retry queue. Return False if the retry list is full."""
         if file.page is not None and self._set_aside >= room:
             return False

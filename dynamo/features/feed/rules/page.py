@@ -70,7 +70,7 @@ _PASS = ""
 """Placeholder member name for steps of the full scan."""
 
 
-class PageWork:
+class PageBuilder:
     """Builds one feed page. Alternate `next_files` and `take` until no files are left.
 
     `news` holds the replies of those `members` that responded. With `is_ahead`, unreadable files

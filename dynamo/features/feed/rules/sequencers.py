@@ -17,7 +17,9 @@ RAISE_MAX = 1000 * NUMBERS_A_MS
 """Limit on how far one page raises the members' sequence number, since cursors can be forged."""
 
 
-def take_orders(news: Mapping[str, MemberNews], after: int, count: int) -> tuple[int, int]:
+def allocate_sequence_numbers(
+    news: Mapping[str, MemberNews], after: int, count: int
+) -> tuple[int, int]:
     """Allocate `count` sequence numbers. Return the first, and the one for members to remember.
 
     The median clock is used, since other nodes would never catch up with a single fast clock.

@@ -12,7 +12,7 @@ REPLICATION = "replication"
 """Bucket configuration keys for webhooks and mirrors."""
 
 
-def listened_until_ms(properties: BucketProperties) -> int:
+def subscribed_until_ms(properties: BucketProperties) -> int:
     """Return when the feed subscription expires, or 0 if the feed was never read."""
     text = properties.document(LISTENED)
     return int(text) if text.isdecimal() else 0
@@ -21,4 +21,4 @@ def listened_until_ms(properties: BucketProperties) -> int:
 def is_listened(properties: BucketProperties, now_ms: int) -> bool:
     """Return True if a bucket has a webhook, a mirror or an unexpired feed subscription."""
     has_targets = bool(properties.document(NOTIFICATION) or properties.document(REPLICATION))
-    return has_targets or listened_until_ms(properties) > now_ms
+    return has_targets or subscribed_until_ms(properties) > now_ms

@@ -21,7 +21,7 @@ from dynamo.features.deliveries.rules.names import name_target
 from dynamo.features.deliveries.status_table import has_only_refused, name_refused, print_deliveries
 from dynamo.features.mirrors.commands.remote import KEY_VARIABLE, rate, read_remote, with_remote
 from dynamo.features.mirrors.commands.verify_report import (
-    VerifiedSums,
+    VerificationTotals,
     compare,
     describe_decision,
     describe_repair,
@@ -114,7 +114,7 @@ def add(
     elif made["loses_versions"]:
         text += " The target bucket is unversioned, so only current versions are copied."
     if made["id"] not in before:
-        text += _tell_of_extras(made, _glance(client, made))
+        text += _describe_target_only(made, _sample_differences(client, made))
     session.print_or_say(answer, f"{text} `dynamo mirror ls` shows the progress.")
 
 
@@ -234,7 +234,7 @@ def verify(
     Exits with status 1 if differences remain. Files still being replicated may be listed. --repair
     shows how many files it would overwrite or delete, and asks for confirmation.
     """
-    client, sums = session.client(PAGE_S), VerifiedSums()
+    client, sums = session.client(PAGE_S), VerificationTotals()
     mirrors, depth = _choose(client, bucket, mirror_id), "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
@@ -277,7 +277,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             if now - busy_at >= QUIET_S:
                 if glances:
                     break
-                glances = [(each, _glance(client, each)) for each in mirrors]
+                glances = [(each, _sample_differences(client, each)) for each in mirrors]
                 due = [m for m, found in glances if any(f["due"] or f["held"] for f in found)]
                 if not due:
                     break
@@ -294,11 +294,13 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
         if lacking
         else "All files are copied."
     )
-    text += "".join(_tell_of_extras(m, [f for f in found if f["risk"]]) for m, found in glances)
+    text += "".join(
+        _describe_target_only(m, [f for f in found if f["risk"]]) for m, found in glances
+    )
     click.echo(printable(text) if mirrors else "All mirrors are disabled.", err=True)
 
 
-def _glance(client: NodeClient, mirror: Json) -> list[Json]:
+def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
     """Return the differences that the first page of both listings shows."""
     # Release 0.3 returns 400, and a key without read permission gets 403.
     path, body = f"{path_of(mirror)}/verify", {"depth": "listing"}
@@ -307,7 +309,7 @@ def _glance(client: NodeClient, mirror: Json) -> list[Json]:
     )
 
 
-def _tell_of_extras(mirror: Json, found: list[Json]) -> str:
+def _describe_target_only(mirror: Json, found: list[Json]) -> str:
     """Return a sentence, with a leading space, about files that exist only on the target."""
     if not (keys := [each["key"] for each in found if each["difference"] in ("extra", "kept")]):
         return ""

@@ -23,7 +23,7 @@ KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
 _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 
-def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_remote(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that `read_remote` takes to a subcommand."""
     limit = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
     ca = "CA certificate of the target, if the nodes do not already trust it."
@@ -32,8 +32,8 @@ def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
         click.option("--limit", type=RATE, metavar="SIZE", help=limit),
     ):
-        verb = option(verb)
-    return verb
+        subcommand = option(subcommand)
+    return subcommand
 
 
 def read_remote(url: str, region: str | None, ca: str | None, limit: int | None) -> dict[str, Any]:

@@ -101,7 +101,7 @@ def _name_harm(overwritten: int, deleted: int) -> str:
 
 
 @attrs.define
-class VerifiedSums:
+class VerificationTotals:
     """Totals over all pages of a verification."""
 
     files: int = 0

@@ -188,7 +188,7 @@ def _rank(mirror: MirrorRule) -> tuple[int, int]:
     return mirror.priority or 0, ("all", "markers", "none").index(mirror.deletes)
 
 
-def note_site(
+def record_target_id(
     properties: BucketProperties, destination: tuple[str, str], site: str, now_ms: int
 ) -> dict[str, str]:
     """Return the configuration update, if any, that records a target bucket's id ("" if missing).
@@ -223,7 +223,7 @@ def check_remote_name(name: str) -> str:
     return name
 
 
-def check_bucket_there(name: str) -> str:
+def check_target_bucket(name: str) -> str:
     """Return the target bucket name, or raise `BadRequest` if it is invalid in S3."""
     if not _BUCKET_NAME.fullmatch(name):
         raise bad_mirror(

@@ -92,7 +92,7 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """True to overwrite the version named by `over` even if it appears identical."""
 
     is_careful: bool = False
-    """True if overwriting other versions is subject to `needs_asking`."""
+    """True if overwriting other versions is subject to `needs_confirmation`."""
 
     unasked_after_ms: int | None = None
 
@@ -179,7 +179,7 @@ def judge(held: Version | None, offer: Offer, sender: str) -> Step:
     return "replace" if offer.over == held.stamp else "keep newer"
 
 
-def needs_asking(held: Version, offer: Offer, sender: str, *, has_mirrors: bool) -> bool:
+def needs_confirmation(held: Version, offer: Offer, sender: str, *, has_mirrors: bool) -> bool:
     """Return True if the sender must confirm before its offer overwrites a live version."""
     if not offer.is_careful or offer.over == held.stamp:
         return False

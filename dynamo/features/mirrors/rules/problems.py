@@ -47,7 +47,7 @@ def _holds(delivery: DeliveryStatus) -> Problem:
         f"{target} {delivery.bucket} {delivery.mirror}",
         f"The mirror of {delivery.bucket} to {target} {what}, because the target is ahead of the "
         "source.",
-        explain_holding(delivery),
+        describe_conflicts(delivery),
         (
             Remedy(
                 "Import these files from the target. None of its data is lost.",
@@ -67,7 +67,7 @@ def _lost_copies(found: Statuses, words: TargetWords) -> Words:
     return "has lost copies", means, remedy
 
 
-def explain_holding(status: DeliveryStatus) -> str:
+def describe_conflicts(status: DeliveryStatus) -> str:
     """Explain to the operator which files a mirror skips as conflicts, and why."""
     files = "at least " * status.has_more_held + spoken_count(status.held, "file")
     which = f"{files} of {status.bucket}: {spoken_examples(status.held_keys, status.held)}."
@@ -83,7 +83,7 @@ def explain_holding(status: DeliveryStatus) -> str:
     )
 
 
-def offer_ways_out(status: DeliveryStatus) -> str:
+def describe_resolutions(status: DeliveryStatus) -> str:
     """Return advice with the two commands that resolve a mirror's conflicts."""
     command = _resume_command(status)
     return (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import default_key
 from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
@@ -22,7 +22,7 @@ _PROBE_NAME = "dynamo-probe"
 _ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
-async def greet(target: RemoteBucket, resource: str) -> TargetAnswer | None:
+async def greet(target: RemoteBucket, resource: str) -> TargetResponse | None:
     """Send the handshake, which plain S3 treats as a listing. Return None if there is no bucket."""
     listing = {"list-type": "2", "max-keys": "1"} | (
         {"prefix": target.prefix} if target.prefix else {}

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from html import unescape
 from typing import NamedTuple
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 
 _SHOWN_CHARS_MAX = 300
@@ -57,7 +57,7 @@ _UNKNOWN = StoreRequest()
 class StoreRefused(DeliveryFailed):
     """An error response from the target."""
 
-    def __init__(self, answer: TargetAnswer, asked: StoreRequest = _UNKNOWN) -> None:
+    def __init__(self, answer: TargetResponse, asked: StoreRequest = _UNKNOWN) -> None:
         self.asked = asked
         self.store_code, self.said = (_find(answer.body, name) for name in (b"Code", b"Message"))
         self.status = status = (
@@ -104,7 +104,7 @@ class StoreRefused(DeliveryFailed):
             return "Reduce the metadata of the source file."
         # A more specific message indicates another cause, such as a lock, KMS or a quota.
         if self.status == 403 and asked.key_id and _ONLY_DENIED.fullmatch(self.said):
-            return _name_right(asked) if code in ("AccessDenied", "") else ""
+            return _describe_missing_permission(asked) if code in ("AccessDenied", "") else ""
         return ""
 
 
@@ -113,7 +113,7 @@ def is_error(body: bytes) -> bool:
     return bool(re.match(rb"\s*(<\?xml[^>]*>\s*)?<Error[\s>]", body))
 
 
-def _name_right(asked: StoreRequest) -> str:
+def _describe_missing_permission(asked: StoreRequest) -> str:
     method, query = asked.method, asked.query
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
     if asked.key:
@@ -133,7 +133,7 @@ def _name_right(asked: StoreRequest) -> str:
     return f"{text}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."
 
 
-def _find_region(answer: TargetAnswer, said: str) -> str:
+def _find_region(answer: TargetResponse, said: str) -> str:
     expected = re.search("expecting '([^']*)'", said)
     candidates = (
         answer.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),

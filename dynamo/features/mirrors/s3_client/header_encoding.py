@@ -21,7 +21,7 @@ def is_plain(value: bytes) -> bool:
     return bool(_PLAIN.fullmatch(value))
 
 
-def spell_plainly(name: bytes, value: bytes) -> bytes:
+def encode_ascii(name: bytes, value: bytes) -> bytes:
     """Encode a header in ASCII: RFC 2047 for metadata (as on AWS and R2), RFC 8187 for
     filenames."""
     if is_plain(value):
@@ -38,7 +38,7 @@ def spell_plainly(name: bytes, value: bytes) -> bytes:
 
 def is_same_text(name: bytes, here: bytes, there: bytes) -> bool:
     """Return True if the source and target values of a header are equivalent."""
-    if there in (here, spell_plainly(name, here)):
+    if there in (here, encode_ascii(name, here)):
         return True
     if name.startswith(META):
         return _decode(there) == _decode(here)

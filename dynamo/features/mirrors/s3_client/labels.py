@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from urllib.parse import unquote_plus
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.header_encoding import META, is_same_text, read_text
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, etag_in
 from dynamo.features.mirrors.source_bucket import Original
@@ -36,22 +36,22 @@ def write_label(original: Original) -> bytes:
     return (label_of(original) + (original.sender and f".{original.sender}")).encode()
 
 
-def label_in(head: TargetAnswer) -> str:
+def label_in(head: TargetResponse) -> str:
     """Return the source version's id from a target's HEAD response, or ""."""
     return _read_label(head).partition(".")[0]
 
 
-def sender_in(head: TargetAnswer) -> str:
+def sender_in(head: TargetResponse) -> str:
     """Return the source bucket's id from a target's HEAD response, or ""."""
     return _read_label(head).partition(".")[2]
 
 
-def _read_label(head: TargetAnswer) -> str:
+def _read_label(head: TargetResponse) -> str:
     moved = _DIRECTIVE.search(head.headers.get(_CACHING, b""))
     return head.headers.get(LABEL, moved[1] if moved else b"").decode("latin-1")
 
 
-def decoded_headers(head: TargetAnswer) -> dict[str, str]:
+def decoded_headers(head: TargetResponse) -> dict[str, str]:
     """Return a target copy's decoded headers, without those that replication added."""
     return {
         name.decode(errors="replace"): read_text(name, value)
@@ -86,7 +86,7 @@ def _without_directive(headers: Headers) -> dict[bytes, bytes]:
     return others | {_CACHING: caching} if caching else others
 
 
-def is_copy_of(original: Original, head: TargetAnswer) -> bool:
+def is_copy_of(original: Original, head: TargetResponse) -> bool:
     """Return True if a HEAD response matches this source version, ignoring tags."""
     version, size = original.version, b"%d" % original.version.size
     if label_in(head) == label_of(original):
@@ -94,7 +94,7 @@ def is_copy_of(original: Original, head: TargetAnswer) -> bool:
     return etag_in(head) == version.etag and not differing_headers(original, head)
 
 
-def differing_headers(original: Original, head: TargetAnswer) -> list[str]:
+def differing_headers(original: Original, head: TargetResponse) -> list[str]:
     """Return the names of the headers that are changed, missing or extra on the target."""
     here, there = headers_of(original.version), _without_directive(head.headers)
     extra = {name for name in there if name.startswith(META) or name in STORED} - {LABEL, *here}

@@ -75,7 +75,7 @@ class StoreProbes:
                 if error.status != 400 or error.is_down:
                     raise
                 return "The target rejects this name, because a path segment is too long."
-        if await self._is_taken_by_twin(key):
+        if await self._has_unicode_collision(key):
             return (
                 "On the target, this name collides with a file whose name differs only in "
                 "Unicode normalization. Rename one of them."
@@ -98,7 +98,7 @@ class StoreProbes:
         self._kept |= oddities
         return ""
 
-    async def _is_taken_by_twin(self, key: str) -> bool:
+    async def _has_unicode_collision(self, key: str) -> bool:
         """Return True if the key collides with another after Unicode normalization, as on R2."""
         twins = sorted({unicodedata.normalize(form, key) for form in ("NFC", "NFD")} - {key})
         if not twins or (await self.target.head(key)).status == 404:

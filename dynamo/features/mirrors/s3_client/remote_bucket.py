@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.features.access.rules.signature_v4 import RequestLine
 from dynamo.features.deliveries.http_client.client import TargetClient
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.remotes import Remotes
 from dynamo.features.mirrors.rules.configuration import Remote
@@ -122,7 +122,7 @@ class RemoteBucket:
         headers: Mapping[bytes, bytes] = {},
         body: Payload = NOTHING,
         accept: Container[int] = (),
-    ) -> TargetAnswer:
+    ) -> TargetResponse:
         """Send a request for the object `key`, or for the bucket if `key` is empty.
 
         Raise `StoreRefused` for an error status not in `accept`, and `DeliveryFailed` on transport
@@ -166,7 +166,7 @@ class RemoteBucket:
         store_key: StoreKey,
         *,
         takes_packed: bool = False,
-    ) -> TargetAnswer:
+    ) -> TargetResponse:
         method = asked.method.encode()
         path = quote(f"/{self.name}/{asked.key}" if asked.key else f"/{self.name}").encode()
         query = urlencode(asked.query, quote_via=quote).encode()
@@ -211,7 +211,7 @@ class RemoteBucket:
                         await deferLater(self.clock, self._free_at - now)  # type: ignore[arg-type]
                     yield some
 
-    async def head(self, key: str, version_id: str = "") -> TargetAnswer:
+    async def head(self, key: str, version_id: str = "") -> TargetResponse:
         query = {"versionId": version_id} if version_id else {}
         answer = await self.ask("HEAD", key, query, accept=(400, 403, 404))
         if answer.status not in (400, 403):
@@ -228,7 +228,9 @@ class RemoteBucket:
         listed, _ = await self.list_page(key, ("", ""), with_versions=False)
         return any(each.key == key for each in listed)
 
-    async def put_part(self, key: str, upload_id: str, number: int, body: Payload) -> TargetAnswer:
+    async def put_part(
+        self, key: str, upload_id: str, number: int, body: Payload
+    ) -> TargetResponse:
         query = {"partNumber": str(number), "uploadId": upload_id}
         return await self.ask("PUT", key, query, body=body)
 
@@ -258,11 +260,11 @@ class RemoteBucket:
         raise DeliveryFailed("The target's listing does not terminate.")
 
 
-def etag_in(answer: TargetAnswer) -> str:
+def etag_in(answer: TargetResponse) -> str:
     return answer.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
 
 
-def xml_in(answer: TargetAnswer) -> Element:
+def xml_in(answer: TargetResponse) -> Element:
     """Parse an XML response. Raise `StoreRefused` for an error document, even with status 200."""
     try:
         root = read_tree(answer.body.lstrip())
@@ -273,7 +275,7 @@ def xml_in(answer: TargetAnswer) -> Element:
     return root
 
 
-def _is_unpacked(answer: TargetAnswer) -> bool:
+def _is_unpacked(answer: TargetResponse) -> bool:
     """Return True if the provider may have decompressed the object, as R2 does.
 
     Always sending Accept-Encoding is no solution, since other objects would then be compressed.

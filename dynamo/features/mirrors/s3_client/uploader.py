@@ -12,7 +12,7 @@ from typing import Literal
 
 import attrs
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
@@ -76,7 +76,7 @@ class Uploader:
 
     async def put(
         self, source: SourceBucket, original: Original, condition: Headers
-    ) -> TargetAnswer:
+    ) -> TargetResponse:
         """Upload a loaded version, conditionally if the target supports that.
 
         The original part sizes are used to preserve the ETag, or equal ones if they are rejected.
@@ -120,7 +120,7 @@ class Uploader:
         headers: Headers,
         condition: Headers,
         spans: Spans,
-    ) -> TargetAnswer:
+    ) -> TargetResponse:
         key = original.key
         upload = await self._begin(key, label_of(original), spans, headers)
         try:
@@ -205,7 +205,7 @@ class Uploader:
         """Return the tags of the version selected by `query`, or None if unavailable."""
         return _tags_in(await self._ask_for_tags(key, query))
 
-    async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetAnswer:
+    async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetResponse:
         return await self.target.ask("GET", key, {**query, "tagging": ""}, accept=(*_NO_TAGS, 404))
 
     async def _write_tags(
@@ -238,7 +238,7 @@ async def _find_spans(source: SourceBucket, original: Original) -> Spans:
     return [] if is_whole else _cut_evenly(version.size)
 
 
-def _tags_in(answer: TargetAnswer) -> dict[str, str] | None:
+def _tags_in(answer: TargetResponse) -> dict[str, str] | None:
     if answer.status == 404:  # Some providers return 404 for an untagged object.
         return {}
     # Providers that ignore `?tagging` return the object itself.
@@ -259,7 +259,7 @@ def _is_uneven(spans: Spans) -> bool:
     return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
 
 
-def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
+def _check_arrival(answer: TargetResponse, body: Payload) -> TargetResponse:
     """Raise `DeliveryFailed` if the returned ETag does not match the uploaded body's MD5."""
     etag = etag_in(answer).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:

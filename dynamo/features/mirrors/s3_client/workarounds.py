@@ -13,9 +13,9 @@ from urllib.parse import quote, urlencode
 
 import attrs
 
-from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
-from dynamo.features.mirrors.s3_client.header_encoding import META, spell_plainly
+from dynamo.features.mirrors.s3_client.header_encoding import META, encode_ascii
 from dynamo.features.mirrors.s3_client.labels import LABEL, move_label
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, etag_in
 
@@ -32,7 +32,7 @@ RETRY_S = 3600.0
 META_BYTES_MAX = 2048
 """Metadata size that all providers accept, including full header names."""
 
-Ask = Callable[..., Awaitable[TargetAnswer]]
+Ask = Callable[..., Awaitable[TargetResponse]]
 """Sends a request with the `headers` that it is given."""
 
 _CONDITIONS = (b"if-match", b"if-none-match")
@@ -67,14 +67,14 @@ def _unquote_etag(headers: Headers) -> Headers:
 
 
 def _spell_plainly(headers: Headers) -> Headers:
-    return {name: spell_plainly(name, value) for name, value in headers.items()}
+    return {name: encode_ascii(name, value) for name, value in headers.items()}
 
 
 def _ask_for_encryption(headers: Headers) -> Headers:
     return {ENCRYPTION: b"AES256", **headers} if b"content-type" in headers else headers
 
 
-def _make_room(headers: Headers) -> Headers:
+def _shrink_metadata(headers: Headers) -> Headers:
     size = sum(len(name) + len(value) for name, value in headers.items() if name.startswith(META))
     return move_label(headers) if size > META_BYTES_MAX and LABEL in headers else headers
 
@@ -101,7 +101,7 @@ _WORKAROUNDS = (
         lambda error: error.status == 412 or _is_unknown(error, "-match"),
         RETRY_S,
     ),
-    Workaround(_make_room, lambda error: error.status in (400, 431)),
+    Workaround(_shrink_metadata, lambda error: error.status in (400, 431)),
     # Not cached, so that non-ASCII values which the target accepts stay unencoded.
     Workaround(_spell_plainly, lambda error: error.status == 400 or error.is_about_signature),
     # Many policies at AWS deny each upload that does not ask for encryption.
@@ -129,7 +129,7 @@ class Workarounds:
     _until: dict[tuple[str, Workaround], float] = attrs.field(factory=dict)
     """Expiry time of each cached workaround, by operation."""
 
-    async def send(self, kind: str, ask: Ask, headers: Headers) -> TargetAnswer:
+    async def send(self, kind: str, ask: Ask, headers: Headers) -> TargetResponse:
         """Send a request with as few workarounds as the target needs.
 
         They are cached per operation (`kind`), since header support varies between operations. A

@@ -43,7 +43,7 @@ class ClientSocket:
             self._is_broken = not isinstance(error, BlockingIOError)
         return b"" if sent == sum(map(len, parts)) else b"".join(parts)[sent:]
 
-    def wait_for_room(self, then: Callable[[bool], None]) -> None:
+    def wait_until_writable(self, then: Callable[[bool], None]) -> None:
         """Call `then(True)` once writable, or `then(False)` on timeout or disconnect."""
         self._waiting = then, self._reactor.callLater(PATIENCE_S, self._end_wait, False)
         self._has_waited = True

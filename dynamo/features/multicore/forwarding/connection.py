@@ -121,7 +121,7 @@ def is_own_user(connected: socket.socket) -> bool:
 
 
 @implementer(IReadWriteDescriptor)
-class SiblingLink:
+class WorkerConnection:
     """One end of a connection between workers. Unsent bytes count against `budget`.
 
     `receive` is called with incoming messages, and `lost` once on disconnect.

@@ -26,7 +26,7 @@ from dynamo.http.site import Site
 from dynamo.kernel.hosts import PROCESSES_MAX
 
 
-class PassedChannel:
+class ForwardedChannel:
     """A stand-in for the client's `Channel` and transport during one forwarded request.
 
     Short responses go through the forwarding process. Long ones go straight to the client's socket
@@ -47,7 +47,7 @@ class PassedChannel:
             self._socket = ClientSocket(handle, site.reactor)
 
     @property
-    def transport(self) -> PassedChannel:
+    def transport(self) -> ForwardedChannel:
         return self
 
     def getPeer(self) -> IPv4Address | IPv6Address:
@@ -96,7 +96,7 @@ class PassedChannel:
 
     def _wait(self) -> None:
         if self._may_write and self._socket is not None:
-            self._socket.wait_for_room(self._go_on)
+            self._socket.wait_until_writable(self._go_on)
         elif self._has_asked or self._passed.is_secure:
             self._send_piece(is_last=False)
         else:
@@ -141,7 +141,7 @@ class Origin:
 
     def __init__(self, connected: socket.socket, sites: Sequence[Site]) -> None:
         self._sites, site = sites, sites[0]
-        self.link = links.SiblingLink(
+        self.link = links.WorkerConnection(
             connected, site.reactor, site.budget, self._receive, self._lost
         )
         self.requests: dict[int, Request] = {}
@@ -179,7 +179,7 @@ class Origin:
         if handle is not None and not (self._tickets and self._tickets.take()):
             os.close(handle)  # The sender has revoked this write.
             return
-        channel: Any = PassedChannel(passed, site, self, handle)
+        channel: Any = ForwardedChannel(passed, site, self, handle)
         if site.closing:
             self.link.send(links.PassBack(passed.number))
             channel.end()

@@ -30,10 +30,10 @@ RETURN_S = 10.0
 """How long requests wait for a process to restart if no other owner is up. In a single-host
 cluster, listings and bucket changes wait too."""
 
-LOOK_S = 0.1
+RECONNECT_S = 0.1
 """Interval between attempts to reconnect to a process."""
 
-STANDS_STILL = (
+UNRESPONSIVE = (
     "The process handling this request is unresponsive. The change may still take effect. Try "
     "again."
 )
@@ -66,7 +66,7 @@ class Sibling:
     ) -> None:
         self._is_there = is_there
         self._address, self._reactor, self._budget = address, reactor, budget
-        self._link: links.SiblingLink | None = None
+        self._link: links.WorkerConnection | None = None
         self._passed: dict[int, Passed] = {}
         self._numbers = 0
         self._tickets: TicketCounter | None = None
@@ -89,13 +89,13 @@ class Sibling:
         now = self._reactor.seconds()
         if self._link is not None or now < self._next_try:
             return
-        self._next_try, made = now + LOOK_S, None
+        self._next_try, made = now + RECONNECT_S, None
         try:
             made = socket.socket(socket.AF_UNIX)
             made.setblocking(False)
             made.connect(self._address)
             if links.is_own_user(made):
-                self._link = links.SiblingLink(
+                self._link = links.WorkerConnection(
                     made, self._reactor, self._budget, self._receive, self._lost
                 )
                 self.down_since = None
@@ -140,9 +140,9 @@ class Sibling:
         request.running = Deferred(partial(self._withdraw, number))
         if not self._is_watched:
             self._is_watched = True
-            self._reactor.callLater(LATE_S, self._look)
+            self._reactor.callLater(LATE_S, self._handle_overdue)
 
-    def _open_tickets(self, link: links.SiblingLink) -> None:
+    def _open_tickets(self, link: links.WorkerConnection) -> None:
         tickets = TicketCounter()
         try:
             link.send(links.Tickets(0), tickets.handle)
@@ -216,7 +216,7 @@ class Sibling:
                 return
         link.send(links.SendMore(passed.number, may_write))
 
-    def _look(self) -> None:
+    def _handle_overdue(self) -> None:
         """Serve overdue requests locally, except for writes that the receiver has started.
 
         Those writes fail once gossip declares the receiver dead.
@@ -225,7 +225,7 @@ class Sibling:
         late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
         self._is_late, self._is_watched = self._is_late or bool(late), bool(waiting)
         if waiting:
-            self._reactor.callLater(LATE_S, self._look)
+            self._reactor.callLater(LATE_S, self._handle_overdue)
         if any(passed.ticket for passed in late):
             late = list(dict.fromkeys((*late, *self._take_back_changes())))
         for passed in late:
@@ -237,12 +237,16 @@ class Sibling:
                 self._withdraw(passed.number)
                 # If the receiver resumes, it sees the closed connection and drops the write.
                 passed.request.running, passed.request.channel.persistent = None, False
-                passed.request.answer_error(NotReady(STANDS_STILL))
+                passed.request.answer_error(NotReady(UNRESPONSIVE))
 
     def _lost(self) -> None:
         """Retry requests after a disconnect, but abort writes that may have been applied."""
         self._take_back_changes()
-        self._link, self._is_late, self._next_try = None, False, self._reactor.seconds() + LOOK_S
+        self._link, self._is_late, self._next_try = (
+            None,
+            False,
+            self._reactor.seconds() + RECONNECT_S,
+        )
         self._note_down()
         lost, self._passed = self._passed, {}
         for passed in lost.values():
@@ -284,12 +288,12 @@ class RequestSender:
                 needed = [member.name for member in view.ring.members if member.name != view.name]
         elif found[0] != view.name:
             owner, owners = found
-            if owner not in self.failing and self._pass(request, self._sibling(owner)):
+            if owner not in self.failing and self._forward(request, self._sibling(owner)):
                 return
             if not any(view.is_healthy(name) for name in owners if name != owner):
                 needed = (owner,)
         if needed and not site.closing and any(self._may_return(name, request) for name in needed):
-            self._reactor.callLater(LOOK_S, self._serve_later, request)
+            self._reactor.callLater(RECONNECT_S, self._serve_later, request)
         else:
             site.router.serve(request)
 
@@ -305,7 +309,7 @@ class RequestSender:
             )
         return sibling
 
-    def _pass(self, request: Request, sibling: Sibling) -> bool:
+    def _forward(self, request: Request, sibling: Sibling) -> bool:
         """Forward a request to another process. Return False if that is not possible."""
         # Large bodies are streamed to the owners anyway, and CopyObject sends keep-alive bytes.
         if type(request.body) is not BufferedBody or b"x-amz-copy-source" in request.head.fields:

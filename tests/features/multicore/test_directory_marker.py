@@ -11,7 +11,7 @@ import pytest
 from dynamo.config import Config
 from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
-from dynamo.features.multicore.directory_marker import OTHER_PARTS, write_note
+from dynamo.features.multicore.directory_marker import OTHER_PARTS, write_marker
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.node import open_data_directory
@@ -27,7 +27,7 @@ def start(config: Config) -> None:
 
 def note_ring(processes: list[Config], *names: str) -> None:
     for config in processes:
-        write_note(config, Layout(1, 1, tuple(map(RingMember, names))))
+        write_marker(config, Layout(1, 1, tuple(map(RingMember, names))))
 
 
 def unmount(config: Config) -> None:

@@ -16,7 +16,7 @@ from twisted.internet.testing import MemoryReactorClock
 
 from dynamo.features.multicore.forwarding import connection as links
 from dynamo.features.multicore.forwarding.client_socket import PATIENCE_S
-from dynamo.features.multicore.forwarding.receiver import PassedChannel
+from dynamo.features.multicore.forwarding.receiver import ForwardedChannel
 from dynamo.runtime.memory_budget import MemoryBudget
 
 PIECES = [Random(number).randbytes(50_000) for number in range(12)]
@@ -34,7 +34,7 @@ class Download:
         passed: Any = SimpleNamespace(number=1, is_secure=is_secure)
         site: Any = SimpleNamespace(reactor=self.reactor, observe=None, audit=None)
         origin: Any = SimpleNamespace(link=SimpleNamespace(send=self.messages.append), requests={})
-        self.channel = PassedChannel(passed, site, origin, None)
+        self.channel = ForwardedChannel(passed, site, origin, None)
         self.handler = Deferred.fromCoroutine(self._answer(SimpleNamespace(site=site)))
 
     async def _answer(self, request: Any) -> None:
@@ -121,7 +121,9 @@ def test_a_request_that_is_withdrawn_during_a_wait_leaves_nothing_behind(ends: A
 def test_hurried_answers_leave_early_and_stay_in_order(ends: Any, size: int) -> None:
     reactor, got = MemoryReactorClock(), []
     budget = MemoryBudget(reactor)
-    owner, other = (links.SiblingLink(e, reactor, budget, got.extend, pytest.fail) for e in ends)
+    owner, other = (
+        links.WorkerConnection(e, reactor, budget, got.extend, pytest.fail) for e in ends
+    )
     answers = [links.AnswerPiece(n, bytes(size), True, "") for n in range(links.HURRIED_MIN + 1)]
     for answer in answers:
         owner.send(answer)
