@@ -268,6 +268,7 @@ def test_each_damaged_piece_is_found_and_the_next_run_mends_it(old, harm):
         old.run("make dir")
         (first, _) = sorted(Path("dir/states").iterdir())
         first.unlink()
+        old.run("prune dir --yes")
         old.run("check dir")
 
 
