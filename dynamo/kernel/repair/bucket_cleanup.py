@@ -13,9 +13,13 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCKS_MS
 from dynamo.kernel.repair.bucket_expiry import BucketExpiry
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
+
+SCANNED = b"scanned:"
+"""Prefix of the `meta` rows that spare a restart the rescan of a large retained bucket."""
 
 log = make_logger()
 
@@ -28,8 +32,12 @@ class DeletedBucket(NamedTuple):
     moment: int
     """A `WorkInFlight` barrier. Requests that began before it may still write to the bucket."""
 
-    is_purged: bool
-    """False during the grace period, when the bucket is only scanned for isolated files."""
+    generation: int
+    """The retained generation, which is only scanned for isolated files, or 0 once purged."""
+
+    @property
+    def is_purged(self) -> bool:
+        return not self.generation
 
 
 @attrs.define(eq=False)
@@ -81,6 +89,9 @@ class BucketCleanup(Task):
         if await forget_bucket(self.records, gone.bucket_id, since=since, others=others):
             self.expiry.note_freed()
         else:
+            row = SCANNED + gone.bucket_id
+            if self.records.engine.view().get("meta", row) is not None:
+                await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)
             self._advance()
             self.records.buckets.freed[gone.name] += 1
             self.freed += 1
@@ -94,9 +105,13 @@ class BucketCleanup(Task):
         """Move a batch of isolated files to the current bucket. Return True if work remains."""
         with self.records.in_flight.work():
             try:
-                self._searched = await self.isolated.save_some(
-                    gone.bucket_id, self._searched or b"", self
-                )
+                after = self._searched or b""
+                self._searched = await self.isolated.save_some(gone.bucket_id, after, self)
+                if after and self._searched is None and not gone.is_purged:
+                    fact = SCANNED + gone.bucket_id, b"%d" % gone.generation
+                    await self.records.submit(
+                        lambda txn, _: write_fact(txn, *fact), frees_space=True
+                    )
                 return True
             except DynamoError as error:
                 log.debug(
@@ -120,5 +135,8 @@ class BucketCleanup(Task):
         for bucket_id, name, generation in found:
             if self._seen.get(bucket_id) != generation:
                 self._seen[bucket_id] = generation
+                scanned = read_sound_fact(self.records.engine.view(), SCANNED + bucket_id)
+                if scanned == b"%d" % generation:
+                    continue
                 moment = moment or self.records.in_flight.mark_moment()
-                self._waiting.append(DeletedBucket(name, bucket_id, moment, not generation))
+                self._waiting.append(DeletedBucket(name, bucket_id, moment, generation))

@@ -406,3 +406,17 @@ def test_a_file_that_cannot_be_moved_does_not_keep_other_deleted_buckets(purges:
     cluster.believe("n7", "alive")
     clean_up(cluster, "n1")
     assert node.background.bucket_cleanup.progress() == (1 + purges, 0)
+
+
+def test_a_restart_does_not_rescan_a_deleted_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dynamo.kernel.repair.isolated_files.KEYS", 1)
+    cluster = TestCluster(3)
+    for number in range(6):
+        cluster.put("n1", f"k{number}", b"x")
+    delete(cluster)
+    cluster.pass_time(1)
+    cleanup = cluster.nodes["n1"].background.bucket_cleanup
+    assert all(cluster.run(cleanup.step()) for _ in range(6))
+    clean_up(cluster, "n1")
+    cleanup = cluster.restart("n1").background.bucket_cleanup
+    assert not all(cluster.run(cleanup.step()) for _ in range(3))
