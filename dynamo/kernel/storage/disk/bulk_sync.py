@@ -26,7 +26,8 @@ PATHS_MIN = 3
 
 DIRTY_BYTES_MAX, DIRTY_BYTES_EACH = 256 << 20, 8 << 20
 """Limits on the unwritten page cache, in total and per path. `syncfs` also writes back the data of
-other programs, so beyond these limits individual syncs are faster."""
+other programs, so beyond these limits individual syncs are faster. Staged chunks hardly count,
+because large files bypass the page cache."""
 
 POLL_EVERY = 8
 
@@ -38,6 +39,7 @@ class BulkSync:
 
     def __init__(self, directory: str) -> None:
         self._has_syncfs = self._is_cheap = has_reliable_syncfs(directory)
+        self._is_dedicated = is_dedicated(directory)
         self._polls = count()
         # `syncfs` reports the write errors that occurred since its descriptor was opened.
         self._handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -46,7 +48,7 @@ class BulkSync:
     def is_cheap(self) -> bool:
         """Return True if a large group would probably be synced with one call. Thread-safe."""
         if self._has_syncfs and next(self._polls) % POLL_EVERY == 0:
-            self._is_cheap = dirty_bytes() <= DIRTY_BYTES_MAX
+            self._is_cheap = self._backlog() <= DIRTY_BYTES_MAX
         return self._is_cheap
 
     def sync(self, paths: Collection[str], times: SyncTimes | None = None) -> None:
@@ -56,12 +58,26 @@ class BulkSync:
         """
         measure = call if times is None else times.measure
         dirty_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_EACH * len(paths))
-        if self._has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= dirty_max:
+        if self._has_syncfs and len(paths) >= PATHS_MIN and self._backlog() <= dirty_max:
             measure(partial(syncfs, self._handle))
             return
         for path in paths:
             with suppress(FileNotFoundError):
                 measure(partial(_fsync, path))
+
+    def _backlog(self) -> int:
+        """Return an upper estimate of other programs' unwritten data on this file system."""
+        return 0 if self._is_dedicated else dirty_bytes()
+
+
+def is_dedicated(directory: str, mount_table: str = "/proc/self/mountinfo") -> bool:
+    """Return True if a whole file system is mounted at `directory` or at its parent."""
+    path = os.fsencode(os.path.realpath(directory))
+    with suppress(OSError), open(mount_table, "rb") as lines:
+        roots = {point: root for _, _, _, root, point, *_ in map(bytes.split, lines)}
+        roots.pop(b"/", None)
+        return roots.get(path, roots.get(os.path.dirname(path))) == b"/"
+    return False
 
 
 def has_reliable_syncfs(directory: str) -> bool:
