@@ -16,6 +16,11 @@ class ChunkMaker:
         """Running hash of the plaintext. None if the caller supplies the ETag."""
         self._is_first = True
 
+    @property
+    def only_hashes_once(self) -> bool:
+        """True if each chunk needs just one BLAKE3 pass, which is cheaper than a thread handoff."""
+        return self._encrypt is None and self._whole is None
+
     def make(self, piece: bytes) -> tuple[bytes, bytes]:
         """Return the digest and the stored bytes of the body's next chunk."""
         is_first, self._is_first = self._is_first, False

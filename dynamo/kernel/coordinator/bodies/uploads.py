@@ -194,7 +194,8 @@ class BodyTransfer:
                     raise TooLarge("body", self.max_bytes)
                 lease = self.budget.hold(len(piece))
                 try:
-                    run = self.in_thread if len(piece) >= LARGE_BYTES else run_here
+                    is_cheap = maker.only_hashes_once or len(piece) < LARGE_BYTES
+                    run = run_here if is_cheap else self.in_thread
                     digest, piece = await run(partial(maker.make, piece))
                 except BaseException:
                     lease.free()
