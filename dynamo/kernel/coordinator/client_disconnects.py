@@ -31,10 +31,10 @@ def require_client(client_left: Callable[[], bool]) -> None:
 def require_recent_read(
     clock: IReactorTime, client_left: Callable[[], bool] = never_leaves, began: float | None = None
 ) -> Callable[[], bool]:
-    """Wrap `client_left` so that it raises `NotReady` once a preceding read is `SOON_S` old.
+    """Return a `client_left` callback that also aborts a read-modify-write whose read is too old.
 
-    This stops a paused process from acting on stale data. `began` is the read's start time on
-    `clock`, by default now.
+    It raises `NotReady` from `SOON_S` seconds after `began` (by default now), so that a paused
+    process cannot act on stale data.
     """
     until = (clock.seconds() if began is None else began) + SOON_S
 

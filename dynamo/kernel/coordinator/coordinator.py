@@ -275,8 +275,11 @@ class Coordinator(BucketOperations):
         attempt: Attempt | None,
         client_left: Callable[[], bool],
     ) -> ConditionalOrder | None:
-        """Build a conditional write. Return None without a condition, or for a `Guard` in a bucket
-        that does not support conditions."""
+        """Build the parameters of a conditional write, or return None if a plain write will do.
+
+        An implicit condition (`Guard`) is dropped if the bucket does not support conditional
+        writes.
+        """
         conditional = self.seams.conditional
         if condition is None or (
             isinstance(condition, Guard) and not (conditional and conditional.is_offered(bucket))

@@ -48,8 +48,8 @@ class LocalWrite:
     txn: Transaction | None = None
     signer: str = ""
     is_closed: bool = False
-    """True once the commit job may no longer build a record. A job that is rerun on a full disk
-    could otherwise reuse the dot of a write that has failed over."""
+    """True if a disk stall has cancelled this write's commit job. A job that is rerun on a full
+    disk could otherwise reuse the dot of a write that was already replicated."""
 
     has_failed_over: bool = False
 
@@ -68,11 +68,12 @@ class LocalWrites:
     """Ensures that a commit job builds its record either before failover or not at all."""
 
     _txn: Transaction | None = None
-    """The last transaction that built a record."""
+    """The most recent storage transaction in which a client write created its record."""
 
     @property
     def is_stalled(self) -> bool:
-        """True while failed-over commits are pending. New writes must then reserve their dots."""
+        """True until the stalled local commits finish. New writes must not wait for the disk
+        meanwhile."""
         return self._failed_over > 0
 
     def watch(self, write: LocalWrite) -> None:

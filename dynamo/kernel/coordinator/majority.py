@@ -14,9 +14,9 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 
 
 class MajorityInquiry(Inquiry[Any]):
-    """A hedged request to just enough owners to form a majority with those in `done`.
+    """A hedged request to as few owners as a majority needs. Owners in `done` already count.
 
-    Each pending request stays registered in `WorkInFlight` under `since`, even after `run` returns.
+    Pending requests stay registered in `WorkInFlight`, even after `run` returns.
     """
 
     def __init__(

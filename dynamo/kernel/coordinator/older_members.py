@@ -35,10 +35,10 @@ class OlderMembers(Protocol):
         stamp: int,
         reserve: Callable[[WriteOrder, Sequence[str]], Awaitable[T]],
     ) -> WriteResult | T:
-        """Try `names` in order: forward the write to an old member, or `reserve` from a new one.
+        """Obtain a dot from the first available node in `names`, in a mixed-release cluster.
 
-        Return the result of whichever was used. Raises `QuorumNotMet`, `StorageFull` and
-        `Overloaded`.
+        A first-release node executes the whole write and yields its result. Newer nodes are passed
+        to `reserve`. Raises `QuorumNotMet`, `StorageFull` and `Overloaded`.
         """
 
     async def fit_bucket(self, known: Bucket, wanted: Bucket) -> Bucket:

@@ -47,8 +47,8 @@ class QuorumOptions:
 
     @property
     def listed(self) -> int:
-        """The number of replicas from which a listing picks `r`. Temporary replicas are included
-        only if `r` exceeds `kept`."""
+        """The number of replicas per key that a listing may query. Nodes beyond the bucket's
+        replication factor are included only if R requires them."""
         return min(self.n, max(self.kept, self.r))
 
 

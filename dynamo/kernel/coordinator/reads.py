@@ -41,8 +41,6 @@ log = make_logger()
 
 
 class ReplicaAnswers(msgspec.Struct, frozen=True):
-    """The result of a quorum read."""
-
     record: Record
     """The merge of all replicas' records."""
     replicas: tuple[str, ...]
@@ -55,8 +53,6 @@ class ReplicaAnswers(msgspec.Struct, frozen=True):
 
 @attrs.define(eq=False)
 class ReadCoordinator:
-    """Coordinates quorum reads."""
-
     replication: ReplicationContext
 
     async def read(
@@ -133,7 +129,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
     """
 
     is_blocked = False
-    """True if the read failed because stale replicas depend on unreachable members."""
+    """True if the read lacks a quorum because the nodes that hold a stale replica's missing writes
+    are unreachable."""
 
     def __init__(
         self,
@@ -205,9 +202,9 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         return self.wait(self._quorum.timeout)
 
     async def repeat_while_blocked(self) -> QuorumRead:
-        """Retry a blocked read until it is unblocked or times out, and return the last attempt.
+        """Retry a read that failed only because a stale replica's hint holders were unreachable.
 
-        Responses are not reused, so each attempt has the guarantees of a new read.
+        Stop at the timeout, and return the last attempt. Responses are not reused between attempts.
         """
         read, clock = self, self.clock
         until = min(self._until, clock.seconds() + self._quorum.timeout)

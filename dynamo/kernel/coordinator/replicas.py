@@ -133,7 +133,7 @@ class Replicas:
         *,
         full: bool = False,
     ) -> Awaitable[T]:
-        """Run `use` on a scan of a file's record and its co-located records, and return the result.
+        """Scan the records of one file, including its object versions, and return `use(scan)`.
 
         `fetched` is the size of the first page. `full` includes the contents.
         """

@@ -51,7 +51,6 @@ class ReplicationContext:
 
     view: ClusterView
     records: RecordStore
-    """The local record store."""
     read_dependencies: ReadDependencies
     """Tracks which members may hold writes that this node has lost or missed."""
     clock: IReactorTime
@@ -137,7 +136,6 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         """Owners that need a hint as soon as any node has the record."""
         self._is_stored = self._was_late = False
         self.record: Record | None = None
-        """The record being replicated. None before `start`."""
         self.acks: dict[str, Context] = {}
         """The key's causal context on each node that acknowledged, in order of arrival."""
         self.answered: Deferred[None] = Deferred()
@@ -183,9 +181,10 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             self.finish()
 
     def _give_each_node_one_role(self) -> None:
-        """Send only one request to a node that has different roles in the two rings.
+        """During a ring change, send one request to a node that both rings list in different roles.
 
-        The owner role takes precedence, and another node stores the hint.
+        If it is both an owner and a fallback, it stores as an owner, and another node stores the
+        hint.
         """
         roles: dict[str, Target] = {}
         for target in sorted(self._counted_by, key=lambda each: bool(each.fallback_for)):
@@ -281,9 +280,9 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self._replication.in_flight.leave(self._since)
 
     def _stand_in_for(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
-        """Use a fallback, or else store a hint, for an owner that has not acknowledged.
+        """Send the record to a fallback, or store a hint, for an owner that has not acknowledged.
 
-        If a fallback request is already pending, add another only if `is_late`.
+        If a fallback request is already pending, add another only after a timeout (`is_late`).
         """
         if owner in ring.hinted:
             return

@@ -26,8 +26,8 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.peer_messages import Merge, PullAgain, PullAgainReply, Read, ReadReply
 
 SETTLED_MS = 60_000
-"""Age in milliseconds after which reads leave a large file's copy in the new ring to
-rebalancing."""
+"""During a ring change, reads do not copy large files older than this to their future owners.
+Rebalancing does that instead."""
 
 
 @attrs.define(eq=False)
@@ -73,9 +73,9 @@ class WriteBack:
         return tuple(sent.answers)
 
     async def _send_or_defer(self, name: str, merge: Merge, layout: int) -> None:
-        """Send a future owner a record that a majority of the current owners has.
+        """During a ring change, replicate a majority-committed record to one of its future owners.
 
-        If its disk is full, it may instead commit to pulling the record before it serves reads.
+        If that node's disk is full, it may instead agree to pull the record before it serves reads.
         """
         view = self.replication.view
         try:
@@ -101,7 +101,7 @@ class WriteBack:
         having: Sequence[str],
         latest: bool,
     ) -> list[str]:
-        """Return the owners outside `asked` that already have the record.
+        """Query the owners that the read skipped, and return those that already store the record.
 
         Checking is cheaper than writing, and also works on full disks.
         """

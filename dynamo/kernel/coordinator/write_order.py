@@ -52,8 +52,8 @@ class WriteOrder(msgspec.Struct, frozen=True):
 
     @property
     def depends_on_local_commit(self) -> bool:
-        """True for retries and metadata updates, whose results depend on attempts or object locks
-        that may just have been committed."""
+        """True for retries and metadata updates. They must commit locally first, to see any
+        concurrent attempt or object lock."""
         is_retry = self.attempt is not None and not self.attempt.first
         return is_retry or (self.draft is not None and bool(self.draft.stamp))
 

@@ -132,20 +132,21 @@ class WriteCoordinator:
             replication.in_flight.leave(since)
 
     async def _with_shown_context(self, order: WriteOrder) -> WriteOrder:
-        """Give a delete the causal context of the versions that a quorum read returns."""
+        """Set a delete's causal context from a quorum read, so that it removes all visible
+        versions."""
         shown = await self.reader.read_shown(order.bucket_id, order.key, order.quorum)
         # A lost record has no context. Leave that case to the node that issues the dot.
         return replace(order, context=shown.context or None)
 
     def _mark_isolated(self, order: WriteOrder) -> WriteOrder:
-        """Flag a write as made while its bucket may have been deleted, and record its time."""
+        """Flag and timestamp a write whose bucket may have been deleted without this node's
+        knowledge, so that repair can preserve it."""
         if order.draft is not None:
             return replace(order, draft=isolated_writes.mark(order.draft))
         return self._with_time(order)
 
     def _with_time(self, order: WriteOrder) -> WriteOrder:
-        """Give a delete a write id, because records store the time only of deletes that have
-        one."""
+        """Assign a write id to a delete, so that its tombstone records when it happened."""
         if order.attempt is not None:
             return order
         stamp = self.replication.stamps.tick()
@@ -173,10 +174,10 @@ class WriteCoordinator:
         return names
 
     def _is_stored_first(self, order: WriteOrder, preference: PreferenceList) -> bool:
-        """Return True to commit locally before replicating, or False to reserve a local dot.
+        """Return True if the coordinator should commit a write locally before replicating it.
 
-        A reservation lets all disks sync in parallel, but costs more CPU. In buckets with siblings
-        it would also double the number of actors in clients' contexts.
+        Otherwise it reserves a dot in memory, and all disks sync in parallel. That costs more CPU,
+        and in buckets with siblings it would double the size of clients' vector clocks.
         """
         if self._own.is_stalled:
             return False
@@ -378,9 +379,9 @@ class WriteCoordinator:
         whole: bool = False,
         wanted: Context | None = None,
     ) -> Record:
-        """Read a key from the nodes in `lacked`, and merge the records that arrive in time.
+        """Read a key from the given nodes (`lacked`), and merge the records that arrive in time.
 
-        `whole` includes the content. Stop early if a response covers the context `wanted`.
+        `whole` includes the content. Stop early if a response covers the causal context `wanted`.
         """
 
         def has_wanted() -> bool:
@@ -400,7 +401,7 @@ class WriteCoordinator:
     def _ask_for_stamps(
         self, order: WriteOrder, preference: PreferenceList, asked: str
     ) -> StampInquiry:
-        """Start reading the key's timestamp from enough owners to form a majority with `asked`."""
+        """Start a majority read of the key's timestamp. The node `asked` counts without a query."""
         write = b"" if order.attempt is None else order.write
         question = peer_messages.StampRead(order.bucket_id, order.key, write)
         return StampInquiry(self.replication, question, preference.owners, asked, order.quorum)

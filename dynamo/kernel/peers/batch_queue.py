@@ -27,17 +27,18 @@ from dynamo.kernel.wire.peer_messages import ErrorReply
 
 OPS_MAX = 256
 BYTES_MAX = 4 * 1024 * 1024
-"""Maximum request count and size of one batch."""
+"""Maximum size of one batch of peer requests, in bytes."""
 
 OVERSIZED_BYTES = 256 * 1024
-"""Larger requests, typically records with long chunk lists, get a batch of their own."""
+"""A request above this size, typically a record with a long chunk list, is sent in its own
+batch."""
 
 OVERSIZED_MAX = 4
-"""Maximum number of oversized requests that are exempt from the lane's in-flight limit."""
+"""Number of oversized requests that may be in flight without delaying the queue's other batches."""
 
 QUEUE_MAX = 10_000
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
-"""Maximum request count and size of one queue."""
+"""Maximum bytes of unsent requests in one peer queue."""
 
 LATE_S = 0.01
 """Seconds after which the next batch may overtake one that is waiting for a slow disk."""
@@ -47,14 +48,15 @@ LATE_MAX = 8
 
 BATCHES_PER_ROUND_TRIP = 16
 INTERVAL_MIN_S = 0.0025
-"""Batches to a distant peer are spaced evenly over its round trip, but at least this far apart."""
+"""Minimum seconds between pipelined batches to a distant peer, which bounds their CPU cost."""
 
 PIPELINED_MAX = 24
 PIPELINED_BYTES_MAX = 2 * BYTES_MAX
-"""Number and total size of the batches in flight at which pipelining to a distant peer pauses."""
+"""No further batch is pipelined to a distant peer while this many bytes are unacknowledged."""
 
 GATHER_OPS = 20
-"""Batch size at which coalescing stops. One HTTP request costs as much CPU as dozens of reads."""
+"""A batch with this many requests is sent without waiting for more. Waiting pays off below that,
+because one HTTP request costs as much CPU as dozens of reads."""
 
 Replies = Sequence[PeerReply]
 Send = Callable[[Sequence[AnyRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
@@ -64,7 +66,10 @@ Batch = dict[Deferred[PeerReply], AnyRequest]
 
 @attrs.define(eq=False, slots=False)
 class BatchQueue:
-    """One lane's requests to `peer`. Without pipelining, `in_flight_max` batches run at once."""
+    """Batches the requests of one class, such as reads, to one peer.
+
+    At most `in_flight_max` batches are in flight, unless the peer is distant or disks are slow.
+    """
 
     peer: str
     _clock: IReactorTime
@@ -72,24 +77,25 @@ class BatchQueue:
     """Sends one batch, and returns one reply for each request, in the same order."""
     _in_flight_max: int = 1
     _filled: set[BatchQueue] = attrs.field(factory=set)
-    """The node's non-empty queues. This queue adds and removes itself."""
+    """A node-wide set of the queues with unsent requests. This queue adds and removes itself."""
     _is_slow: Callable[[], bool] = lambda: False
     """Returns True while batches are likely to wait for a slow disk."""
     _gathers: bool = False
     """Whether to delay a batch for as long as each reactor iteration adds a request."""
     _is_quiet: Callable[[], bool] = lambda: False
-    """Returns True if the node is nearly idle, so that waiting would not enlarge a batch."""
+    """Returns True if the node is nearly idle, so that a request should be sent immediately instead
+    of waiting for others to share its batch."""
     _round_trip: RoundTripTime = attrs.field(factory=RoundTripTime)
-    """The peer's latency. The default has no samples, so the peer never counts as distant."""
+    """The estimated round-trip time to the peer. With the default, batches are not pipelined."""
     _last_count: int = 0
-    """Size of the previous batch. Coalescing is skipped after a batch of one."""
+    """Request count of the previous batch. If it was 1, the next request does not wait for
+    others."""
     _in_flight: int = 0
     """Number of unanswered batches, excluding oversized requests."""
     _in_flight_bytes: int = 0
     _oversized: int = 0
     """Number of unanswered oversized requests."""
     _sent_at: float = 0.0
-    """Time when the last batch was sent."""
     _flushing: bool = False
     _queue: deque[tuple[AnyRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
     _queued_bytes: int = 0

@@ -48,11 +48,12 @@ IDLE_MAX = 64
 """Maximum idle connections per peer. A TLS handshake costs about as much CPU as sending a chunk."""
 
 IDLE_S = 30.0
-"""Idle connections close after one to two such periods, before the server's 75 s timeout."""
+"""Seconds between checks for idle connections. A connection unused for a whole interval is closed,
+which precedes the server's 75 s timeout."""
 
 ANY_MEMBER = "any"
-"""Placeholder for an unknown member name. It cannot collide with certified names, which are
-hashes."""
+"""The expected certificate name that accepts any member. Real names are hashes, so none equals
+it."""
 
 TRANSFER_BYTES = 1024 * 1024
 """Maximum bytes per socket call: one chunk."""
@@ -123,7 +124,6 @@ class _Peer:
 
     endpoint: IStreamClientEndpoint
     host: bytes
-    """The value of the `Host` header."""
     dial_tls: Callable[[], SSL.Connection] | None
     """Creates the TLS state for a new connection. None for plaintext."""
     idle: deque[PeerConnection] = attrs.field(factory=deque)

@@ -48,7 +48,7 @@ from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
 
 CLIENT_LANES = (READS, WRITES, SCANS, CHUNK_LISTS)
-"""The kernel's lanes on which clients wait. They are pipelined to distant peers."""
+"""Request classes that affect client latency, and are therefore pipelined to distant peers."""
 
 REFUSALS = (400, 413)
 """HTTP statuses with which a peer rejects a malformed or oversized batch."""
@@ -77,7 +77,10 @@ class RemoteReplica:
         return (self._queues.get(op.lane) or self._add_queue(op)).call(op)
 
     def _call_older(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        """Emulate or fail a request that the peer's release would reject along with its batch."""
+        """Handle a request that the peer's older release does not support.
+
+        Sending it would fail its whole batch, so emulate it with older messages or fail it locally.
+        """
         substitute = self._client.messages.substitutes.get(type(op))
         if substitute is None:
             return fail(PeerRefused(self.name, "runs an older release, which lacks this operation"))

@@ -10,7 +10,8 @@ from math import inf
 import attrs
 
 PERIOD_S = 15.0
-"""A sample expires after one to two such periods, so that the estimate follows route changes."""
+"""Length in seconds of a latency sampling period. Only the last two periods count, so that the
+estimate follows route changes."""
 
 
 @attrs.define(eq=False)
@@ -18,7 +19,7 @@ class RoundTripTime:
     """The minimum response time of one peer in the current and the previous period."""
 
     seconds: float = 0.0
-    """The estimate, or 0 before the first sample."""
+    """The estimated round-trip time, or 0 before the first response."""
     _current: float = inf
     _previous: float = inf
     _period_end: float = -inf

@@ -22,10 +22,10 @@ class ClosedJar(IndexableCookieJar):
     """A cookie jar that stays empty. Peers have no use for cookies."""
 
     def add_cookie_header(self, request: object) -> None:
-        """Send no cookie."""
+        """Do not add cookies to peer requests."""
 
     def extract_cookies(self, response: object, request: object) -> None:
-        """Store no cookie."""
+        """Ignore cookies in peer responses."""
 
 
 NO_COOKIES = ClosedJar()

@@ -17,15 +17,12 @@ CHUNK_BYTES_MAX = 4 * 1024 * 1024
 """Maximum chunk size that a node accepts."""
 
 CHUNKS_MAX = 16
-"""Maximum number of chunks per batch."""
 
 _LENGTH_BYTES = 4
 _HEAD_BYTES_MAX = 4096
 
 
 class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
-    """One entry of a chunk batch's header."""
-
     digest: bytes
     upload: bytes
     """The id of the upload that pins the chunk, or b""."""
@@ -59,7 +56,6 @@ async def read_head(body: ByteSource) -> list[ListedChunk]:
 
 
 def encode_statuses(statuses: Sequence[int]) -> bytes:
-    """Encode the response to a chunk batch."""
     return msgspec.msgpack.encode(statuses)
 
 

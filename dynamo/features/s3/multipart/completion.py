@@ -329,7 +329,6 @@ def _joint_etag(etags: list[str]) -> str:
 async def _completion_answer(
     store: S3Store, call: S3Call, made: Version, version_id: str
 ) -> Answer:
-    """Build the CompleteMultipartUpload response."""
     bucket = await store.coordinator.find_bucket(call.bucket)
     scheme = "https" if call.request.isSecure() else "http"
     host = (call.header("host") or "").strip()

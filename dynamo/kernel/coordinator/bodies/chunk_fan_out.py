@@ -29,11 +29,11 @@ BUSY_BYTES = 8 * 1024 * 1024
 """A node counts as busy while other requests use at least this much of its memory budget."""
 
 WARM_CHUNKS = 4
-"""On a busy node, an upload may add one chunk in flight per this many sent. Short uploads would
-gain nothing from a full window there, and would delay other requests."""
+"""Slow start on a busy node: an upload's in-flight limit grows by one after this many chunks. A
+full window would not speed up short uploads there, and would delay other requests."""
 
 BACKLOG_MIN = 2
-"""Backlog, in chunks, that a target may have even under memory pressure."""
+"""Number of unsent chunks that may queue for a slow replica even under memory pressure."""
 
 SINGLE_CHUNKS = 8
 """Number of initial chunks that are sent ungrouped, so that short uploads have low latency."""
@@ -45,7 +45,8 @@ STRAGGLE_S = 1.0
 """Maximum seconds to wait for the remaining targets once a quorum has all chunks."""
 
 BACKLOG_WAIT_PART = 0.25
-"""Fraction of its duration by which an upload is extended for a target that has a backlog."""
+"""Extra time that an upload waits for a replica with unsent chunks, as a fraction of its
+duration."""
 
 RENEW_S = 15.0
 """Seconds between renewals of an upload's chunk pins."""
@@ -57,7 +58,8 @@ class _Chunk:
     data: bytes
     lease: MemoryLease
     references: int = 1
-    """Number of backlogs and requests that need `data`, plus one until it is dispatched."""
+    """Reference count of `data`: one for each replica that needs it, and one while it is being
+    batched."""
 
 
 @attrs.define(eq=False)
@@ -66,7 +68,6 @@ class _Target:
     window: SendWindow
     backlog: deque[_Chunk] = attrs.field(factory=deque)
     requests: int = 0
-    """Number of unanswered requests."""
 
     @property
     def is_idle(self) -> bool:
@@ -83,7 +84,8 @@ class _Request(NamedTuple):
     chunks: Sequence[_Chunk]
     sent_at: float
     delivered: int
-    """The target's `SendWindow.delivered` when the request was sent."""
+    """Chunks that the replica had acknowledged when this request was sent, for measuring its
+    rate."""
 
 
 class ChunkFanOut(Poll[_RequestId, None]):
@@ -108,9 +110,10 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self.is_complete = False
         self._targets = {r.name: _Target(r, SendWindow(r.round_trip_s)) for r in replicas}
         self._active = dict(self._targets)
-        """The targets that have not been dropped."""
+        """The replicas that still receive chunks, because they have neither failed nor fallen
+        behind."""
         self._faults: dict[str, str] = {}
-        """The reason for which each of the other targets was dropped."""
+        """The error text for each replica that was dropped from the upload."""
         self._requests: dict[_RequestId, _Request] = {}
         self._request_count = self._response_count = self._chunk_count = self._held_bytes = 0
         self._group: list[_Chunk] = []
@@ -228,7 +231,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         return window.in_flight + len(target.backlog) < limit
 
     def _should_gather(self) -> bool:
-        """Return True for a long upload whose quorum has windows of several groups."""
+        """Return True if the upload is long and fast enough to batch several chunks per request."""
         if self._chunk_count <= SINGLE_CHUNKS or not self._has_spare_memory():
             return False
         return self._needed.is_met(self._select(lambda target: target.window.size > GROUP_CHUNKS))
@@ -312,7 +315,8 @@ class ChunkFanOut(Poll[_RequestId, None]):
         return {name for name, target in self._active.items() if matches(target)}
 
     def _drop_lagging(self, backlog_max: int) -> None:
-        """Drop the targets with a longer backlog, provided that the others form a quorum."""
+        """Stop sending to replicas with over `backlog_max` unsent chunks, if the rest form a
+        quorum."""
         lagging = self._select(lambda target: len(target.backlog) > backlog_max)
         if lagging and self._needed.is_met(self._active.keys() - lagging):
             for name in sorted(lagging):

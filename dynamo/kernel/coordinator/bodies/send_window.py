@@ -17,19 +17,19 @@ GROUP_CHUNKS = 4
 
 NEARBY_CHUNKS_MAX = 16
 DISTANT_CHUNKS_MAX = 32
-"""Maximum window for a replica on the local network, and for a distant one."""
+"""Maximum unacknowledged chunks per upload to a replica on a high-latency link."""
 
 ROUND_TRIPS = 16
-"""Round trips of data that a window may hold. A new connection needs about half as many for its
-handshakes and TCP slow start, and the window must grow in spite of that."""
+"""The send window holds what a replica can receive in this many round trips. The margin lets it
+grow even while new connections are still in their handshakes or TCP slow start."""
 
 DELAY_MIN_S, DELAY_MAX_S = 0.2, 2.0
-"""Bounds on the time that a replica should need for a full window."""
+"""Lower and upper bound, in seconds, on the transfer time for which a send window is sized."""
 
 
 @attrs.define(eq=False)
 class SendWindow:
-    """The number of unacknowledged chunks that a replica has, and may have."""
+    """Limits the unacknowledged chunks that one upload may have in flight to one replica."""
 
     round_trip_s: float
     size: int = GROUP_CHUNKS

@@ -57,8 +57,8 @@ class ChunkTargets(NamedTuple):
 
 
 class ReceivedBody(msgspec.Struct, frozen=True):
-    """A new version without a dot, and the nodes that pin its chunks until the record is
-    written."""
+    """An upload whose body has been read: its uncommitted version, and the nodes that protect its
+    chunks from garbage collection until the commit."""
 
     draft: Version
     keepers: Sequence[str] = ()
@@ -104,9 +104,9 @@ class StoredBody:
     """Members to fetch missing chunks from, in order of preference."""
 
     last_chunk: bytes = b""
-    """The data of the last of `chunks`, if that one is not stored anywhere yet."""
+    """The bytes of the final chunk if it is new, such as a multipart upload's part list."""
     origin: ChunkOrigin | None = None
-    """An alternative source for the chunks. The `holders` then only pin them during the copy."""
+    """Where to read the chunks if not from `holders`, such as from erasure-coded fragments."""
 
     @property
     def length(self) -> int | None:
@@ -153,7 +153,7 @@ class BodyTransfer:
     """Runs the encryption and hashing of large chunks outside the reactor thread."""
     inline_max: int = INLINE_MAX
     chunk_bytes: int = attrs.field(factory=lambda: CHUNK_BYTES)
-    """The simulator lowers this and `inline_max`, so that small files have many chunks."""
+    """The chunk size. The simulator lowers it, so that small files have many chunks."""
     _silence: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
