@@ -256,10 +256,10 @@ class Coordinator(BucketOperations):
             # An earlier attempt of this request created or deleted the file. The write will return
             # that attempt's result.
             return
-        there = bool(record.siblings())
-        if there and expect == "absent":
+        exists = bool(record.siblings())
+        if exists and expect == "absent":
             raise FileExists(bucket.name, key)
-        if not there and expect == "present":
+        if not exists and expect == "present":
             raise NoSuchFile(bucket.name, key)
 
     @property

@@ -34,7 +34,7 @@ from dynamo.log import make_logger
 
 PATIENCE_S = 1.0
 """Seconds that a read waits for an unresponsive owner before fallbacks count in its place."""
-LOOK_S = 2.0
+SLOPPY_READ_S = 2.0
 """Timeout in seconds for the read that precedes a sloppy-quorum write."""
 
 log = make_logger()
@@ -115,7 +115,7 @@ class ReadCoordinator:
     ) -> QuorumRead:
         """Run the read that precedes a write, with a shorter timeout if the quorum is sloppy."""
         if not quorum.strict:
-            quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, LOOK_S))
+            quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, SLOPPY_READ_S))
         read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
         await read.start()
         return await read.repeat_while_blocked() if read.is_blocked and quorum.strict else read

@@ -41,8 +41,8 @@ class StampInquiry:
 
         names = sorted([name for name in owners if name != known], key=cost)
         self._inquiry = replication.inquire(names, question, self._needed)
-        patience = quorum.timeout if quorum.strict else min(quorum.timeout, 2 * ASK_NEXT_AFTER_S)
-        self._ended = self._inquiry.start(patience)
+        timeout = quorum.timeout if quorum.strict else min(quorum.timeout, 2 * ASK_NEXT_AFTER_S)
+        self._ended = self._inquiry.start(timeout)
 
     async def highest(self) -> StampReply:
         """Return the highest timestamp, and whether any owner already has this write.

@@ -28,7 +28,7 @@ from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER
 
 OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
 
-SILENT_S = 1.0
+UNRESPONSIVE_S = 1.0
 """A request that is cancelled after waiting this many seconds counts as a peer failure."""
 
 Body = bytes | WholeBody
@@ -87,9 +87,9 @@ class PeerLink:
             self._me.report_request(self.name, True)
             if response.code != 401:
                 return response.code, data
-            if is_repeated or (told := _time_of(response)) is None:
+            if is_repeated or (peer_time := _time_of(response)) is None:
                 break
-            self._ahead_s = told - self._client.wall_clock()
+            self._ahead_s = peer_time - self._client.wall_clock()
         raise PeerBroke(self.name or self.address, OTHER_SECRET)
 
     def give_up(self) -> None:
@@ -137,7 +137,7 @@ class PeerLink:
             return error
         if isinstance(error, CancelledError):
             # Reads are routinely cancelled when other replicas respond first.
-            if waited_s >= SILENT_S:
+            if waited_s >= UNRESPONSIVE_S:
                 self._me.report_request(self.name, False)
             return PeerUnreachable(self.name, "did not answer before the request was cancelled")
         self._me.report_request(self.name, False)
@@ -152,7 +152,7 @@ class PeerLink:
 def _time_of(response: IResponse) -> float | None:
     """Return the peer's wall-clock time from a 401 response, or None if missing or invalid."""
     try:
-        told = float(response.headers.getRawHeaders(TIME, [b""])[0])
+        peer_time = float(response.headers.getRawHeaders(TIME, [b""])[0])
     except ValueError:
         return None
-    return told if math.isfinite(told) else None
+    return peer_time if math.isfinite(peer_time) else None

@@ -261,8 +261,8 @@ class ChunkFanOut(Poll[_RequestId, None]):
         backlog, window, write = target.backlog, target.window, target.replica.write_chunk
         while backlog and window.in_flight < window.size:
             # A group may overshoot a larger window, so that groups do not stay fragmented.
-            most = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
-            chunks = [backlog.popleft() for _ in range(min(len(backlog), most))]
+            limit = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
+            chunks = [backlog.popleft() for _ in range(min(len(backlog), limit))]
             writes = [write(c.digest, c.data, self.upload, is_verified=True) for c in chunks]
             sent = writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
             self._track(target, [chunk.digest for chunk in chunks], chunks, sent)
