@@ -264,6 +264,17 @@ def test_an_upload_that_ends_while_a_thread_names_its_chunk_frees_the_memory() -
     assert bodies.budget.used == 0
 
 
+def test_an_upload_whose_metadata_is_rejected_leaves_no_chunks() -> None:
+    def describe() -> dict[str, str]:
+        raise BadRequest("bad_digest", "The checksum is wrong.")
+
+    cluster = TestCluster(3)
+    with pytest.raises(BadRequest):
+        cluster.put("n1", "k", LARGE, upload={"describe": describe})
+    cluster.pass_time(5)
+    assert stored(cluster) == [0] * 3
+
+
 def checked(body: bytes, algorithm: str, claimed: bytes) -> dict[str, Any]:
     """Return the fields of an upload whose client has sent the digest of `claimed`."""
     header = {"md5": b"content-md5", "sha256": b"x-amz-checksum-sha256"}[algorithm]

@@ -206,11 +206,11 @@ class BodyTransfer:
                 await fan_out.wait_for_window()
                 piece = await upload.body.read(self.chunk_bytes)
             await fan_out.drain()
+            stored = {"chunk_size": self.chunk_bytes, "chunks": tuple(chunks)}
+            draft = _draft(upload, write, size, maker.etag(), **stored)
         except BaseException:
             fan_out.discard(chunks)
             raise
-        etag = maker.etag()
-        draft = _draft(upload, write, size, etag, chunk_size=self.chunk_bytes, chunks=tuple(chunks))
         return ReceivedBody(draft, targets.names, fan_out.upload, fan_out)
 
     def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
