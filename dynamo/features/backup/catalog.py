@@ -119,7 +119,7 @@ class ClusterCatalog:
         return self.coordinator.clock.seconds() + self.coordinator.buckets.defaults.timeout
 
     def require_restores(self) -> None:
-        """Raise unless this node has joined and all members' releases support restores."""
+        """Raise unless this node has joined and all members run release 0.4 or later."""
         self.coordinator.replicas.require_joined()
         self.coordinator.buckets.require_version(TWIN_TRIES, "A restore needs release 0.4")
 
@@ -175,7 +175,7 @@ class ClusterCatalog:
         return entry.is_there and table.deleted_name(_bucket_id_of(entry)) is None
 
     async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
-        """Create a saved bucket if it is missing. Fail if an unrelated bucket has its name."""
+        """Create a bucket from a backup if missing. Fail if an unrelated bucket has its name."""
         saved, buckets = wanted.saved, self.coordinator.buckets
         known = await buckets.latest(check_bucket(saved.name))
         if known.is_there and known.created_ms == saved.created_ms:

@@ -79,8 +79,6 @@ class BodySection:
 
 @attrs.define(eq=False)
 class RestoreTarget:
-    """Writes into one bucket for a restore."""
-
     coordinator: Coordinator
     bucket: Bucket
     _options: RequestOptions = attrs.field(init=False)

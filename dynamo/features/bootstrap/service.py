@@ -27,7 +27,6 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 
 RETRY_S = 0.1
-"""Retry interval."""
 
 log = make_logger()
 
@@ -93,7 +92,7 @@ class Bootstrap:
                 )
 
     async def _grant_ownership(self, key_id: str) -> None:
-        """Let the key own all buckets. Raise `NotOffered` while a member has an older release."""
+        """Grant the key ownership of all buckets. Raise `NotOffered` during a rolling upgrade."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # A key with a different secret may belong to another user who chose the same ID.
         if self._has_wanted_key() and await self._is_new(right.entry_name):
@@ -127,7 +126,7 @@ class Bootstrap:
     async def _make_bucket(self, name: str) -> None:
         if self.coordinator.buckets.table.get(name).is_there:
             return
-        # Some images of MinIO take NAME:POLICY.
+        # Some MinIO container images accept NAME:POLICY.
         if ":" in name and not (await self.coordinator.buckets.latest(name)).is_there:
             raise BadRequest(
                 "bad_name",

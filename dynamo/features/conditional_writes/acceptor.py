@@ -48,8 +48,6 @@ BALLOTS = b"ballots"
 
 @attrs.define(eq=False)
 class Acceptor:
-    """The handlers of the requests in `dynamo.features.conditional_writes.messages`."""
-
     records: RecordStore
     view: ClusterView
     read_dependencies: ReadDependencies

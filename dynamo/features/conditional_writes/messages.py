@@ -80,7 +80,7 @@ class TakeOver(PeerRequest[ProposalsReply], frozen=True, tag=62):
     since = CONDITIONAL_WRITES
 
     ballot: int
-    """0 asks only for the highest ballot that the member has promised."""
+    """The ballot to promise, or 0 to only query the member's highest promised ballot."""
 
     after: bytes = b""
     """`ProposalsReply.last` from the previous page."""

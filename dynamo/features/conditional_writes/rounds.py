@@ -78,7 +78,7 @@ class Round:
         """Each queried node's replica of the file's main record, without content."""
         self._hinted: dict[str, Record] = {}
         self.known = EMPTY
-        """The merge of `copies`."""
+        """The file's record, merged from all replicas read in the prepare phase."""
 
     async def prepare(self) -> Proposal | None:
         """Get the promises of a majority. Return the proposal that must be completed first, if

@@ -42,7 +42,7 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class ProposalTakeOver:
-    """The `MovedState` of conditional writes."""
+    """Copies Paxos state from other members before a partition transfer."""
 
     view: ClusterView
     acceptor: Acceptor

@@ -65,7 +65,7 @@ class _Request:
 
     order: ConditionalOrder
     draft: Version | None
-    """None for a delete."""
+    """The version to write, or None for a delete."""
 
     began: int
     """A timestamp below that of any version written by an attempt of this request."""
@@ -85,8 +85,6 @@ class _Request:
 
 @attrs.define(eq=False)
 class ConditionalWriter:
-    """The coordinator's `ConditionalWrites`."""
-
     replicas: Replicas
     _ballots: BallotClock = attrs.field(factory=BallotClock)
     _locks: KeyLocks = attrs.field(factory=KeyLocks)
@@ -97,7 +95,7 @@ class ConditionalWriter:
         return quorum.is_exact and self.replicas.view.protocol.all_speak(CONDITIONAL_WRITES)
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
-        """Reject a request before its body is read. The condition is tested only if `is_large`.
+        """Validate a write before reading its body. For a large body, test the condition too.
 
         Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
         """
@@ -165,7 +163,7 @@ class ConditionalWriter:
         until: float,
         go_on: Callable[[Round], Awaitable[T]],
     ) -> T:
-        """Run rounds, completing unfinished proposals, until `go_on` succeeds in one."""
+        """Run Paxos rounds until the callback succeeds, completing unfinished proposals first."""
         replicas, in_flight, losses = self.replicas, self.replicas.in_flight, 0
         while replicas.clock.seconds() < until:
             blank = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))

@@ -96,7 +96,7 @@ class AuditingSender(ChangeSender, Protocol):
         """Run one audit step, raising like `send`. `is_waiting(key)` tells if a file is queued."""
 
     def hurry(self) -> None:
-        """Start a full-speed audit round, unless a fast one is running."""
+        """Start a fast audit round, unless one is already running."""
 
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
         """Add the audit's findings to a delivery status."""
@@ -122,4 +122,4 @@ class TargetKind(Protocol):
         """Return the health problems of the deliveries that belong to this target type."""
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> ChangeSender:
-        """Return the sender of a delivery whose target is in `at_once`."""
+        """Create the sender for a delivery. Its target must be configured on this member."""

@@ -28,7 +28,7 @@ class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
 
     position: str
     since_ms: int
-    """The `ChangePage.since_ms` of the position."""
+    """Approximate time up to which the change feed has been delivered."""
 
     skips_before_ms: int = 0
     """Changes before this time are skipped. Set while a webhook rescans the whole bucket."""

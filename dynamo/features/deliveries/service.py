@@ -50,7 +50,7 @@ MISSED_POLLS_MAX = 4
 """Consecutive missed polls after which a member's deliveries are reassigned."""
 
 CHANGES_MAX, SHARE_MIN = 20_000, 32
-"""Total feed page size divided among a member's workers, and the minimum per worker."""
+"""Feed entries that a member's workers may read at a time: in total, and at least per worker."""
 
 SAVE_LAST_S = 1.0
 """How long shutdown waits for the final checkpoints."""
@@ -96,7 +96,7 @@ class DeliveryService:
         """The member that runs each delivery, "" if none can."""
         self._workers: dict[_BucketDelivery, DeliveryWorker] = {}
         self._relied_on: list[str] = []
-        """The other members that run a delivery, or that would if they could."""
+        """The members to poll: those that run a delivery, or rank above the one that does."""
         self._heard: dict[str, DeliveriesReply] = {}
         self._missed_polls: Counter[str] = Counter()
         self._assigned_at: object = None

@@ -52,10 +52,10 @@ LATE_MS = 600_000
 """Tolerance for change timestamps that are out of order in the feed."""
 
 REFUSED_SHARES = 50
-"""Size of a mirror's retry list, in feed pages. The audit rediscovers any overflow."""
+"""Capacity of a mirror's retry list, in feed pages. The audit finds files that do not fit."""
 
 AUDIT_POLL_S, AUDIT_DUE_POLL_S = 1.0, 0.25
-"""Polling intervals while the next audit step is not yet due, and while it is due but blocked."""
+"""Polling intervals while an audit step is not yet due, and while it waits for the backlog."""
 
 log = make_logger()
 
@@ -88,7 +88,7 @@ class TargetScheduler:
         self._is_starting = False
 
     def wake(self, worker: DeliveryWorker) -> None:
-        """Let a worker send until it has nothing left."""
+        """Add a worker to the rotation, and start sends up to the concurrency limit."""
         self._ready[worker] = None
         if self._is_starting:
             return
@@ -276,7 +276,7 @@ class DeliveryWorker:
     # Sending.
 
     def send_next(self) -> bool:
-        """Start sending the next batch, if any is due. `TargetScheduler.end_attempt` follows."""
+        """Start sending the next batch. Return False if none is due."""
         if self._is_stopped:
             return False
         now = self._clock.seconds()
@@ -337,7 +337,6 @@ class DeliveryWorker:
             self._schedule_save()
 
     def _retry_capacity(self) -> int:
-        """Return the capacity of the retry list."""
         return self._context.share * (1 if self._auditor is None else REFUSED_SHARES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:

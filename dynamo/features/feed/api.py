@@ -55,7 +55,7 @@ class _ChangePage(msgspec.Struct):
 
     changes: list[_Change]
     next: str
-    """The `after` for the next request."""
+    """The cursor to pass as `after` in the next request."""
 
     more: bool
     """True if more changes are available immediately."""

@@ -51,7 +51,7 @@ class FileLookup:
     """The members that have responded to every request for this page."""
 
     order: int
-    """The highest sequence number of this page, for members to remember."""
+    """The page's highest sequence number. Members record it, so later pages get higher ones."""
 
     is_late: bool
     """True if the consumer's position is so old that tombstones may have been purged."""
@@ -109,7 +109,7 @@ class FileLookup:
     def _find_in_copies(
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
     ) -> FileFinding | None:
-        """Return a result if the merged state is already reported, or on a majority of owners."""
+        """Derive a file's state from its replicas. Return None if a read repair is needed first."""
         sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
         merged = next(iter(sound.values()), FileRecords())
         equal = [name for name, records in sound.items() if records == merged]
@@ -131,7 +131,7 @@ class FileLookup:
     def _is_no_news(
         self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
     ) -> bool:
-        """Return True if a state was already reported, or predates the consumer."""
+        """Return True if this file state was already reported, or predates the consumer's start."""
 
         def suffice(names: Set[str]) -> bool:
             # A majority in either ring suffices, since new owners did not have the state before.

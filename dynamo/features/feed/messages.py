@@ -36,7 +36,7 @@ class FeedRead(PeerRequest[FeedReadReply], frozen=True, tag=70):
 
 class FeedLookReply(PeerReply, frozen=True, tag=71):
     copies: tuple[FileCopy, ...]
-    """One for each file. The last ones are missing if the reply would be too large."""
+    """One replica per requested file, in order. Truncated if the reply would be too large."""
 
 
 class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
@@ -50,10 +50,10 @@ class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
     scope: Scope
     files: tuple[bytes, ...]
     after: int
-    """The log offset that `FileCopy.is_unchanged` refers to, or 0 if not needed."""
+    """The log offset after which to check each file for newer entries, or 0 to skip the check."""
 
     order: int
-    """The page's highest sequence number, so that any node gives later pages higher ones."""
+    """The page's highest sequence number. The member records it, so later pages get higher ones."""
 
 
 class FeedWakeReply(PeerReply, frozen=True, tag=72):

@@ -48,7 +48,7 @@ SETTLE_S = 0.1
 """Delay that lets a write reach all owners before the file is read."""
 
 BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
-"""Above this many changed files, a long poll uses this longer delay to get fuller pages."""
+"""If more than BUSY_FILES files have changed, a long poll waits BUSY_SETTLE_S to fill its page."""
 
 LOOKED_MAX = 128
 """Maximum files per lookup request, so that members can serve clients in between."""
@@ -57,7 +57,7 @@ LOOKUPS_MAX = 16
 """Maximum concurrent lookup rounds on this node."""
 
 WORK_S = 5.0
-"""Time budget for one page, and for skipping duplicates before an empty page is returned."""
+"""Time limit for building one page, including time spent skipping already reported changes."""
 
 ASK_AGAIN_S = 10.0
 """Fallback polling interval during a long poll, in case a wake-up is lost."""
@@ -79,8 +79,6 @@ class _Outcome:
 
 @attrs.define(eq=False)
 class FeedReader:
-    """The implementation of `Feed`."""
-
     coordinator: Coordinator
     keep_ms: int
     """The feed's retention: how long a position stays valid."""
@@ -235,7 +233,7 @@ class FeedReader:
             await self._sleep(0)  # Yield to the reactor, since local lookups may be synchronous.
 
     async def _read_ahead(self, held: FileLookup, before: _Outcome, limit: int) -> _Outcome:
-        """Add the changes that follow unreadable files in blocked logs."""
+        """Extend a page with the changes logged after an unreadable file that blocks the cursor."""
         start, scope = held.page.place_ahead(before.position), held.scope
         if not start.read:
             return before

@@ -39,10 +39,10 @@ class FeedResponder:
     hybrid: HybridClock
     clock: AgreedClock
     _order: int = 0
-    """The highest sequence number seen in a `FeedLook`."""
+    """The highest change sequence number that any coordinator has reported to this member."""
 
     _marked: tuple[int, int] = (0, 0)
-    """A `WorkInFlight` marker, and the time at which it was taken."""
+    """An epoch of in-flight work and its time, which becomes the watermark once that work ends."""
 
     _resolved_ms: int = 0
 

@@ -61,7 +61,7 @@ class Coordinate(PeerRequest[CoordinateReply], frozen=True, tag=3):
     bucket_id: bytes
     key: bytes
     draft: FirstDraft | None
-    """None for a delete."""
+    """The version to write, or None for a delete."""
 
     context: dict[str, int] | None
     n: int

@@ -20,7 +20,7 @@ _UNSIGNED = Seal(UNSIGNED_FORMAT, b"", 8)
 
 
 class CompatibleTokens(ContextTokens):
-    """The tokens of a cluster that may have run the first release."""
+    """Issues and verifies causal context tokens, including the first release's unsigned ones."""
 
     def __init__(self, secrets: Sequence[str | None], view: ClusterView) -> None:
         super().__init__(secrets, view)
@@ -34,8 +34,7 @@ class CompatibleTokens(ContextTokens):
         return [*seals, _UNSIGNED] if self._view.protocol.has_had_first_release else seals
 
     def layout_keys(self) -> list[bytes]:
-        """Return the layout's signing keys. Members upgraded from the first release lack the random
-        one."""
+        """Return the token signing keys, with fallbacks for members that lack the random key."""
         layout, protocol = self._view.layout, self._view.protocol
         if not layout.key or not protocol.has_had_first_release:
             return [layout.shared_key]

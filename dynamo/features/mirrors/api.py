@@ -142,7 +142,7 @@ class _VerifiedPage(msgspec.Struct):
     """Number of SSE-C versions, whose content cannot be compared."""
 
     next: str | None
-    """`after` for the next page, null after the last."""
+    """The value to pass as `after` to get the next page, or null on the last page."""
 
 
 @attrs.define(eq=False)
@@ -322,7 +322,7 @@ class MirrorsApi:
         route: tuple[str, str, str],
         edit: Callable[[MirrorRule | None, int], MirrorRule],
     ) -> dict[str, Any]:
-        """Apply `edit(mirror, now_ms)` to the mirror with this route, store it, and describe it."""
+        """Update the mirror identified by `route` (remote, bucket, prefix), and return its JSON."""
         coordinator = self.mirrors.coordinator
 
         def edit_all(properties: BucketProperties) -> dict[str, str]:
@@ -340,7 +340,6 @@ class MirrorsApi:
         raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
 
     def _describe(self, bucket: Bucket, mirror: MirrorRule) -> dict[str, Any]:
-        """Return the fields of `_Mirror`."""
         remote = self.mirrors.remotes.all().get(mirror.remote)
         return {
             "bucket": bucket.name,

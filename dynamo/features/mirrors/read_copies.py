@@ -28,13 +28,13 @@ _NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
 
 
 def describe_head(head: TargetResponse, sender: str) -> Copy:
-    """Build a `Copy` from a HEAD response. `sender` is the source bucket's id in labels."""
+    """Parse a HEAD response. `sender` is the id that this source bucket writes on its copies."""
     copy = Copy(etag_in(head), 0, time_in(head, b"last-modified"), is_ours=False)
     return _with_label(copy, (label_in(head), sender_in(head)), sender)
 
 
 def describe_listed(listed: Listed, label: tuple[str, str], sender: str) -> Copy:
-    """Build a `Copy` from a target listing entry and its (label, sender) metadata."""
+    """Parse a target listing entry. `label` holds the copy's source version and bucket ids."""
     copy = Copy(listed.etag, 0, modified_ms(listed), False, NULL, listed.id, listed.is_marker)
     return _with_label(copy, label, sender)
 

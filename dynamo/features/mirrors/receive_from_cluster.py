@@ -241,7 +241,7 @@ class OfferReceiver:
         return ImportParts(self.coordinator, self.bucket, offer.key, STRICT)
 
     async def _end_uploads(self, offer: Offer, sparing: str = "") -> None:
-        """Abort the sender's multipart uploads for a record, except ids ending in `sparing`."""
+        """Abort the sender's multipart uploads of this version, except ids ending in `sparing`."""
         own = _digest(self.request.site, offer.version_id)
         for upload_id in await self._parts_of(offer).list_uploads():
             if own in upload_id and not (sparing and upload_id.endswith(sparing)):

@@ -24,7 +24,6 @@ _remote = msgspec.msgpack.Decoder(Remote)
 
 
 def read_remotes(table: BucketTable) -> dict[str, Remote]:
-    """Return the remotes that a node knows, sorted by name."""
     entries = [state for name, state in table.states.items() if name.startswith(REMOTE_MARK)]
     return {
         entry.name.removeprefix(REMOTE_MARK): _remote.decode(entry.properties.entry)
@@ -57,7 +56,7 @@ class Remotes:
         return msgspec.structs.replace(remote, secret=sealed)
 
     def secret_of(self, remote: Remote) -> StoreKey:
-        """Return the key of a remote. Raise `NotReady` if this node cannot decrypt it."""
+        """Return a remote's credentials. Raise `NotReady` if this node cannot decrypt them."""
         if not remote.secret:
             return StoreKey(remote.key_id, "")
         if (text := self.sealing.unseal(remote.url, remote.secret)) is not None:

@@ -44,10 +44,10 @@ RECHECK_S = 30.0
 """Seconds for which the target's capabilities are cached."""
 
 SENDER_CHARS = 6
-"""Length of the source bucket's site id in the metadata of target copies."""
+"""Number of characters of the source bucket's id that are stored in each copy's metadata."""
 
 OTHER_STORE = "s3"
-"""Placeholder site id for plain S3 targets, which report none."""
+"""Placeholder for the unique bucket id of a plain S3 target, which does not report one."""
 
 _greeting = msgspec.json.Decoder(Greeting)
 
@@ -61,7 +61,7 @@ class Capabilities:
 
     now_ms: int
     offset_ms: int
-    """How far the target's clock is ahead. `now_ms` is its reading when probed."""
+    """How far the target's clock was ahead of the source's when it was probed."""
 
     greeting: Greeting | None = None
     """The handshake response, or None if the native protocol cannot be used."""
@@ -175,11 +175,11 @@ class Replicator:
         return self._uploader.workarounds.omissions
 
     def copies_versions(self, capabilities: Capabilities) -> bool:
-        """Return True if both buckets keep versions."""
+        """Return True if both the source and the target bucket are versioned."""
         return capabilities.has_versions and bool(versioning_of(self.bucket.properties))
 
     async def make_guard(self, findings: AuditFindings) -> OverwriteGuard:
-        """Return the overwrite policy for these findings. `copy` adds the per-rule settings."""
+        """Build the policy for overwriting target copies, without the per-rule delete settings."""
         capabilities, now_ms = await self.find_capabilities(), self.coordinator.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
         # In a mixed-release cluster, target copies do not identify their source bucket.

@@ -50,15 +50,13 @@ SKEW_MS = 250
 """Assumed maximum clock skew between nodes."""
 
 _MISSED = -1
-"""`Change.order` of a synthetic change that the audit generates."""
+"""Sentinel `Change.order` for files that were queued by the audit, not by the change feed."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class MirrorSender:
-    """The `AuditingSender` for one mirror."""
-
     replicator: Replicator
     audit_at: float = -inf
 
@@ -127,7 +125,7 @@ class MirrorSender:
     # Startup.
 
     async def _open(self) -> None:
-        """Probe the target. On first use, load the audit state and record a new `BlindSpot`."""
+        """Probe the target. On first use, also load the audit state and start a rollback check."""
         replicator = self.replicator
         if not self._is_open:
             self._findings = await replicator.stored.load_findings()
@@ -166,7 +164,7 @@ class MirrorSender:
                 findings.held, findings.has_more_held = {}, False
 
     def _record_protocol(self, capabilities: Capabilities) -> bool:
-        """Record since when this mirror's copies are identifiable. Return True on a change."""
+        """Record the replication protocol in use and its start time. Return True if it changed."""
         findings, makes_offers = self._findings, capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
         if is_known or not self.replicator.coordinator.view.protocol.all_speak(TWIN_TRIES):
@@ -321,7 +319,7 @@ class MirrorSender:
         return files + [WantedFile(key) for key in gone if page.next is None or key <= page.next]
 
     def _record_missing(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
-        """Record whether the target has lost files. Return True if an old file needs sending."""
+        """Record if the target has lost files. Return True if any file is overdue for sending."""
         old = [
             mismatch
             for key, mismatch in due.items()

@@ -125,7 +125,7 @@ class Mirrors:
             raise Refused("remote_failed", f"{remote.url} cannot be used. {error}") from None
 
     def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucket:
-        """Return a bucket at a remote. Raise `ValueError` if its URL or `ca` is not valid."""
+        """Return a client for a remote bucket. Raise `ValueError` for an invalid URL or CA."""
         return RemoteBucket(
             client=self.http.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
             remote=remote,

@@ -62,7 +62,7 @@ class Original:
     id: str
     version: Version
     found: ReadResult | None = None
-    """The read result that gives access to the content, or None if only scanned."""
+    """The read result needed to stream the content, or None if the version came from a scan."""
 
     known: KnownState = NO_RECORD
     """The record summary that `OverwriteGuard` compares with the target copy."""
@@ -154,7 +154,7 @@ class SourceBucket:
         return Original(wanted.key, version_id, version, known=known, sender=self.sender)
 
     def _wait_for_owners(self, wanted: WantedFile) -> None:
-        """Raise `NotReady` if the owners may still get the version that the feed has reported."""
+        """Raise `NotReady` while a version from the change feed may still reach its replicas."""
         is_young = self.coordinator.wall_ms() < wanted.changed_ms + CATCH_UP_MS
         if wanted.reported is not None and is_young:
             raise NotReady("The owners of the file do not have its newest version yet.")

@@ -22,8 +22,8 @@ from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 RENEW_MS = 1000
-"""The watermark is renewed this often while sending old versions, for targets that drop
-metadata."""
+"""Maximum age of the replication watermark while sending. If a target drops metadata, its copies'
+arrival times are compared with the watermark."""
 
 _READ = RequestOptions(r="quorum", quorum="strict")
 _WRITE = RequestOptions(w="quorum", quorum="sloppy")

@@ -85,7 +85,7 @@ class _Resend(NamedTuple):
 
     over: int | None = None
     is_forced: bool = False
-    """See `Offer.over` and `Offer.is_forced`."""
+    """True to overwrite the target's version even if it appears identical."""
 
 
 @attrs.define(eq=False)

@@ -77,7 +77,7 @@ CUSTOMER_KEY = (
 _MD5 = re.compile("[0-9a-f]{32}")
 
 _FLAWED = "flawed"
-"""Placeholder label for a target version that a repair must replace."""
+"""Replaces the source version id of a copy that failed verification, so that it is sent again."""
 
 Labels = BoundedMap[tuple[str, str], tuple[str, str]]
 """Maps a target (key, version id) to the ids of its source version and source bucket."""
@@ -94,7 +94,7 @@ class S3Sync:
     uploader: Uploader
     labels: Labels
     copies_versions: bool
-    """True if both buckets keep versions. Otherwise only the current one is copied."""
+    """True if both buckets are versioned. Otherwise only the current version is copied."""
 
     guard: OverwriteGuard
     task: SyncTask
@@ -283,9 +283,9 @@ class S3Sync:
     def _classify_versions(
         self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
     ) -> tuple[list[str], Mismatch | None]:
-        """Return the target's version labels for `plan_versions`, and any remaining mismatch.
+        """Return the source version id of each target version, and any unresolved mismatch.
 
-        A version that the source lacks but that must be kept is labelled `FOREIGN`.
+        A version that the source lacks but that must be retained gets the placeholder `FOREIGN`.
         """
         known = {state.id: state.known for state in states}
         alive = {_label(state) for state in states if not state.version.deleted}
@@ -329,7 +329,7 @@ class S3Sync:
             await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
 
     async def _shows_no_history(self, wanted: WantedFile, there: Sequence[Listed]) -> bool:
-        """Return True if the target cannot list this file's versions. `there` is its listing.
+        """Return True if the target cannot list this file's versions.
 
         Some providers do not version directory keys. MinIO omits `a/b` if an object `a` exists.
         """
@@ -374,7 +374,7 @@ class S3Sync:
         return sorted(found, key=lambda each: (each.is_latest, each.modified))
 
     async def _describe(self, listed: Listed) -> tuple[str, Copy]:
-        """Return the label and description of a target version, using HEAD unless cached."""
+        """Return a target version's source version id and metadata, using HEAD unless cached."""
         if listed.is_marker:
             return MARKER, describe_listed(listed, ("", ""), "")
         label = self.labels.get((listed.key, listed.id))

@@ -15,12 +15,10 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 
 @attrs.frozen
 class CopiedDeletes:
-    """The `TombstoneKeeper` of mirrors."""
-
     buckets: BucketTable
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
-        """Return True for a recent replicated delete, unless the feed's retention applies."""
+        """Return True for a recent replicated delete, unless the change feed already retains it."""
         bucket = self.buckets.by_id.get(bucket_id)
         is_copied = any(text_of(version.notes, COPIED) for version in tombstone.versions)
         if not is_copied or (bucket and is_listened(bucket.properties, now_ms)):

@@ -49,7 +49,7 @@ OF_ANY_PROCESS = frozenset(
         "disks_unequal",
     )
 )
-"""Problems that are reported once per host, but that only one process may detect."""
+"""Problem codes that are reported once per host, whichever process detects them."""
 
 ASK_S = 2.0
 """Age at which the other processes' cached problems are refreshed."""
@@ -111,7 +111,7 @@ class HostProblems:
 
 
 def is_unknown_to_others(problem: Problem) -> bool:
-    """Return True if the other processes of a host may not find a problem by themselves."""
+    """Return True if a problem may be visible only to the process that detected it."""
     return problem.code in OF_ONE_PROCESS or problem.code in OF_ANY_PROCESS
 
 

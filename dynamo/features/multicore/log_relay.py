@@ -35,10 +35,7 @@ class _Traceback:
 
 
 class LogRelay:
-    """Passes the lines of all processes to `publish`, which takes events of `twisted.logger`.
-
-    `wall_clock()` returns seconds since the epoch.
-    """
+    """Converts the workers' log lines to `twisted.logger` events, and publishes them."""
 
     def __init__(self, publish: Callable[[Any], object], wall_clock: Callable[[], float]) -> None:
         self._publish, self._wall_clock = publish, wall_clock
@@ -46,7 +43,7 @@ class LogRelay:
         self._told = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
         """The process index and time of each recent message."""
         self.least = LogLevel.debug
-        """The lowest level that is passed on."""
+        """The minimum log level to relay."""
 
     def feed(self, index: int, data: bytes) -> None:
         """Buffer a worker's output, and log each complete line."""

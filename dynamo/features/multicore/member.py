@@ -73,7 +73,7 @@ class SupervisedNode(Protocol):
         """Start without opening client ports, or raise `DynamoError`."""
 
     async def send_clients_away(self) -> None:
-        """Serve while the clients move to other nodes."""
+        """Keep serving during the shutdown delay, while clients fail over to other nodes."""
 
     async def finish_clients(self) -> None:
         """Stop accepting connections, and wait for requests in flight."""

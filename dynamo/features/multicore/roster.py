@@ -59,7 +59,7 @@ class Roster:
         return set()
 
     def own_disk(self, index: int) -> OwnDisk | None:
-        """Return the disk of a process, or None if it has its usual directory."""
+        """Return a process's dedicated disk, or None if it uses the node's data directory."""
         return None
 
     def directory(self, index: int) -> Path:

@@ -285,7 +285,7 @@ class HostSupervisor(Service):
         self._later(index, pause_s, partial(self._release, index))
 
     def _clear(self, index: int, has_handed_over: bool) -> None:
-        """Empty the directory of a member that has left. Start a new one if the host needs it."""
+        """Empty a departed member's directory, and restart its process if it is still required."""
         folder, is_needed = self._roster.directory(index), index in self._roster.required
 
         def cleared(kept: object) -> None:

@@ -40,7 +40,7 @@ class OwnDisk:
 
 @attrs.frozen
 class Start:
-    """The first command. It carries the host's startup settings, even if the file has changed."""
+    """A worker's first command, with the configuration as loaded when the supervisor started."""
 
     host: Preparation
     index: int
@@ -54,7 +54,7 @@ class Start:
     own_disk: OwnDisk | None = None
 
     lanes: Handles = attrs.field(factory=dict)
-    """The sockets for clients that the process has inherited."""
+    """Descriptors of the inherited client listening sockets, by address."""
 
 
 @attrs.frozen
@@ -85,7 +85,7 @@ class RollCall:
 
 @attrs.frozen
 class LogFault:
-    """Why the supervisor cannot write the log, or "" if it can again."""
+    """Tells a worker why the supervisor cannot write the log. An empty reason means recovery."""
 
     why: str
 
@@ -107,7 +107,7 @@ class ProcessStatus:
     """The indexes of the host's members that are in the ring."""
 
     ring_disks: tuple[HostDisk, ...] = ()
-    """The host's members that the ring records as disks."""
+    """This host's disks as recorded in the ring, where each disk is a member."""
 
 
 @attrs.frozen

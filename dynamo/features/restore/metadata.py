@@ -51,7 +51,7 @@ class RestoredMetadata:
     remarks: list[Remark] = attrs.field(factory=list)
 
     def choose(self, now_ms: int) -> None:
-        """Fill `notes` and `remarks`. Raises `AccessDenied` if the tags cannot be kept."""
+        """Collect the attributes and warnings. Raise `AccessDenied` if tags cannot be copied."""
         self._keep_tags()
         self._keep_locks(now_ms)
         self._keep_acl()

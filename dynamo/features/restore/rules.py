@@ -80,7 +80,7 @@ class FileHistory:
     """The newest retained version at or before the restore point. May be a delete marker."""
 
     _next: FileVersion | None = None
-    """The oldest retained version after `wanted`."""
+    """The oldest retained version that is newer than the one to restore."""
 
     def consider(self, found: FileVersion) -> None:
         """Process the next version, in order from newest to oldest."""

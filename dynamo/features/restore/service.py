@@ -42,7 +42,7 @@ from dynamo.text.timestamps import timestamp
 EXAMINED_MAX = 1000
 CHANGED_MAX = 200
 BYTES_MAX = 256 * 1024 * 1024
-"""Per-request limits on files examined, files changed and bytes restored."""
+"""Maximum bytes restored per request."""
 
 CONCURRENCY = 8
 

@@ -27,8 +27,7 @@ class VersionCounter:
     """Buckets to scan, as (bucket ID, whether to restart the scan)."""
 
     _doubted: set[bytes] = attrs.field(factory=set)
-    """Buckets already rescanned after a count mismatch. Once is enough: the total may be wrong
-    too."""
+    """Buckets already rescanned after a count mismatch, so that a lasting one causes no loop."""
 
     _rest: int = 0
 

@@ -90,7 +90,7 @@ async def _resume(
     version_id: str,
     latest: int,
 ) -> _Resumed:
-    """Compute where a listing resumes after a version. `latest` comes from `latest_null`."""
+    """Compute the state needed to resume a listing after the given key and version ID."""
 
     async def look(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
         """Return the version `null` and the newest version."""

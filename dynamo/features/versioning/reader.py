@@ -139,7 +139,7 @@ async def find_tries(
 async def changed_by(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
 ) -> str:
-    """Return the ID of the version whose metadata `write` changed, even if superseded, or ""."""
+    """Return the ID of the version whose metadata was changed under this write ID, or ""."""
 
     async def find(merge: MergedScan) -> str:
         for _ in range(RETRIES_MAX):

@@ -39,7 +39,7 @@ def update_counts(
 
 
 def _count(txn: Transaction, file: OwnedVersions, origin: str, size: int, change: int) -> None:
-    """Adjust an origin's count of restored versions, and recompute its duplicate bytes."""
+    """Adjust the number of versions restored from one original, and their duplicate bytes."""
     name = blake2b(b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16).digest()
     row, total_row = _OF_ORIGIN + file.bucket_id + name, _OF_BUCKET + file.bucket_id
     count, repeated = _read(txn, row)

@@ -37,7 +37,7 @@ class VersionCount(msgspec.Struct, array_like=True):
 
     passed_records: int = 0
     passed_hidden: int = 0
-    """Live and hidden record counts for the files scanned so far."""
+    """Number of noncurrent versions and delete markers among the files scanned so far."""
 
 
 _decode = msgspec.msgpack.Decoder(VersionCount).decode

@@ -27,7 +27,7 @@ _WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
 
 
 def with_webhook(subcommand: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that `_read_webhook` takes to a subcommand."""
+    """Add the webhook connection options, such as --timeout and --ca, to a subcommand."""
     ca = "CA certificate of the receiver, if the nodes do not already trust it."
     for option in (
         click.option(

@@ -58,7 +58,7 @@ _NEVER_SENT = re.compile(
 
 @attrs.frozen
 class Notifications:
-    """The operations of `?notification`, and the `EventHooks` of S3."""
+    """Implements `?notification`, and records which S3 operation created each file."""
 
     webhooks: WebhookRegistry
     feed: Feed

@@ -37,8 +37,6 @@ _OVERLOADED = frozenset((429, 503, 504))
 
 
 class Webhooks:
-    """The `TargetKind` for webhooks."""
-
     kind: Kind = "webhook"
 
     def __init__(
@@ -160,7 +158,8 @@ class WebhookClient:
             self._give_tickets_later()
 
     def _give_tickets_later(self) -> None:
-        """Admit waiting requests after any pause. Deferring lets a stopping worker cancel them."""
+        """Schedule the admission of waiting requests, so a stopping worker can still cancel
+        them."""
         if self._pause is not None and self._pause.active():
             self._pause.cancel()
         if self._waiting:

@@ -18,7 +18,7 @@ from dynamo.http.request_head import RequestHead
 from dynamo.kernel.storage.bucket_table import BucketTable
 
 _SDK_HEADER = re.compile(rb"amz-sdk-|x-amz-(?!cf-|source-)")
-"""Matches the headers that only S3 clients send. CloudFront adds the excepted ones."""
+"""Matches headers that only S3 clients send, excluding the x-amz- headers that CloudFront adds."""
 
 _PRESIGNED = re.compile(rb"(?:^|&)(?:X-Amz-Signature|AWSAccessKeyId)=")
 _BUCKET_QUERY = re.compile(
@@ -67,7 +67,7 @@ def is_presigned(head: RequestHead) -> bool:
 
 @lru_cache(maxsize=HOSTS_MAX)
 def _bucket_of(header: bytes, names: frozenset[str]) -> tuple[str, bool]:
-    """Return the bucket that a Host header may name, or "", and whether it is a custom domain."""
+    """Parse a Host header into (candidate bucket name or "", is_custom_domain)."""
     if name := name_before(header, names):
         return name, False
     host = header.decode("latin-1").strip().lower()

@@ -125,7 +125,7 @@ class _Job:
     """The formatted count of files and buckets that could not be read."""
 
     blocker: Failure | None = None
-    """Why pruning needs the operator."""
+    """The error that prevented pruning and requires operator action, if any."""
 
     @property
     def warnings(self) -> Warnings:

@@ -132,9 +132,9 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
 
 
 def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
-    """Point out other snapshots with files that the chosen one lacks, as it may postdate a loss.
+    """Suggest other snapshots with files that the selected one lacks, in case it postdates a loss.
 
-    Return an error message if the chosen snapshot has none of the requested files, else "".
+    Return an error message if the selected snapshot has none of the requested files, else "".
     """
     prefix, has_any, is_elsewhere = options.prefix, False, False
     saved = {each.bucket.name: each for each in snapshots.chosen.buckets}

@@ -53,7 +53,7 @@ class BucketSaver:
     progress: BackupProgress
     bucket: SavedBucket
     earlier: tuple[StoredPiece, ...]
-    """The indexes of the last snapshot."""
+    """The index blobs that list this bucket's files in the previous snapshot."""
 
     changed: list[str] | None
     """Sorted keys changed since the previous snapshot, or None to compare all files."""
@@ -97,8 +97,7 @@ class BucketSaver:
                     self._pages = []
 
     def _plan(self) -> Iterator[PageEntry | _Listed]:
-        """Yield each reusable page, or the listing that replaces it. The last range is
-        unbounded."""
+        """Yield the previous snapshot's unchanged pages, and new listings for other key ranges."""
         if not self.earlier:
             yield from self._list("", None, {})
         earlier = chain(pages.list_pages(self.folder, self.earlier), [None])

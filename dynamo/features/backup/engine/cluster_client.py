@@ -119,7 +119,8 @@ class BackupClient:
         chunks: Iterable[StoredPiece],
         take: Callable[[StoredPiece, bytes], None],
     ) -> None:
-        """Download a range, and pass each chunk to `take`. Stop early if it is truncated."""
+        """Download a byte range, calling `take` for each chunk. Stop if the response is cut
+        short."""
 
         def read(response: HTTPResponse) -> NodeAnswer | None:
             if response.status != 200:

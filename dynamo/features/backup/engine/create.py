@@ -32,7 +32,6 @@ COMPARE_MS = 7 * DAY_MS
 """Interval between full comparisons of a bucket, regardless of the change feed."""
 
 CHECKPOINT_S = 20.0
-"""Seconds between two checkpoints."""
 
 
 @attrs.define(eq=False)
@@ -172,7 +171,7 @@ class BackupRun:
         return "", None
 
     def _so_far(self, base: BucketState) -> BucketState:
-        """Return the current bucket's partial state: finished pages, then the previous ones."""
+        """Combine the pages saved so far with the previous snapshot's pages for the other keys."""
         done = () if self._saver is None else self._saver.write_indexes()
         if not done or self._saver is None:
             return base

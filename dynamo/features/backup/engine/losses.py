@@ -44,7 +44,7 @@ def _find_deleted(
 def _read_unshared(
     folder: BackupRepository, bucket: BucketState, other: BucketState
 ) -> Iterator[SavedRecord]:
-    """Yield the records of the pages that `other` does not have, sorted by name."""
+    """Yield a bucket's records in key order, skipping pages shared with the other snapshot."""
     shared = {page.piece for _, page in pages.list_pages(folder, other.indexes)}
     for after, page in pages.list_pages(folder, bucket.indexes):
         if page.piece not in shared:

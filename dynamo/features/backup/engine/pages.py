@@ -68,7 +68,7 @@ def split_indexes(
 
 
 def add_up(folder: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
-    """Sum up the versions, bytes and gaps of these buckets, skipping damaged indexes."""
+    """Total the versions, bytes and unreadable records of these buckets. Skip damaged indexes."""
     versions = size = gaps = 0
     for bucket in buckets:
         for _, page in list_pages(folder, split_indexes(folder, bucket.indexes)[0]):
@@ -77,7 +77,7 @@ def add_up(folder: BackupRepository, buckets: Iterable[BucketState]) -> SavedTot
 
 
 def is_complete(folder: BackupRepository, snapshot: BackupState) -> bool:
-    """Return True if the run could read every bucket and file. Raises `BackupFileDamaged`."""
+    """Return True if every bucket and file was backed up. Raises `BackupFileDamaged`."""
     return not any(
         bucket.problem or any(page.gaps for _, page in list_pages(folder, bucket.indexes))
         for bucket in snapshot.buckets
@@ -90,7 +90,7 @@ def read_needs(folder: BackupRepository, page: PageEntry) -> list[StoredPiece]:
 
 
 def read_page(folder: BackupRepository, page: PageEntry, after: str) -> list[SavedRecord]:
-    """Return the records of a page whose names are above `after`."""
+    """Return the records of a page whose keys sort after the given key."""
     records = _records.decode(zlib.decompress(_page.decode(folder.get(page.piece)).records))
     return records if records[0].name > after else [r for r in records if r.name > after]
 

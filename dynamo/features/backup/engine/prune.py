@@ -29,7 +29,7 @@ class PrunePlan(NamedTuple):
 
     summary: str
     concern: str
-    """Why this deletes unusually much, or ""."""
+    """A warning if pruning would delete an unusual amount of data, or ""."""
 
 
 @attrs.define(eq=False)
@@ -166,7 +166,7 @@ class _References:
         return SnapshotUsage(totals.versions, min(totals.size, self._content_size), size)
 
     def _walk(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
-        """Yield the blobs below unvisited indexes and pages, with True for file content."""
+        """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""
         folder = self._folder
         for index in (each for bucket in snapshot.buckets for each in bucket.indexes):
             if self._visited.add(folder.file_of(index)):

@@ -233,7 +233,7 @@ class BackupRepository:
 
     @contextmanager
     def without_readers(self) -> Iterator[bool]:
-        """Yield True and keep checks and restores waiting, or yield False if one is running."""
+        """Try to lock out checks and restores. Yield False if one is already running."""
         with _writing(self.path), open(self.path / READERS, "ab") as lock:
             yield _try_lock(lock.fileno())
 
@@ -287,7 +287,7 @@ def _as_only_writer(path: Path) -> Iterator[None]:
                 text = f"Another `dynamo backup make` or `prune` is using {path}. Try again later."
                 raise Failure(text, TRY_LATER)
             for name in _list(path / TEMPORARY):
-                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # From 0.4, or later.
+                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # Both naming schemes.
                     (path / TEMPORARY / name).unlink()
         yield
 

@@ -58,7 +58,7 @@ class RestoreRun:
     link: BackupClient
     snapshots: Snapshots
     cluster: Catalog
-    """The cluster before the restore."""
+    """The cluster's buckets, access keys and permissions before the restore."""
 
     options: RestoreOptions
     access: AccessRestore = attrs.field(init=False)
@@ -89,7 +89,7 @@ class RestoreRun:
         ]
 
     def list_heirs(self) -> list[str]:
-        """Return the keys that would gain access by having the id of a saved key."""
+        """Return the cluster's access keys that would gain access by sharing a saved key's id."""
         new = (saved for saved, wanted in self._choose() if self._find(wanted) is None)
         return sorted({key for saved in new for key in self.access.list_heirs(saved.bucket)})
 
@@ -135,12 +135,12 @@ class RestoreRun:
             self.progress.count("buckets", line=f"{name}: {failure.message}")
 
     def _find(self, bucket: SavedBucket) -> SavedBucket | None:
-        """Return the bucket of this name in the cluster, unless that is an unrelated one."""
+        """Return the cluster's bucket with the same name and creation time, or None."""
         there = self._there.get(bucket.name)
         return there if there is not None and there.created_ms == bucket.created_ms else None
 
     def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
-        """Return the buckets to restore, each also with its name and owner in the cluster."""
+        """Return (saved state, destination bucket) for each bucket to restore."""
         first_key, chosen = self.snapshots.chosen.catalog.first_key, []
         for saved in self.snapshots.chosen.buckets:
             if self.options.bucket in ("", saved.bucket.name):

@@ -58,9 +58,9 @@ def warn(text: str) -> None:
 
 
 class AccessRestore:
-    """The part of a restore that concerns permissions.
+    """Restores access keys, grants and bucket access settings.
 
-    It counts the added keys as "keys", and differences that need an operator as "permissions".
+    The progress counter "keys" counts added keys, and "permissions" counts unresolved differences.
     """
 
     progress: BackupProgress
@@ -104,7 +104,7 @@ class AccessRestore:
         return time_ms if time_ms > self._history.until_ms else None
 
     def list_heirs(self, bucket: SavedBucket) -> list[str]:
-        """Return the keys that would gain access to a bucket by having the id of a saved key."""
+        """Return the cluster's access keys that would gain access by sharing a saved key's id."""
         held = self._cluster.entries[b""]
         texts = "".join(settings.settings_of(bucket).values())
         return [
@@ -219,7 +219,7 @@ class AccessRestore:
             yield from map(self._send_to_old_node, changes)
 
     def _send_to_old_node(self, change: EntryChange) -> Outcome:
-        """Apply a change on release 0.4, which can only add entries that it never had."""
+        """Apply a permission change on a release 0.4 node, which can only create new entries."""
         wanted = change.wanted
         if wanted.is_deleted:
             return "differs" if change.seen else "same"
@@ -305,7 +305,7 @@ class AccessRestore:
         return wanted, origin
 
     def _confine_keys(self, old: str, new: str) -> list[Statement]:
-        """Return the statements that carry the limits of identity policies over to a new name."""
+        """Return bucket policy statements that enforce identity policies on a renamed bucket."""
         entries = list(self._cluster.live_entries())
         for key_id, key in self._history.keys.items():
             is_valid = self._keys[key_id].status != "revoked"

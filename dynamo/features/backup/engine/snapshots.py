@@ -130,15 +130,15 @@ class Snapshots:
         return any(self._list_files(indexes, prefix))
 
     def find_files(self, bucket: str, prefix: str) -> int | None:
-        """Return the time of the nearest other snapshot for which `has_files` is true."""
+        """Return the time of the nearest other snapshot with current files under this prefix."""
         others = self._nearest_first(bucket)
         return next((at for at, indexes in others if self.has_files(indexes, prefix)), None)
 
     def find_lost(self, saved: BucketState, prefix: str, share: float) -> tuple[int, int] | None:
-        """Find the latest earlier snapshot that has lost more than the fraction `share` of its
-        files.
+        """Find the latest earlier snapshot with files that the selected snapshot lacks.
 
-        Return its time and the number of lost files. The search stops after `_COMPARED_MAX` files.
+        Their fraction must exceed `share`. Return the snapshot's time and the number of such files.
+        The search stops after `_COMPARED_MAX` files.
         """
         compared, seen = 0, {saved.indexes}
         for time_ms, (_, indexes) in reversed(self._buckets[saved.bucket.name].items()):

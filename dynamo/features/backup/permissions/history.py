@@ -1,4 +1,4 @@
-"""Combines what all snapshots of a backup know about permissions."""
+"""Merges the permission history recorded in all snapshots of a backup."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from dynamo.kernel.model.formats.entries import (
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 TRACKED = (KEY_MARK, RIGHT_MARK, REMOTE_MARK, WEBHOOK_MARK)
-"""The prefixes of the entries that give access to files."""
+"""Name prefixes of the bucket table entries that grant access to files."""
 
 
 def name_in(name: str, bucket_id: bytes) -> str:
-    """Return the name of the same grant in another bucket. Other entries keep their names."""
+    """Rewrite a grant's entry name for another bucket id. Return other entry names unchanged."""
     right = right_of(name)
     return name if right is None else replace(right, bucket_id=bucket_id).entry_name
 
@@ -97,7 +97,7 @@ class PermissionHistory:
     settings: defaultdict[str, dict[tuple[tuple[int, ...], bytes], BucketAccess]] = attrs.Factory(
         lambda: defaultdict(dict)
     )
-    """The last settings from the chosen snapshot on, by bucket name, cluster and bucket id."""
+    """Latest access settings in or after the selected snapshot, by bucket name, cluster and id."""
 
     targets: dict[str, bytes] = attrs.Factory(dict)
     """The last contents of webhooks and remotes, by entry name."""
@@ -144,7 +144,8 @@ class PermissionHistory:
                     self.keys[key_id].secrets.add(secret)
 
     def _choose(self) -> None:
-        """Exempt the chosen snapshot from earlier snapshots' revocations, despite clock skew."""
+        """Ensure that earlier revocations cannot affect the selected snapshot through clock
+        skew."""
         self._has_chosen = True
         for entry in self.chosen.live_entries():
             if self.revoked[entry.bucket][entry.name] >= entry.made:

@@ -25,7 +25,7 @@ def open_secret(key_id: str, sealed: bytes, sealing_keys: Iterable[bytes]) -> st
 
 
 def secret_of(entry: EntryState, sealing_keys: Iterable[bytes]) -> str:
-    """Return the secret of an access key, as `open_secret` does."""
+    """Decrypt the secret of an access key, or return ""."""
     return open_secret(key_id_of(entry.name) or "", decode_key(entry.content).secret, sealing_keys)
 
 
@@ -40,12 +40,12 @@ class KeyHistory:
     latest_secret: str = attrs.field(default="", repr=False)
     revoked: int = 0
     births: set[int] = attrs.Factory(set)
-    """The clusters that have created the key."""
+    """Lineage ids of the clusters in which this access key was created."""
 
     secrets: set[str] = attrs.field(factory=set, repr=False)
     contents: set[bytes] = attrs.Factory(set)
     later: dict[tuple[int, ...], EntryState] = attrs.Factory(dict)
-    """The last state in each cluster since the chosen snapshot."""
+    """The access key's latest revision in each cluster, from snapshots after the selected one."""
 
     def add(self, entry: EntryState, secret: str, cluster: tuple[int, ...]) -> None:
         """Add the key's state from the next snapshot."""
@@ -63,7 +63,7 @@ class KeyHistory:
         self.secrets.update(filter(None, [secret]))
 
     def choose(self, entry: EntryState, secret: str) -> None:
-        """Mark the state that was added last as the one to restore."""
+        """Record this revision of the access key as the one in the snapshot being restored."""
         self.saved, self.latest, self.latest_secret = entry, entry, secret
         self.revoked = min(self.revoked, entry.made - 1)
         self.births.update(entry.births)
@@ -71,7 +71,7 @@ class KeyHistory:
         self.later.clear()
 
     def is_related(self, entry: EntryState) -> bool:
-        """Return True if an entry is a state of this key, and not of another with the same id."""
+        """Return True if an entry is a revision of this key, not another key with the same id."""
         return not self.births.isdisjoint(entry.births) or entry.content in self.contents
 
 
@@ -87,11 +87,11 @@ class KeyPlan:
     """The entry to store, if any."""
 
     is_adopted: bool = False
-    """True if the cluster's key was created separately, with a secret that the backup knows."""
+    """True if the cluster's key was created independently, but its secret occurs in the backup."""
 
     @property
     def result(self) -> StoredKey | None:
-        """The key that has this id after the restore."""
+        """The access key as it will be after the restore, or None if absent or revoked."""
         entry = self.wanted or self.held
         return None if entry is None or entry.is_deleted else decode_key(entry.content)
 
@@ -154,7 +154,7 @@ def _plan_update(
 def _combine(
     base: EntryState, latest: EntryState, others: Iterable[EntryState], revoked: int
 ) -> EntryState:
-    """Return the key with its latest secret, and with the restrictions of all these states."""
+    """Return an access key with its latest secret and the restrictions of all given revisions."""
     newest = decode_key(latest.content)
     limits = (decode_key(each.content) for each in (base, *others) if each.made > revoked)
     key = reduce(_restrict, limits, newest)

@@ -143,7 +143,7 @@ def acl_of(version: SavedVersion) -> str:
 
 
 def restrict_acl(version: SavedVersion, later: Iterable[SavedVersion], owner: str) -> SavedVersion:
-    """Remove the ACL grants that a later state of the same content no longer has.
+    """Remove the ACL grants that were later revoked on a version with the same content.
 
     An ACL without an explicit owner is assigned to the bucket's `owner`.
     """

@@ -37,7 +37,7 @@ def write_statements(statements: Iterable[Statement]) -> str:
 
 
 def is_valid(statement: Statement, bucket: str) -> bool:
-    """Return True if the policy of a bucket may have this statement."""
+    """Return True if this statement is valid in the given bucket's policy."""
     try:
         parse_policy(write_statements([statement]), bucket)
     except PolicyError:
@@ -87,7 +87,7 @@ def _keys_of(statement: Statement) -> list[str]:
 
 
 def _common(first: str | list[str], second: str | list[str]) -> list[str]:
-    """Return the patterns of each list that a pattern of the other one covers."""
+    """Intersect two lists of wildcard patterns, keeping the narrower of each matching pair."""
     return sorted(
         {
             item
@@ -145,7 +145,8 @@ def rename(statement: Statement, old: str, new: str) -> Statement:
 
 
 def _paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
-    """Return what the resources match in a bucket: "" for itself, and "/PATTERN" for files."""
+    """Return a statement's resources relative to a bucket: "" (the bucket) or "/PATTERN"
+    (files)."""
     found = set()
     for resource in _as_list(statement.get("NotResource") or statement.get("Resource") or []):
         pattern = resource.removeprefix(_ARN)
@@ -158,7 +159,7 @@ def _paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
 
 
 def _consume(pattern: str, text: str) -> set[str]:
-    """Return the patterns that the rest of a resource may match if it begins with `text`."""
+    """Match `text` against the start of a wildcard pattern, and return the possible remainders."""
 
     def step(rest: str, character: str) -> Iterator[str]:
         if rest.startswith("*"):
@@ -176,9 +177,9 @@ def _consume(pattern: str, text: str) -> set[str]:
 
 
 def confine_key(key_id: str, policy: KeyPolicy, old: str, new: str) -> list[Statement] | None:
-    """Return the bucket policy statements with which a key may do no more in `new` than in `old`.
+    """Return Deny statements that stop an access key from gaining access through a bucket rename.
 
-    Return None if its identity policy treats both names alike.
+    Return None if its identity policy treats the old and new bucket names alike.
     """
     principal, user = {"Principal": {"AWS": key_id}}, policy.minio_user or key_id
     locked_out: list[Statement] = [{**_DENY_ALL, **principal}]

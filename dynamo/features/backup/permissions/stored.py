@@ -22,7 +22,7 @@ Settings = dict[str, str]
 
 
 class EntryOrigin(msgspec.Struct, frozen=True):
-    """The source of a restored entry."""
+    """The cluster and timestamp at which a restored access key or grant was first created."""
 
     births: tuple[int, ...]
     made: int
@@ -54,7 +54,7 @@ class EntryState(msgspec.Struct, frozen=True, omit_defaults=True):
     """Lineage ids of the cluster that created the entry. Empty means the reporting cluster."""
 
     restored: Stamp = 0
-    """The timestamp that a restore gave the entry, or 0."""
+    """The entry's timestamp as written by the last restore, or 0 if it was never restored."""
 
     @property
     def is_local(self) -> bool:
@@ -66,7 +66,7 @@ class AccessOrigin(msgspec.Struct, frozen=True):
     """The source of the access settings of a restored bucket."""
 
     revision: tuple[int, int] = (0, 0)
-    """The latest revision of the settings in the backup, and that in the restored snapshot."""
+    """Timestamps of the settings: (latest in the whole backup, in the restored snapshot)."""
 
     is_exact: bool = False
     """True if the settings came from the backup alone, so that newer ones may replace them."""
@@ -88,7 +88,7 @@ class BucketAccess(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Permissions(msgspec.Struct, frozen=True):
-    """All permissions and revocations that a cluster knows."""
+    """All permissions and revocations recorded in a cluster."""
 
     entries: tuple[EntryState, ...]
     buckets: tuple[BucketAccess, ...]

@@ -174,7 +174,7 @@ class PermissionTable:
         return "restored"
 
     async def record_source(self, birth: int, time_ms: int) -> None:
-        """Store an item of `Permissions.sources`."""
+        """Record the source cluster's newest snapshot time, to detect outdated backups later."""
         content = BucketProperties(entry=b"%d" % time_ms)
         await self.buckets.make(f"{_SOURCE}{birth}", content, change=True)
 
@@ -183,7 +183,7 @@ class PermissionTable:
 
 
 def _follow(known: Bucket, wanted: EntryState) -> Bucket:
-    """Return a state that supersedes `known`, even if its timestamp is lower."""
+    """Build a restored entry that supersedes the current one, even with a lower timestamp."""
     origin = msgspec.json.encode(EntryOrigin(wanted.births, wanted.made)).decode()
     content = BucketProperties(entry=wanted.content)
     properties = content.with_documents(wanted.stamp, {RESTORED: origin})

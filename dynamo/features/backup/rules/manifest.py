@@ -55,7 +55,7 @@ class BundlePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SavedVersion(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A version of a file. A listing has only the fields up to `more`."""
+    """A backed-up version of a file. Listings omit its content and chunk references."""
 
     stamp: Count
     size: Count
@@ -64,7 +64,7 @@ class SavedVersion(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     meta: dict[str, str] = {}
     notes: tuple[SavedDocument, ...] = ()
     more: dict[str, Any] = {}
-    """Further fields of `Version`, by name."""
+    """Any other `Version` fields by name, so that fields added later are backed up too."""
 
     chunks: tuple[StoredPiece, ...] = ()
     """The chunks of a large file, as stored. Encrypted files stay encrypted."""
@@ -73,7 +73,7 @@ class SavedVersion(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The content of a small file, or the part list of a multipart file."""
 
     bundled: BundlePart | None = None
-    """Where the backup stores `body`."""
+    """The blob and byte range in which the backup stores this version's inline content."""
 
     upload_id: str = ""
     """During a restore, the multipart upload that holds the file's full-size segments."""
@@ -172,7 +172,7 @@ _FURTHER = [
 
 
 def describe_version(version: Version) -> SavedVersion:
-    """Return a version without its content."""
+    """Convert a version's metadata to the backup format."""
     notes = save_documents(version.notes, (isolated_writes.NOTE,)) if version.notes else ()
     return SavedVersion(
         version.stamp,

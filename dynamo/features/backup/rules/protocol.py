@@ -63,7 +63,7 @@ class ListedRecords(msgspec.Struct, frozen=True):
 
     records: list[SavedRecord]
     next: str | None
-    """`after` for the next page, or None on the last page."""
+    """The cursor for the next page, or None on the last page."""
 
 
 class RecordsWanted(OfBucket, frozen=True):
@@ -84,10 +84,10 @@ class ContentWanted(OfBucket, frozen=True):
 
 
 class EntriesToRestore(msgspec.Struct, frozen=True):
-    """Add entries that the cluster never had, or change permissions.
+    """Restore access keys, grants, webhooks or remotes, or change permissions.
 
-    The answer has an `Outcome` for each of `entries`, `changes` and `former_token`. Release 0.4
-    ignores the fields after `of`.
+    The response has an `Outcome` for each item of `entries` and `changes`, and for `former_token`.
+    Release 0.4 reads only the first three fields.
     """
 
     entries: Annotated[tuple[SavedEntry, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
@@ -99,7 +99,7 @@ class EntriesToRestore(msgspec.Struct, frozen=True):
     access: AccessChange | None = None
     former_token: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?$")] = ""
     source: tuple[int, Count] | None = None
-    """An item for `Permissions.sources`."""
+    """The source cluster's id and newest snapshot time, recorded to detect outdated backups."""
 
 
 class BucketToRestore(msgspec.Struct, frozen=True):
@@ -107,7 +107,7 @@ class BucketToRestore(msgspec.Struct, frozen=True):
 
     saved: SavedBucket
     replaces_empty: bool = False
-    """True to delete another bucket of this name, if that has no files."""
+    """True to replace an existing empty bucket of the same name."""
 
 
 class BucketToFinish(OfBucket, frozen=True):

@@ -43,17 +43,15 @@ class CurrentFile(NamedTuple):
 
     @property
     def is_deleted(self) -> bool:
-        """True for a delete marker."""
         return DELETE_MARKER in self.version.meta
 
     @property
     def content(self) -> tuple[str, int]:
-        """The ETag and the size."""
         return self.version.etag, self.version.size
 
     @property
     def rank(self) -> tuple[int, bool]:
-        """The position in the file's history. Of two with the same rank, the lower id is newer."""
+        """Sort key within the file's version history. On a tie, the lower version id is newer."""
         if self.version_id != NULL:
             return stamp_of(self.version_id), True
         return null_place(self.as_version(), self.version.stamp), False
@@ -121,7 +119,7 @@ def renamed(bucket: SavedBucket, name: str) -> SavedBucket:
 
 
 def lacking_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
-    """Return the settings without which a bucket cannot take the saved files."""
+    """Return the settings that the saved files require but the destination bucket lacks."""
     lacking = [n for n in (VERSIONING, LOCK) if saved.document(n) and not there.document(n)]
     if "conflicts" in there.properties and "conflicts" not in saved.properties:
         lacking.append("siblings")

@@ -1,6 +1,6 @@
-"""Which snapshots have expired, and whether deleting them is more than a regular run would do.
+"""Decides which snapshots have expired, and whether pruning them needs confirmation.
 
-The guard looks at the effect of pruning, so it does not need to know the cause.
+The safety check considers how much would be deleted, regardless of the cause.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import NamedTuple
 from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
 
 BATCHES = 30
-"""Pruning scans all blobs, so it runs at most this often in one retention period."""
+"""Maximum number of automatic prunes per retention period, since each scans all blobs."""
 
 LATE_RUNS, LATE_SHARE = 3, 0.2
 """Tolerated pruning delay, in typical backup intervals or as a fraction of the retention."""
 
 TURNOVER_FACTOR = 4
-"""Pruning a snapshot is unusual if it frees this many times more than any retained one would."""
+"""Pruning needs confirmation if a snapshot's unique data is this many times the usual maximum."""
 
 
 class SnapshotUsage(NamedTuple):
@@ -48,7 +48,7 @@ def find_expired(
 
 
 def is_batch_due(expired: Mapping[int, int], keep_ms: int, now_ms: int) -> bool:
-    """Return True if the expired snapshots have waited long enough to be worth a scan."""
+    """Return True if a snapshot expired long enough ago to justify a scan of all blobs."""
     return any(now_ms - expiry >= keep_ms // BATCHES for expiry in expired.values())
 
 

@@ -60,8 +60,7 @@ class BucketState(msgspec.Struct, frozen=True):
 
     bucket: SavedBucket
     indexes: tuple[StoredPiece, ...] = ()
-    """Blobs with lists of `PageEntry`. A page is ignored unless its `last` exceeds all earlier
-    ones."""
+    """Index blobs that list the bucket's pages. Where key ranges overlap, the earlier page wins."""
 
     position: str = ""
     """The change feed position taken before the bucket was read, or ""."""
@@ -85,11 +84,10 @@ class BackupState(msgspec.Struct, frozen=True):
 
     buckets: tuple[BucketState, ...]
     is_checkpoint: bool = False
-    """True in the file `unfinished`, so that it cannot be mistaken for a snapshot."""
+    """True for the checkpoint of an unfinished backup, so it cannot be mistaken for a snapshot."""
 
 
 def snapshot_file_name(time_ms: int) -> str:
-    """Return the name of a snapshot's file."""
     return f"{_EPOCH + time_ms * _MS:%Y-%m-%dT%H-%M-%S}.{time_ms % 1000:03}Z"
 
 

@@ -15,9 +15,9 @@ Obstacle = Literal["marker", "version", "lifecycle"]
 def find_obstacles(
     saved: Iterable[SavedRecord], held: Iterable[SavedRecord], lifecycle: str, now_ms: int
 ) -> Iterator[tuple[str, Obstacle]]:
-    """Yield the saved files that something newer hides, or that a lifecycle rule has expired.
+    """Yield the saved files that are hidden by a newer version or expired by a lifecycle rule.
 
-    Both listings are sorted by name. In a dry run, `held` lacks what would be restored.
+    Both listings are sorted by key. In a dry run, the cluster's listing lacks the restored files.
     """
     present = current_versions(held)
     other = next(present, None)

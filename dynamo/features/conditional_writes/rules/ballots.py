@@ -18,7 +18,7 @@ KEYS_MAX = 10_000
 """Maximum keys with individually tracked promises. Evicting one raises the floor for all keys."""
 
 AHEAD = 10_000 << LOGICAL_BITS
-"""Ten seconds, in ballot units."""
+"""Safety margin added to the upper bound on promised ballots: ten seconds, in ballot units."""
 
 
 @attrs.define
@@ -32,7 +32,7 @@ class BallotClock:
     _lead: int = 0
 
     def next(self, wall_ms: int) -> int:
-        """Return a ballot above all that this clock has given or seen."""
+        """Return a ballot higher than any generated or observed so far."""
         least = max((wall_ms << LOGICAL_BITS) + self._lead, self._last + 1)
         self._last = least + -least % BALLOT_STEP
         return self._last

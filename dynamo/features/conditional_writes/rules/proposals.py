@@ -23,10 +23,10 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import DECIDED, REFUSAL_BYTES, Position, Record, Version
 
 BALLOT_STEP = 2
-"""Ballots are even, so a lifecycle delete marker fits between a version and its successor."""
+"""Ballots are even, which leaves odd positions in the version order to lifecycle delete markers."""
 
 FIRST: Position = (0, "", 0)
-"""The base position for a new file. It precedes all plain writes, since any may be in flight."""
+"""Version order position of a conditional create: before any concurrent unconditional write."""
 
 _MARKS: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
@@ -41,15 +41,15 @@ def open_proposal(known: Record, accepted: Iterable[Proposal]) -> Proposal | Non
 
 
 def has_place(known: Record) -> bool:
-    """Return False for a tombstone written while the bucket kept siblings.
+    """Return True if a conditional write can be ordered after this record.
 
-    The timestamps of its deleted versions are unknown, so nothing can be ordered after them.
+    That is impossible for a tombstone written while the bucket kept siblings: it has no timestamp.
     """
     return bool(known.versions) or known.context.keys() <= {DECIDED}
 
 
 def place_behind(known: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
-    """Return the position in the version order directly after `known` and `newest`.
+    """Return the position in the version order directly after the file's latest version.
 
     Tombstones count too. Without a `ballot`, the position precedes all future conditional writes.
     """
@@ -69,7 +69,7 @@ def propose_version(
     versioning: Versioning = "",
     newest: FileVersion | None = None,
 ) -> Proposal:
-    """Fill the proposal `blank` with a version ordered directly after the current one.
+    """Build a proposal for a version ordered directly after the current one.
 
     `known` is the file's main record, and `newest` its latest version in a versioned bucket.
     """
@@ -86,7 +86,7 @@ def propose_version(
 
 
 def propose_refusal(blank: Proposal, write: bytes, refusal: Refusal, stamp: int) -> Proposal:
-    """Fill the proposal `blank` with a rejection, so that no attempt of the request can commit."""
+    """Build a proposal that rejects a request, so that none of its attempts can commit."""
     refused = Record({}, (), {refusal_id(write, refusal): stamp})
     return msgspec.structs.replace(blank, record=refused)
 

@@ -104,7 +104,7 @@ class TargetClient:
 
         `path` is encoded and includes the query. `Host` and `Content-Length` are added. A streamed
         `body` needs `length`, is read with backpressure, and propagates its errors. `answer_s`
-        overrides the response timeout. For `ahead`, see `RequestLimits`.
+        overrides the response timeout. `ahead` is how many requests the target may serve first.
         """
         connector = self._find_connector()
         fields = _make_headers(connector, headers)

@@ -35,7 +35,7 @@ class TargetConnector:
     clock: IReactorTime
     url: TargetUrl
     tls_creator: TlsCreator | None
-    """None unless the URL has https."""
+    """Creates the TLS connections. None for plain HTTP."""
 
     proxy: Proxy | None
 

@@ -28,7 +28,7 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 5.0
 """Initial and maximum exponential backoff of a queue."""
 
 PAUSE_REFUSED_S = 0.1
-"""Maximum backoff for new and failed changes while the target is up, as the next may succeed."""
+"""Maximum queue backoff while the target is up. It is short because other files may succeed."""
 
 TRIES_REFUSED = 8
 """Failures after which a file is reported as rejected."""
@@ -92,7 +92,7 @@ class _File:
     """The feed page whose checkpoint this file blocks, or None if it is in the retry list."""
 
     successes: int
-    """The backlog's success count when this file last failed."""
+    """Total successful sends at this file's last failure, to detect if others succeeded since."""
 
     tries: int = 0
     is_sending: bool = False
@@ -113,7 +113,8 @@ class Backlog:
     def __init__(
         self, position: str, since_ms: int, set_aside: Iterable[Change] = (), refused: int = 0
     ) -> None:
-        """Resume from a checkpoint. The first `refused` changes of `set_aside` were rejected."""
+        """Resume from a checkpoint and its retry list, which starts with `refused` rejected
+        files."""
         self.position, self.since_ms = position, since_ms
         """The feed position to checkpoint, and its `ChangePage.since_ms`."""
         self._new, self._again = _Queue(PAUSE_REFUSED_S), _Queue(PAUSE_REFUSED_S)
@@ -145,7 +146,7 @@ class Backlog:
 
     @property
     def blocking_checkpoint(self) -> int:
-        """The number of changes that block the checkpoint position."""
+        """The number of undelivered changes that keep the checkpoint from advancing."""
         return len(self._files) - self._set_aside
 
     @property

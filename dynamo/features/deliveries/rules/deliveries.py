@@ -21,7 +21,7 @@ KEYS_SHOWN = 5
 """Maximum example keys in a delivery status."""
 
 GAP_SHOWN_MS = 86_400_000
-"""How long a feed gap or a loss of files on the target stays reported."""
+"""How long the status warns of an expired feed position or of files lost on the target."""
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,7 +46,7 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
 
     prefix: str = ""
     with_minor: bool = False
-    """Passed to `Feed.read`, like `prefix`."""
+    """True to also deliver minor changes, such as tag updates."""
 
     rules: str = ""
     """Opaque sender configuration. A change restarts the sender from the same checkpoint."""

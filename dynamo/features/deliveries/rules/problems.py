@@ -91,7 +91,7 @@ def is_recent(time_ms: int, now: float) -> bool:
 
 
 def spoken_examples(names: Sequence[str], count: int) -> str:
-    """Format a few example names out of `count`."""
+    """Format a list such as "a, b and 5 others". `count` is the total number of items."""
     if count <= NAMES_MAX:
         return spoken_names(names)
     shown = sorted(names)[: NAMES_MAX - 1]

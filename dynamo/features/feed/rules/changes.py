@@ -43,7 +43,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     """The current version or the delete marker, without its content. None if there is neither."""
 
     version_id: str
-    """The id of that version in a bucket with versioning, else ""."""
+    """The id of the current version or delete marker, or "" in an unversioned bucket."""
 
     time_ms: int
     """The time of the change, in milliseconds since the epoch."""
@@ -77,11 +77,11 @@ class ChangePage(msgspec.Struct, frozen=True):
     """Changes since this time, in Unix milliseconds, may still be unread."""
 
     is_complete: bool = False
-    """True if all members have answered, and all their logs are read to the end."""
+    """True if all members responded, and their change logs were read to the end."""
 
 
 class Feed(Protocol):
-    """The feeds of all buckets, as `dynamo.features.feed.reader` implements them."""
+    """Read access to the change feeds of all buckets."""
 
     async def read(
         self,

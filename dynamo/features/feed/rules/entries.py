@@ -21,7 +21,7 @@ Weight = Literal["major", "minor", "none"]
 """The significance of a record update. Most consumers skip minor changes."""
 
 Entry = tuple[int, bytes, bool]
-"""The number of an entry, the name of its file, and True if the change is minor."""
+"""A change log entry: (offset, file key, whether the change is minor)."""
 
 
 class LogRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -48,14 +48,14 @@ class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
     """False if the log cannot be resumed at the requested offset. Only `last` is then valid."""
 
     last: int
-    """The number up to which the entries are complete."""
+    """The log offset up to which this excerpt is complete."""
 
     is_at_end: bool = True
     entries: tuple[Entry, ...] = ()
 
     pulled: tuple[int, ...] = ()
     void: tuple[int, ...] = ()
-    """The numbers of the entries that are among `LogRow.pulled` and `LogRow.void`."""
+    """Offsets of the entries for no-op deletes. `pulled` lists those from partition transfers."""
 
 
 def file_of(key: bytes) -> bytes:

@@ -30,7 +30,7 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
     """A reading of the member's hybrid clock."""
 
     now_ms: int
-    """The member's time, by which it numbers its entries."""
+    """The member's current time, from which its log offsets are derived."""
 
     order: int
     """The highest sequence number that the member has seen (see `sequencers`)."""
@@ -67,7 +67,7 @@ ARRIVAL_MS = 60_000
 """Assumed maximum delay before a write is logged, used while the watermark lags."""
 
 _PASS = ""
-"""Placeholder member name for steps of the full scan."""
+"""Placeholder member name for keys that come from a full scan rather than a member's log."""
 
 
 class PageBuilder:
@@ -112,7 +112,7 @@ class PageBuilder:
         self._taken: list[_Step] = []
         self._findings: dict[bytes, FileFinding] = {}
         self._unread: dict[str, _Step] = {}
-        """The first blocked step of each log and of the full scan."""
+        """The first entry whose file could not be read, for each log and for the full scan."""
         self._passed = position.passed
         self.reports: dict[bytes, tuple[FileState, bool]] = {}
         """The state of each file to report, and True if all its changes are minor."""
@@ -199,7 +199,7 @@ class PageBuilder:
         return self._passing_holders[step.file].issubset(finding.heard)
 
     def _report(self, step: _Step, state: FileState | None) -> bool:
-        """Consume a step, and report its file if needed. Return False if the page is full."""
+        """Consume an entry, and report its file if needed. Return False if the page is full."""
         is_first = step.member == _PASS and self._before.is_first_pass
         if state is not None and not (is_first and state.is_deleted and self._skips_deleted):
             known = self.reports.get(step.file)
@@ -266,7 +266,7 @@ class PageBuilder:
         return self._has_all_entries and not (self._unread or self._steps)
 
     def place_ahead(self, behind: Position) -> Position:
-        """Return the read-ahead position for blocked logs. `behind` is the result of `finish`."""
+        """Return the position for reading past unreadable files, given the regular cursor."""
         read = {
             tag_of(name): behind.read.get(ahead_tag_of(name), behind.read[tag_of(name)])
             for name in self._unread
@@ -275,7 +275,7 @@ class PageBuilder:
         return msgspec.structs.replace(behind, read=read, passing=frozenset())
 
     def finish_ahead(self, behind: Position, order: int) -> tuple[Position, bool]:
-        """Return `behind` with updated read-ahead offsets, and whether more entries remain."""
+        """Return the cursor with updated read-ahead offsets, and whether more entries remain."""
         reached, has_more = self.finish(order, behind.since_ms)
         marks = {ahead_tag_of(name): reached.read[tag_of(name)] for name in self._news}
         return msgspec.structs.replace(behind, read=behind.read | marks, order=order), has_more
@@ -327,7 +327,7 @@ class PageBuilder:
         return max(self._before.resolved_ms, min([now_ms, *times]))
 
     def _last_before(self, step: _Step) -> int:
-        """Return the log offset just before this step."""
+        """Return the log offset just before this entry."""
         entries = self.logs[step.member].entries
         earlier = [number for number, _, _ in entries if number < step.number]
         return earlier[-1] if earlier else self._before.read[tag_of(step.member)]

@@ -36,7 +36,7 @@ class Position(msgspec.Struct, frozen=True):
     """A timestamp above every write that existed when the consumer started."""
 
     since_ms: int
-    """Entries since this time may be unread."""
+    """Time since which the change logs may contain entries that the consumer has not read."""
 
     order: int = 0
     """The highest sequence number that the consumer may have received."""
@@ -68,12 +68,12 @@ def tag_of(member: str) -> bytes:
 
 
 def ahead_tag_of(member: str) -> bytes:
-    """Return the tag for a member's read-ahead offset, distinct from all member tags."""
+    """Return the cursor key for a member's read-ahead offset, distinct from its regular key."""
     return tag_of("\0" + member)
 
 
 _TIMES = ahead_tag_of(""), ahead_tag_of("\0")
-"""Pseudo-member tags for `skipped_ms` and `resolved_ms`. Release 0.3 drops them as departed."""
+"""Cursor keys for `skipped_ms` and `resolved_ms`. Release 0.3 ignores them as unknown members."""
 
 _Packed = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
 

@@ -24,7 +24,7 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     own: Record = EMPTY
     versions: tuple[tuple[str, Record], ...] = ()
-    """Ids and records of the other versions, from the newest to the first that is not deleted."""
+    """(id, record) of the non-null versions, from the newest to the first that is not deleted."""
 
     def by_key(self, file: bytes) -> dict[bytes, Record]:
         others = {file + VERSIONS + name.encode(): record for name, record in self.versions}

@@ -20,7 +20,7 @@ RAISE_MAX = 1000 * NUMBERS_A_MS
 def allocate_sequence_numbers(
     news: Mapping[str, MemberNews], after: int, count: int
 ) -> tuple[int, int]:
-    """Allocate `count` sequence numbers. Return the first, and the one for members to remember.
+    """Allocate `count` sequence numbers. Return the first, and the members' new high-water mark.
 
     The median clock is used, since other nodes would never catch up with a single fast clock.
     """

@@ -9,7 +9,7 @@ LISTENED = "listened"
 
 NOTIFICATION = "notification"
 REPLICATION = "replication"
-"""Bucket configuration keys for webhooks and mirrors."""
+"""Bucket configuration key for mirror rules."""
 
 
 def subscribed_until_ms(properties: BucketProperties) -> int:

@@ -54,7 +54,7 @@ _HEAD = b"\xff" * 8
 def append_changes(
     txn: Transaction, changes: Iterable[tuple[RecordChange, bool]], now_ms: int
 ) -> None:
-    """Log a commit's changes, each paired with its `CommitEffects.is_pulled` flag."""
+    """Log a commit's changes. Each is paired with True if it came from a partition transfer."""
     by_bucket: dict[bytes, list[tuple[RecordChange, bool]]] = defaultdict(list)
     for change in changes:
         by_bucket[change[0][0]].append(change)
@@ -120,7 +120,6 @@ def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
 
 
 def logged_buckets(view: View) -> Iterator[bytes]:
-    """Yield the ids of the buckets that have rows."""
     return row_keys.bases_in(view, FEEDS)
 
 
@@ -132,7 +131,7 @@ def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
 
 
 def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
-    """Return a batch of rows for dropping a log, starting with the head, which stops logging."""
+    """Return the next rows to delete when dropping a log. The head is first, to stop logging."""
     rows = view.scan(FEEDS, bucket_id, after_prefix(bucket_id))
     return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
 
@@ -191,7 +190,7 @@ def read_log(
 
 
 def _last_number(view: View, bucket_id: bytes) -> int:
-    """Return the number in a log's head, 0 if there is none or if it is corrupt."""
+    """Return the offset of a log's last entry, or 0 if its head row is missing or corrupt."""
     head = bucket_id + _HEAD
     try:
         return FEED_ROW.decode(head, view.get(FEEDS, head) or b"").previous

@@ -301,7 +301,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
 
 
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
-    """Return the differences that the first page of both listings shows."""
+    """Compare the first page of the source and target listings, and return the differences."""
     # Release 0.3 returns 400, and a key without read permission gets 403.
     path, body = f"{path_of(mirror)}/verify", {"depth": "listing"}
     return list(

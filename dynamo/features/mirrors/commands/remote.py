@@ -24,7 +24,7 @@ _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 
 def with_remote(subcommand: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that `read_remote` takes to a subcommand."""
+    """Add the --region, --ca and --limit options to a subcommand."""
     limit = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
     ca = "CA certificate of the target, if the nodes do not already trust it."
     for option in (

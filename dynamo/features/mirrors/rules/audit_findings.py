@@ -21,7 +21,8 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     spots: tuple[BlindSpot, ...] = ()
 
     foreign_after_ms: int | None = None
-    """See `OverwriteGuard`. It is None while members of release 0.3 may send for the mirror."""
+    """Time, by the target's clock, since which this mirror's copies identify their source bucket.
+    None while the cluster has release 0.3 members, which do not write that id."""
 
     makes_offers: bool = False
     """True if the native protocol, not plain S3, has been used since `foreign_after_ms`."""
@@ -36,7 +37,7 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     has_more_held: bool = False
 
     resumed_ms: int = 0
-    """The last `MirrorRule.resumed_ms` for which an audit round was started."""
+    """Time of the latest rescan request for which an audit round has been started."""
 
     caught_up_ms: int = 0
     """When the mirror finished its initial scan of the bucket."""

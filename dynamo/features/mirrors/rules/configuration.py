@@ -77,11 +77,11 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_enabled: bool = True
 
     priority: int | None = None
-    """If several mirrors copy a file to one destination, the highest priority decides."""
+    """If several rules match a file and target, the highest priority sets the delete policy."""
 
     role: str = ""
     arn: str = ""
-    """`role` and `arn` are stored only so that S3 clients can read them back."""
+    """The destination ARN. Like `role`, it is stored only for S3 clients to read back."""
 
     begun_ms: int = 0
     """When the mirror last started a full scan, in Unix milliseconds."""
@@ -96,11 +96,11 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When an operator last requested a rescan."""
 
     verified_ms: int = 0
-    """The last `resumed_ms` that followed a verification without differences."""
+    """When a verification without differences last cleared the omitted-metadata warning."""
 
     decision: Decision | None = None
     decided_ms: int = 0
-    """`decision` applies only to target copies that existed at this time."""
+    """When the operator chose `decision`. It applies only to copies that existed by then."""
 
     @property
     def deletes(self) -> Deletes:
@@ -212,7 +212,6 @@ def _documents(mirrors: Sequence[MirrorRule]) -> dict[str, str]:
 
 
 def make_mirror_id(route: tuple[str, str, str]) -> str:
-    """Derive a default id for a mirror."""
     return blake2b(msgspec.json.encode(route), digest_size=3).hexdigest()
 
 

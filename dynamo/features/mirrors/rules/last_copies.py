@@ -17,10 +17,10 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 SPOTS_MAX = 16
-"""Maximum `BlindSpot` intervals per mirror. The shortest are dropped first."""
+"""Maximum intervals per mirror that await a rollback check. The shortest are dropped first."""
 
 ROUGH_MS = 2000
-"""Error margin for target times: both they and the clock offset have one-second resolution."""
+"""Error margin for the target's timestamps, which S3 reports only in whole seconds."""
 
 Risk = Literal["", "lost", "foreign"]
 
@@ -62,20 +62,21 @@ class KnownState(NamedTuple):
     """A summary of the source record that corresponds to a target copy."""
 
     stamp: int | None
-    """Timestamp of the last write or delete: 0 if it has none, None if there is no record."""
+    """Timestamp of the last write or delete, 0 if unknown, or None if there is no record."""
 
     etag: str | None = None
-    """None if no version is left."""
+    """ETag of the live source version, or None if the file is deleted or missing."""
 
     may_step_back: bool = False
     """True if the record shows that an older write may have won against a newer one."""
 
     is_reported: bool = False
-    """True if the feed reported a delete without a timestamp after `deletes_since_ms`."""
+    """True for a delete without a timestamp that the feed reported under the current policy."""
 
 
 class BlindSpot(msgspec.Struct, frozen=True):
-    """An interval in which the source has no record of replicating. It may hide a rollback."""
+    """An interval in which the source has no record of sending anything. A copy from this interval
+    indicates that the source was rolled back."""
 
     after_ms: int
     """Start of the interval: the newest timestamp known to be sent, or 0 for a new mirror."""
@@ -101,7 +102,7 @@ class OverwriteGuard:
     spots: tuple[BlindSpot, ...] = ()
 
     foreign_after_ms: int | None = None
-    """Target time since which all copies written by this mirror are identifiable."""
+    """Time, by the target's clock, since which this mirror's copies identify their source."""
 
     drops_labels: bool = False
     """True if the target discards the metadata that identifies source versions."""
@@ -115,10 +116,10 @@ class OverwriteGuard:
     deletes: Deletes = "all"
 
     deletes_since_ms: int = 0
-    """Earlier deletes are not copied, because their copies may have been kept on purpose."""
+    """Deletes before this time are not replicated: the copies may have been kept on purpose."""
 
     caught_up_ms: int = 0
-    """See `AuditFindings.caught_up_ms`."""
+    """When the mirror finished its initial scan of the bucket."""
 
     is_two_way: bool = False
     """True for bidirectional replication, where last-write-wins resolves conflicts."""
@@ -195,9 +196,9 @@ class OverwriteGuard:
         return copy.arrived_ms - self.offset_ms
 
     def unasked_after_ms(self, key: str, here: KnownState) -> int | None:
-        """Return the target time after which this mirror's outdated copies are safe to overwrite.
+        """Return the arrival time after which this mirror's copies may be overwritten unchecked.
 
-        None means that the mirror must inspect the copy first.
+        The time is by the target's clock. None means that every copy must be inspected first.
         """
         is_due = here.stamp is not None and wall_ms_of(here.stamp) >= self.deletes_since_ms
         if self.is_stopped or (here.etag is None and not (self.deletes == "all" and is_due)):

@@ -24,7 +24,7 @@ RESOURCE = "dynamo-mirror"
 """The S3 bucket subresource for the replication handshake (GET) and data (POST)."""
 
 COPIED = "copied"
-"""Attribute of a replicated version: its sender, and digests of the stored and offered states."""
+"""Name of the attribute that records where a version was replicated from, to prevent loops."""
 
 COPIED_NOTES = (TAGS, *LOCKS)
 """The version attributes that are replicated. ACLs are not, since access keys are per cluster."""
@@ -54,7 +54,7 @@ class Greeting(msgspec.Struct, frozen=True, kw_only=True):
     """True if the target bucket has mirrors too, so changes may replicate back."""
 
     now_ms: int = 0
-    """The target's clock, or 0 from release 0.3, which overwrites without confirmation."""
+    """The target's current time. Release 0.3 targets omit it, and lack overwrite protection."""
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -92,7 +92,7 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """True to overwrite the version named by `over` even if it appears identical."""
 
     is_careful: bool = False
-    """True if overwriting other versions is subject to `needs_confirmation`."""
+    """True if the receiver must request confirmation before overwriting a possible last copy."""
 
     unasked_after_ms: int | None = None
 
@@ -112,8 +112,8 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """The receiver's result for one `Offer`."""
 
     verdict: Literal["has", "stored", "wants", "asks", "newer", "refused"]
-    """`wants`: acceptable, but the content is missing or this is a dry run. `asks`: the sender must
-    confirm the overwrite with `Offer.over`."""
+    """The outcome. `wants`: the receiver would store the version, but needs the content or is in a
+    dry run. `asks`: the sender must confirm the overwrite with `Offer.over`."""
 
     stamp: int = 0
     has_file: bool = False
@@ -131,7 +131,7 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """True if the receiver's tags or object locks differ from the offered ones."""
 
     has_mirrors: bool | None = None
-    """`Greeting.has_mirrors` at this moment. None from release 0.3."""
+    """Whether the target bucket has mirrors of its own. None if it runs release 0.3."""
 
     upload_id: str = ""
     lacking: tuple[int, ...] = ()
@@ -145,7 +145,7 @@ Step = Literal["nothing", "keep newer", "join notes", "replace"]
 
 
 def make_offer(key: str, version_id: str, version: Version) -> Offer:
-    """Return the offer of a version, without its content."""
+    """Build the replication message for a version, without its content."""
     bare = Offer(key=key, version_id=version_id, stamp=version.stamp, etag=version.etag)
     if version.deleted:
         return msgspec.structs.replace(bare, is_deleted=True)
@@ -189,7 +189,7 @@ def needs_confirmation(held: Version, offer: Offer, sender: str, *, has_mirrors:
 
 
 def describe_held(held: Version, offer: Offer, sender: str) -> Reply:
-    """Return a `has` reply that describes the receiver's stored version."""
+    """Build a reply that describes the version already stored on the receiver."""
     names = {TAGS, *(note.name for note in offer.notes)}
     return Reply(
         "has",
@@ -205,12 +205,12 @@ def describe_held(held: Version, offer: Offer, sender: str) -> Reply:
 
 
 def arrived_ms(held: Version) -> int:
-    """Return the time at which a mirror or a client has stored a version here."""
+    """Return when a version was stored in this cluster, by replication or by a client."""
     return wall_ms_of(next((note.stamp for note in held.notes if note.name == COPIED), held.stamp))
 
 
 def stamp_for(held: Version | None, offer: Offer) -> int:
-    """Return the timestamp to store an offer under: its own, raised if needed to beat `held`."""
+    """Return the incoming version's timestamp, raised if needed to supersede the stored one."""
     if held is None or _rank(held) < (offer.stamp, offer.etag, offer.is_deleted):
         return offer.stamp
     return held.stamp + 1

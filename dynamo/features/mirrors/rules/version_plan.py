@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 MARKER = "marker"
-"""Placeholder label for a delete marker."""
+"""Represents a delete marker in a list of source version ids."""
 
 FOREIGN = ""
-"""Placeholder label for a target version that must be kept, such as another client's."""
+"""Placeholder source id for a target version that must be retained, such as another client's."""
 
 EXPIRY_MIN_MS = 86_400_000
 """Minimum age at which the target's lifecycle rules can expire a version."""
@@ -23,7 +23,7 @@ class VersionPlan(NamedTuple):
     """The changes that make the target's version history match the source's."""
 
     added: list[str]
-    """The labels of the versions to add, in this order."""
+    """Ids of the source versions to append to the target, in order."""
 
     removed: list[int]
     """Indexes of the target versions to delete afterwards."""
@@ -44,7 +44,7 @@ def fit_markers(here: Sequence[str], there: Sequence[str], *, has_tried: bool) -
 
 
 def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
-    """Yield each label with the count of delete markers before it, then None with the rest."""
+    """Yield (version id, number of delete markers just before it). Trailing markers get None."""
     count = 0
     for label in (*labels, None):
         if label == MARKER:

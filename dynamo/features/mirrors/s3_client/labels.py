@@ -19,7 +19,8 @@ LABEL = META + b"dynamo-original"
 
 _CACHING = b"cache-control"
 _DIRECTIVE = re.compile(rb"(?:^|, ?)dynamo-original=([!-+\--~]+)$")
-"""Fallback for `LABEL` if metadata is full. Caches ignore unknown directives (RFC 9111 §5.2.3)."""
+"""Matches the source version id in Cache-Control, where it is stored if user metadata is full.
+Caches ignore unknown directives (RFC 9111 §5.2.3)."""
 
 _INLINE = re.compile(r'inline; filename="?(.*?)"?')
 _NEVER_CACHE = b"max-age=0, no-cache, no-store"
@@ -68,7 +69,7 @@ def move_label(headers: Headers) -> Headers:
 
 
 def headers_of(version: Version) -> dict[bytes, bytes]:
-    """Return the headers with the type and the metadata of a version."""
+    """Return a version's Content-Type and metadata as request headers."""
     texts = {b"content-type": version.content_type or "binary/octet-stream"}
     for name, text in shown_meta(version.meta).items():
         prefix = b"" if name.startswith(HTTP_MARK) else META

@@ -55,7 +55,7 @@ class StoreProbes:
 
     target: RemoteBucket
     can_abort: bool = True
-    """False if a probe has left its upload behind."""
+    """False if a test multipart upload could not be aborted."""
 
     _kept: set[re.Pattern[str]] = attrs.field(factory=set)
     """The unusual key patterns that the target is known to preserve."""

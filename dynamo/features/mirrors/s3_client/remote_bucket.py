@@ -65,9 +65,9 @@ def make_payload(data: bytes) -> Payload:
 
 @asynccontextmanager
 async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> AsyncIterator[Payload]:
-    """Checksum the `size` bytes that `pieces()` yields, and provide them as a payload.
+    """Checksum the `size` bytes that `pieces()` yields, and provide them as a request body.
 
-    They are buffered only if the memory budget allows twice their size, which joining needs.
+    The body is buffered only if twice its size fits the memory budget, as concatenation copies it.
     """
     room = memory.try_spare(2 * size) if size <= HELD_BYTES_MAX else None
     with room or nullcontext():

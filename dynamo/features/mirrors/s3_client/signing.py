@@ -41,10 +41,9 @@ class StoreSigner:
     region: str
     wall_ms: Callable[[], int]
     _ahead_s: float = 0.0
-    """Seconds by which the clock of the store is ahead."""
+    """Seconds by which the target's clock is ahead of this node's."""
 
     def sign(self, line: RequestLine, key: StoreKey) -> dict[bytes, bytes]:
-        """Return the headers of a request with its signature."""
         now = datetime.fromtimestamp(self.wall_ms() / 1000 + self._ahead_s, UTC)
         time = now.strftime("%Y%m%dT%H%M%SZ").encode()
         scope = b"%b/%b/s3/aws4_request" % (time[:8], self.region.encode())

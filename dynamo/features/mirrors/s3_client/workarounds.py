@@ -33,7 +33,7 @@ META_BYTES_MAX = 2048
 """Metadata size that all providers accept, including full header names."""
 
 Ask = Callable[..., Awaitable[TargetResponse]]
-"""Sends a request with the `headers` that it is given."""
+"""A function that sends a prepared request with the given `headers`."""
 
 _CONDITIONS = (b"if-match", b"if-none-match")
 _HINTS = (b"cache-control", b"content-disposition", b"content-language", b"expires")
@@ -80,7 +80,7 @@ def _shrink_metadata(headers: Headers) -> Headers:
 
 
 def _is_unknown(error: StoreRefused, name: str) -> bool:
-    """Return True if a store may not know the header whose name matches the pattern `name`."""
+    """Return True if the error suggests that a header matching the regex `name` is unsupported."""
     if named := re.search(r"\b(x-amz|if)-[a-z-]+", error.said.lower()):
         return error.status in (400, 501) and bool(re.search(name, named[0]))
     return error.status == 501 or error.store_code in ("NotImplemented", "InvalidArgument")

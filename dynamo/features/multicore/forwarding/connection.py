@@ -63,11 +63,11 @@ class Pass(LinkMessage):
     clock."""
 
     has_socket: bool
-    """True for writes, which carry the client's socket to detect disconnects, and need a ticket."""
+    """True for writes, which pass the client's socket so the receiver can detect a disconnect."""
 
 
 class Tickets(LinkMessage):
-    """Carries the descriptor of the `TicketCounter` for subsequent writes."""
+    """Passes the descriptor of the semaphore that lets the sender revoke forwarded writes."""
 
 
 class Withdraw(LinkMessage):
@@ -86,7 +86,7 @@ class SendMore(LinkMessage):
 
 
 class AnswerPiece(LinkMessage):
-    """Response data for the client. `key_id` is the access key that it authenticated with."""
+    """Part of a response to relay to the client. `key_id` is the client's access key id."""
 
     data: bytes
     is_last: bool

@@ -74,7 +74,7 @@ class ForwardedChannel:
 
     @property
     def blocked(self) -> bool:
-        """True if the handler has to wait before it sends the next piece."""
+        """True if the handler must wait before sending more of the response."""
         return not self._may_write or len(self._unsent) > 1
 
     def send(self, data: bytes) -> None:

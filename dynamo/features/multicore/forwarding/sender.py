@@ -55,7 +55,7 @@ class Passed:
     has_given_socket: bool = attrs.field(default=False, kw_only=True)
 
     ticket: int = attrs.field(default=0, kw_only=True)
-    """The write's ticket number, or 0 if the request can safely be retried elsewhere."""
+    """Sequence number of a forwarded write, or 0 if the request can safely be retried elsewhere."""
 
 
 class Sibling:
@@ -111,7 +111,7 @@ class Sibling:
             self.down_since = self._reactor.seconds()
 
     def send(self, request: Request, site: int, *ways: Callable[[Request], None]) -> None:
-        """Forward a request with its body. `ways` are `Passed.again` and `Passed.serve_here`."""
+        """Forward a request, given callbacks to reroute it and to serve it locally."""
         assert self._link is not None
         assert isinstance(request.body, BufferedBody)
         channel, client = request.channel, request.channel.getPeer()

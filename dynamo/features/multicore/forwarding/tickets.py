@@ -26,7 +26,7 @@ class TicketCounter:
             os.eventfd_write(self.handle, 1)
 
     def take(self) -> bool:
-        """Take a ticket. Return False if none is left."""
+        """Decrement the semaphore. Return False if it is already zero."""
         if sys.platform != "linux":
             return False
         try:
@@ -36,7 +36,7 @@ class TicketCounter:
         return True
 
     def take_all(self) -> int:
-        """Take the tickets that are left, and return their number."""
+        """Drain the semaphore, and return its previous value."""
         return sum(iter(self.take, False))
 
     def close(self) -> None:

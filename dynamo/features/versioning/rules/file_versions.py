@@ -35,8 +35,8 @@ SALT_MAX = (1 << 32) - 1
 """The salt that makes a version ID sort last among those with the same timestamp."""
 
 PLACE = "::place"
-"""Metadata that preserves a null version's position when it is rewritten with a higher timestamp.
-It holds both values, so it has no effect on a copy with a different timestamp."""
+"""Metadata key that preserves a null version's order when it is rewritten with a higher timestamp.
+The value holds the new and old timestamps, and is ignored on a copy with any other timestamp."""
 
 _MARK = VERSION_MARK.decode()
 _PLACE = re.compile(r"([0-9]{1,20}) ([0-9]{1,20})")

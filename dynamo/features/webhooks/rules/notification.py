@@ -46,7 +46,7 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     prefix: str = ""
     suffix: str = ""
-    """AWS URL-encodes filters and MinIO does not, so both interpretations are matched."""
+    """Key suffix filter. It matches both URL-decoded (as on AWS) and literally (as on MinIO)."""
 
     @property
     def target(self) -> str:
