@@ -142,7 +142,7 @@ class Framing:
 
     def __init__(self, length: int | None, limit: int) -> None:
         self.has_tiny_chunks = False
-        """Tiny chunks are slow to decode, so the connection should then use small reads."""
+        """True if the client sends tiny chunks, which decode slowly and call for small reads."""
         self._left = length or 0
         self._limit = limit
         self._chunks = ChunkedBody() if length is None else None

@@ -391,7 +391,7 @@ class Channel(ResponseChannel):
             self._serve(request)
 
     def _body_data(self, data: bytes) -> None:
-        """Add bytes to the body. If it is complete, keep what follows for the next request."""
+        """Append received bytes to the body, and buffer any excess for the next request."""
         self._deadline.expire_in(self.site.silence)
         framing, request = self._framing, self._request
         if framing is None or request is None:

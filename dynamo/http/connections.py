@@ -28,7 +28,7 @@ AT_ONCE = 16
 """Maximum number of clients disconnected per reactor iteration."""
 
 IDLE_PART = 64
-"""Each scan closes idle connections up to 1/64 of the limit, to amortize its cost."""
+"""One eviction scan closes up to `limit // IDLE_PART` idle connections, to amortize its cost."""
 
 STALLED_S = 0.25
 """Time without progress after which a client may be disconnected under load."""
@@ -161,7 +161,7 @@ class Connections:
         return self._of_keys.get(key_id, {})
 
     def make_room_for(self, key_id: str, most: int) -> bool:
-        """Close one idle connection if an access key has over `most`. Return False if none is
+        """Close an idle connection if an access key is over its limit. Return False if none is
         idle."""
         held = self.of_key(key_id)
         if len(held) <= most:
@@ -175,8 +175,8 @@ class Connections:
         return True
 
     def relieve(self, size: int, harsh: bool) -> None:
-        """Try to free `size` bytes by disconnecting stalled clients, or else slow ones if
-        `harsh`."""
+        """Disconnect stalled clients to free `size` bytes. With `harsh`, fall back to slow
+        clients."""
         now = self._clock.seconds()
         if not self._evict_stalled(size, now) and harsh:
             self._evict_stalled(size, now, slow=True)

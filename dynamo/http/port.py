@@ -57,8 +57,8 @@ class Port:
 
     drain_bytes: int = 128 * 1024 * 1024
     drain_seconds: float = 5.0
-    """Limits on draining a request body after an early response. Some clients send the whole body
-    before reading, and would otherwise see a broken pipe instead of the status."""
+    """Time limit for draining a request body after an early response. Some clients send the whole
+    body before reading, and would otherwise see a broken pipe instead of the status."""
 
     budget: MemoryBudget
 
@@ -68,7 +68,7 @@ class Port:
     connections: Connections
 
     pauses: PauseDetector
-    """Bounds how long a request may have waited in a socket."""
+    """Detects process pauses, to estimate how long a request has waited in its socket."""
 
     guard: Guard = everybody
 
@@ -96,7 +96,6 @@ class Port:
         self.budget.add_reliever(self.connections.relieve)
 
     def date(self) -> bytes:
-        """Return the value of the Date header."""
         return format_date_time(self.wall_clock()).encode()
 
     def status_line(self, status: int) -> bytes:

@@ -133,7 +133,7 @@ class Request(WebRequest):
     """The operation name, for routes that serve several operations, as in S3."""
 
     timeline: Timeline | None = None
-    """The latency breakdown since `begun`; None for peer requests."""
+    """The request's latency breakdown, for tracing. None for inter-node requests."""
 
     more_headers: tuple[tuple[bytes, bytes], ...] = ()
     """Response headers to send in addition to the handler's."""
@@ -237,7 +237,7 @@ class Request(WebRequest):
         return True
 
     async def send(self, piece: bytes, head: bytes = b"") -> None:
-        """Send body data with backpressure, preceded in the same write by `head` (`make_head`)."""
+        """Send body data with backpressure. `head` holds response headers to send first."""
         for at in range(0, len(piece) or bool(head), SEND_BYTES):
             if self.is_disconnected:
                 return

@@ -36,7 +36,7 @@ class Sender(Protocol):
         """Send "100 Continue" if the client expects it."""
 
     def expect(self, size: int) -> None:
-        """Size socket reads for a reader that awaits `size` bytes; 0 if there is no reader."""
+        """Adapt the socket read size to the number of bytes that the handler is waiting for."""
 
 
 class BufferedBody:
@@ -188,7 +188,6 @@ class StreamingBody:
             self._sender.pause_sender()
 
     def end(self) -> None:
-        """Mark the body as complete."""
         self._ended = True
         self._wake()
 

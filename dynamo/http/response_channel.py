@@ -71,7 +71,7 @@ def close_now(tcp: Connection) -> None:
 
 @implementer(IPushProducer)
 class ResponseChannel(Protocol):
-    """A connection that writes without delay, and is `blocked` while the client does not read."""
+    """An HTTP connection that writes directly to its socket, and tracks client backpressure."""
 
     site: Port
 

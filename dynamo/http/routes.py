@@ -67,4 +67,4 @@ class ApiRoutes(Klein):
     if TYPE_CHECKING:
 
         def route(self, url: str, **options: Any) -> Callable[[Handler], Handler]:  # type: ignore[override]
-            """Declare `route` again, because the type in Klein does not allow an `Answer`."""
+            """Widen Klein's type annotation so that handlers may return an `Answer`."""

@@ -17,7 +17,7 @@ REST = 10
 
 
 class SharedPage:
-    """The concatenation of `pieces()`, rendered once for all concurrent requests.
+    """A page that is rendered incrementally, and only once for all concurrent requests.
 
     Rendering always starts after a request arrives, so results are never stale.
     """

@@ -46,7 +46,7 @@ class Slot:
 
 
 class Spool:
-    """A spool file in `folder` that leaves `spare` bytes of the disk free. I/O runs `in_thread`."""
+    """A temporary file for stalled uploads. `spare` is the disk space to leave free, in bytes."""
 
     def __init__(
         self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes], spare: int = 0

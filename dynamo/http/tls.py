@@ -49,7 +49,7 @@ _OUTPUT_BYTES = STEP_BYTES + 4096
 
 _DATA_HEAD = b"\x17\x03\x03"
 _HEAD_BYTES = 5
-"""The header of an application data record: this prefix and a two-byte length (RFC 8446 §5.1)."""
+"""Size of a TLS record header: type, version and length (RFC 8446 §5.1)."""
 
 _PARTIAL_WRITES = 1
 """OpenSSL's `SSL_MODE_ENABLE_PARTIAL_WRITE`, for which pyOpenSSL has no name."""

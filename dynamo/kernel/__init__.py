@@ -1,1 +1,2 @@
-"""The system of the Dynamo paper. It imports no feature; see docs/internals/architecture.md."""
+"""The core store, after the Dynamo paper. It imports no feature
+(docs/internals/architecture.md)."""

@@ -54,8 +54,7 @@ class MemberStatus:
     refill: Progress | None = None
     """Progress of disk recovery, or None if no data is missing."""
     version: str | None = None
-    """The member's release. This field and the following are None if the member is down, or too old
-    to report them."""
+    """The member's release, or None if it is down or too old to report it."""
     started: float | None = None
     """Start of the process, in seconds since the epoch."""
     disk: DiskSpace | None = None
@@ -260,7 +259,7 @@ class LocalMember(ClusterView, Protocol):
         """Return the sender header for the next outgoing message."""
 
     def note_origin(self, origin: MessageOrigin) -> None:
-        """Update what is known of a peer from the sender header of its message."""
+        """Record the commit number and layout version in the header of a peer's message."""
 
     def speaks_tls(self, name: str) -> bool:
         """Return True if a member accepts TLS. `name` is empty for a seed not yet identified."""

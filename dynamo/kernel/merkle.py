@@ -83,13 +83,13 @@ class TreeShape:
         return min(self.leaves, int(FAN_OUT ** (self.depth - level)))
 
     def children(self, level: int, nodes: Sequence[int]) -> list[int]:
-        """Return the children of these nodes. Nodes that do not exist are ignored."""
+        """Return the child indexes of these Merkle tree nodes, ignoring indexes out of range."""
         each = self.span(level) // self.span(level + 1)
         width = self.leaves // self.span(level)
         return [n * each + i for n in nodes if 0 <= n < width for i in range(each)]
 
     def hash(self, leaves: array[int], level: int, node: int) -> bytes:
-        """Return the hash of a node, 8 bytes."""
+        """Return the 8-byte hash of a Merkle tree node."""
         span = self.span(level)
         part = leaves[node * span : (node + 1) * span]
         # Hash big-endian bytes, so that all architectures agree.
@@ -104,7 +104,7 @@ class TreeShape:
         return self.hash(leaves, 0, 0)
 
     def hashes(self, leaves: array[int], level: int, nodes: Sequence[int]) -> bytes:
-        """Return the hashes of these nodes, joined in order."""
+        """Return the concatenated hashes of these Merkle tree nodes."""
         return b"".join([self.hash(leaves, level, node) for node in nodes])
 
     def differing(

@@ -239,7 +239,6 @@ class _FunctionCollector(Collector):
 
 
 def _family(reading: Gauge) -> Metric:
-    """Convert a gauge to a metric of prometheus-client."""
     kind = CounterMetricFamily if reading.counter else GaugeMetricFamily
     words = reading.name.replace("_", " ")
     family = kind(f"dynamo_{reading.name}", words, labels=list(reading.labels))

@@ -1,7 +1,7 @@
-"""The settings that the kernel is built from, with one class for each section of a node's file.
+"""The kernel's settings, with one class per section of the configuration file.
 
-`dynamo.config` reads and checks that file, and adds the sections of features. `conf/node.yaml`
-explains the keys to operators.
+`dynamo.config` validates the file, and adds the sections of features. `conf/node.yaml` documents
+the keys for operators.
 """
 
 from __future__ import annotations
@@ -171,7 +171,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     traffic. Read it through `secrets`."""
 
     secret_file: Path | None = None
-    """A file with the secret in place of `secret`. Each line is one secret of a list."""
+    """A file to read the cluster secret from. During rotation it has one secret per line."""
 
     tls: MemberTlsConfig = MemberTlsConfig()
 
@@ -330,7 +330,7 @@ class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The section `repair`: anti-entropy between owners, and the scrub of this node's disk."""
 
     interval: Seconds = 600.0
-    """Longest time in seconds between two comparisons with the same peer."""
+    """Maximum interval between anti-entropy rounds with the same peer."""
 
     scrub_bytes_per_second: Annotated[int, RATE] | None = None
     """Rate limit of the scrub for each disk. None allows whatever its period requires."""

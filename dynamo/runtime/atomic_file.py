@@ -65,7 +65,7 @@ def sync_directory(path: AnyPath, *, if_supported: bool = False) -> None:
 
 
 def give_to_owner_of(model: AnyPath, path: AnyPath) -> None:
-    """Give a file that root has created to the owner of `model`, the user that runs the node."""
+    """If running as root, chown `path` to the owner of `model`, the user that runs the node."""
     if os.geteuid() == 0:
         owner = os.stat(model)
         with suppress(OSError):  # Not every file system has owners.

@@ -34,7 +34,8 @@ class DirectWriter:
         return bool(connection.connected) and not (self._is_queueing or connection.disconnecting)
 
     def write(self, data: bytes, on_drained: Callable[[], None] | None = None) -> int:
-        """Write and return the number of bytes buffered. If any, call `on_drained` once sent."""
+        """Send data and return the number of bytes left buffered. `on_drained` fires once they are
+        sent."""
         if self.is_drained:
             sent = self._connection.writeSomeData(data)
             if sent == len(data):

@@ -104,7 +104,7 @@ class MemoryBudget:
         self._waiting: OrderedDict[Deferred[None], int] = OrderedDict()
         """Waiting streams, oldest first, with the bytes that each requested."""
         self._wanted = 0
-        """Running total of `_waiting`, which may have thousands of entries."""
+        """Total bytes requested by waiting streams, cached because there may be thousands."""
         self._freeing: IDelayedCall | None = None
         self._relievers: list[Callable[[int, bool], None]] = []
         self._lent: dict[Callable[[], None], float] = {}

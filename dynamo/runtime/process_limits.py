@@ -60,8 +60,9 @@ def limit_open_files(reactor: Any) -> int:
     if soft != most:
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
     log.warn(
-        "Twisted's reactor `select` can watch only {most} files, so this node accepts only {half} "
-        "client connections. For more, start it with `twistd --reactor=kqueue` on macOS.",
+        "Twisted's `select` reactor supports only {most} file descriptors, so this node accepts "
+        "only {half} client connections. "
+        "To raise the limit, start it with `twistd --reactor=kqueue` on macOS.",
         most=most,
         half=most // 2,
     )

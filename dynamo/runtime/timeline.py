@@ -17,11 +17,11 @@ from twisted.internet.defer import Deferred
 T = TypeVar("T")
 
 WORK = ":work"
-"""CPU time and untracked waits."""
+"""The latency category for CPU time and for waits that are not tracked separately."""
 
 CLIENT = ":client"
 MEMORY = ":memory"
-"""All other categories are member names, separated by spaces."""
+"""The latency category for time spent waiting for the memory budget."""
 
 
 class Wait(Protocol):

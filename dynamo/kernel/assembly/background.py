@@ -46,7 +46,7 @@ RESUME = "`dynamo doctor` shows how to resume it."
 
 
 class BackgroundTasks:
-    """All background tasks of a node, and the runner that steps them after `start`."""
+    """A node's background tasks and their scheduler."""
 
     def __init__(
         self,

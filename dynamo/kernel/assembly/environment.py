@@ -42,7 +42,7 @@ class Environment:
     """Run a computation that takes seconds, if possible in another thread."""
 
     open_files: int = OPEN_FILES
-    """The number of files that this process may open."""
+    """The process's file descriptor limit."""
 
     spool: Spool | None = None
     """Temporary file for the buffers of paused uploads. If None, they stay in memory."""

@@ -18,7 +18,7 @@ from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
 @attrs.frozen(kw_only=True)
 class Seams:
-    """The defaults give a bare kernel; `dynamo.node.features` supplies the hooks of a full node."""
+    """The hooks that features install in the kernel (`dynamo.node.features`). All are optional."""
 
     audit: Audit | None = None
     """Called after each client request has completed."""

@@ -74,7 +74,7 @@ class Kernel:
         self.background.start()
 
     def _mark_dots(self) -> None:
-        """Persist the dot reservation marker early, so that writes survive a later disk stall."""
+        """Do the disk write that reserving dots requires now, so a later stall cannot block it."""
         if len(self.cluster.view.ring.hosts) > 1:
             # The self-check reports a disk that cannot be written.
             self.replica.reserver.ready().addErrback(lambda failure: failure.trap(DynamoError))

@@ -28,7 +28,7 @@ FILES_KEPT_MAX = 4096
 """Maximum number of file descriptors withheld from clients: half for peers, half for storage."""
 
 BODY_SLACK = 1024 * 1024
-"""Bytes that a form may have besides the uploaded file, for its other fields and the boundaries."""
+"""Allowance in bytes for a form upload's other fields and MIME boundaries."""
 
 PEER_BODY_MAX = 64 * 1024 * 1024
 """Largest request body in bytes that a peer may send."""
@@ -83,7 +83,7 @@ class SharedLimits:
         )
 
     def serve_peers(self, app: ApiRoutes) -> Site:
-        """Return the server of the cluster port."""
+        """Build the HTTP server for inter-node requests."""
         return self._serve(
             [app],
             guard=only_members,

@@ -19,7 +19,8 @@ TRANSFERS_PART = 0.125
 """Fraction of memory reserved for repair, rebalancing and erasure coding."""
 
 TRANSFERS_PATIENCE = 3
-"""A transfer waits this many request timeouts for memory, as those ahead may each time out."""
+"""A transfer's maximum wait for memory, in request timeouts; earlier transfers may each time
+out."""
 
 
 class MemoryParts:

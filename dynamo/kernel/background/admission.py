@@ -42,10 +42,10 @@ INCREASE = 0.02
 DECREASE = 0.5
 
 SLOT_S = 1.0
-"""Length of the period after which the share is adjusted, in seconds."""
+"""Interval at which the time budget of background work is adjusted."""
 
 SLOTS = 10
-"""Number of periods that the percentile covers."""
+"""Length of the sliding window for p99 client latency, in one-second slots."""
 
 SLOWDOWN = 1.5
 """Factor by which background work may raise the baseline client latency."""
@@ -66,11 +66,11 @@ USUAL_KEPT = 60
 """Baseline samples retained. Spares are needed because a long step invalidates past samples."""
 
 RELEARN_S = 600.0
-"""After this long without a baseline sample, seconds in which peers' background work was heavily
-throttled qualify too. A join can take hours, during which the client load changes."""
+"""Maximum age of the latency baseline. After that, it is also sampled while this node serves peers'
+throttled background work. A join can take hours, during which the client load changes."""
 
 PAUSE_MAX_S = 5.0
-"""Longest pause after a step, in seconds. After that the load may have changed."""
+"""Maximum throttling pause of a background task, since the load may change meanwhile."""
 
 PER_DOUBLING = 8
 """Histogram buckets per doubling of latency (about 10 % resolution). The target is a bucket bound,
@@ -123,7 +123,7 @@ class AdmissionControl:
         self._share = 1.0
 
     def request_waited(self, now: float, seconds: float) -> None:
-        """Count a client request that was answered after `seconds`."""
+        """Record the latency of a client request."""
         if not self._from <= now < self._until:
             self._advance(now)
         slot = self._slots[-1]
@@ -177,7 +177,7 @@ class AdmissionControl:
         return min(max(0.0, took) * (1.0 / share - 1.0), PAUSE_MAX_S)
 
     def effective_share(self, now: float, granted: float) -> float:
-        """Return the smaller of this node's share and `granted`, but at least `FLOOR`."""
+        """Return the lower of the local time budget and a peer's (`granted`), at least `FLOOR`."""
         return max(FLOOR, min(self.share(now), granted))
 
     def p99(self, now: float) -> float | None:

@@ -48,9 +48,9 @@ class WorkEstimate:
 
 
 def seconds_until(work: float, waited: float, tasks: float, share: float) -> float:
-    """Return the elapsed time needed for `work` active seconds at the time fraction `share`.
+    """Estimate the wall time for `work` seconds of work at the duty cycle `share`.
 
-    `waited` and `tasks` are the arguments of `guaranteed_share`, which may raise that fraction.
+    `waited` and `tasks` are the arguments of `guaranteed_share`, which may raise the duty cycle.
     """
     seconds = 0.0
     # Integrate second by second while the guaranteed share is ramping up.

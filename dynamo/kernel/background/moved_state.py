@@ -18,7 +18,7 @@ class MovedState(Protocol):
     """
 
     async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:
-        """Copy what these members hold for this node. Return the error of each one that failed."""
+        """Fetch the state of this node's partitions from these members. Return errors by member."""
 
 
 @attrs.define(eq=False)

@@ -60,10 +60,8 @@ class TaskRun:
     """Number of consecutive failed steps."""
 
     running: Deferred[bool] | None = None
-    """The step that is in progress."""
 
     timer: IDelayedCall | None = None
-    """The call that will begin the next step."""
 
     woken: bool = False
     """The task was woken since its last step began."""
@@ -76,7 +74,7 @@ class TaskRun:
     began: float = 0.0
 
     worked: float = 0.0
-    """Active seconds of the latest step up to `working_since`."""
+    """The latest step's active time before its most recent throttling pause."""
 
     working_since: float = 0.0
     """Time when the last step began, or when its last pause ends."""
@@ -217,12 +215,10 @@ class Runner:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Return the names of the tasks, in the order in which they were added."""
         return tuple(self._runs)
 
     @property
     def paused(self) -> tuple[str, ...]:
-        """Return the names of the tasks that an operator has paused."""
         return tuple(run.task.name for run in self._runs.values() if run.paused)
 
     def pause(self, name: str) -> None:
@@ -256,7 +252,7 @@ class Runner:
         return self._runs[name].hurried
 
     def status(self, name: str) -> TaskStatus:
-        """Return what an operator sees of a task. Raises `KeyError` if there is no such task."""
+        """Return a task's progress and throttling state. Raises `KeyError` for an unknown task."""
         run, now = self._runs[name], self._clock.seconds()
         done, left = run.counts()
         rate = run.rate.per_second(now)
@@ -340,8 +336,7 @@ class Runner:
         return more
 
     def _set_pause(self, run: TaskRun, now: float, least: float = 0.0) -> None:
-        """Compute the pause owed for work since the last one, at a time fraction of at least
-        `least`."""
+        """Compute a task's next throttling pause. `least` is its minimum duty cycle."""
         if self._node.is_crowded():
             self._admission.queue_overflowed(now)
         took, least = now - run.working_since, max(least, self._guaranteed(run, now))

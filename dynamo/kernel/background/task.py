@@ -39,7 +39,7 @@ class Task(ABC):
     """False if the task may run before this node has joined the cluster."""
 
     runner: TaskRunner | None = None
-    """None until the node has started."""
+    """The scheduler, or None until the node has started."""
 
     @abstractmethod
     async def step(self) -> bool:

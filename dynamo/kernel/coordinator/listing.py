@@ -18,7 +18,7 @@ AFTER_COMPANIONS = b"\0\xff"
 """Appended to a file's key, this sorts after its object versions and multipart upload parts."""
 
 UNLISTED_MAX = 10_000
-"""Tombstones and other unlisted records after which a bounded page ends early."""
+"""Number of tombstones and other unlisted records after which a page may be truncated."""
 
 
 class PageQuery(NamedTuple):
@@ -60,7 +60,7 @@ class RecordScan(Protocol):
 
 @attrs.define(eq=False)
 class BoundedScan:
-    """A scan that ends early, between two files, if a bounded query has read too many records."""
+    """A scan that stops at a file boundary once one listing page has read too many records."""
 
     _records: RecordScan
     _query: PageQuery

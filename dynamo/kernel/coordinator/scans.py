@@ -62,7 +62,7 @@ class Scanner:
     view: ClusterView
     clock: IReactorTime
     reader: ReadCoordinator
-    """Reads a key whose record is corrupt on one of the nodes."""
+    """Performs quorum reads of keys whose record is corrupt on a scanned node."""
     _covers: BoundedMap[object, tuple[str, ...] | None] = attrs.Factory(lambda: BoundedMap(64))
     """Cached covering sets of nodes, which are expensive to compute in a large cluster."""
 
@@ -72,10 +72,10 @@ class Scanner:
         first: peer_messages.Scan,
         use: Callable[[MergedScan], Awaitable[T]],
     ) -> T:
-        """Start a merged scan with the request `first`, and return `use(scan)`.
+        """Run a quorum scan, pass it to the callback `use`, and return the callback's result.
 
-        If a node fails, `use` is called again with a new scan. A key that too few replicas can read
-        has the record `UNREADABLE`. Raises `QuorumNotMet`.
+        `first` is the initial request to each node. If a node fails, the scan and the callback
+        restart. Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
         """
         limit = first.limit
         if not first.file and b"\0" not in first.prefix:  # Otherwise one partition has all keys.
@@ -192,14 +192,14 @@ class Scanner:
 
 @attrs.define
 class _NodeUnusable(Exception):
-    """A failure that keeps a node from taking part in this listing."""
+    """Raised if a node fails during a listing, which then restarts without it."""
 
     node: str
 
 
 @attrs.define
 class _Awaits(Exception):
-    """Raised if `node` awaits hints from the members `names`, which the scan does not include."""
+    """Raised if a scanned node has pending hints on members that the scan does not include."""
 
     node: str
     names: frozenset[str]
@@ -216,7 +216,7 @@ class NodeScan:
     _clock: IReactorTime
     node: str
     nodes: frozenset[str] | None
-    """All nodes that the listing asks. None if this one is asked only for its hinted records."""
+    """All nodes in the listing's scan, or None if this node is scanned only for its hints."""
     _unfetched: deque[tuple[peer_messages.Scan, Entries]]
     """Pending requests, each paired with the already fetched entries that follow its range."""
     _timeout: float
@@ -260,7 +260,7 @@ class NodeScan:
     def _take(
         self, op: peer_messages.Scan, reply: peer_messages.ScanReply, behind: Entries
     ) -> None:
-        """Queue a reply's entries, the requests for its gaps and remainder, and then `behind`."""
+        """Buffer a scan reply's entries, and queue requests for the key ranges that it omitted."""
         replace, entries = msgspec.structs.replace, reply.entries
         unfetched: list[tuple[peer_messages.Scan, Entries]] = []
         run, start, after = self.entries, 0, op.after
@@ -304,16 +304,16 @@ class MergedScan:
     scans: list[NodeScan]
     latest: bool
     read: Callable[[bytes], Coroutine[Any, Any, Record]]
-    """Reads a key whose record is corrupt on one of the nodes."""
+    """Performs a quorum read of a key whose record is corrupt on a scanned node."""
 
     copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
     """If set, collects (key, merged record, record by node) for every key scanned."""
 
     _read_alone: dict[bytes, Record | Failure] = attrs.field(factory=dict)
-    """The last results of `read`, by key, and all its failures."""
+    """Quorum read results for corrupt keys: the latest batch of records, and all failures."""
 
     _merged: int = 0
-    """The work since the last pause, in the unit of `MERGED_AT_ONCE`."""
+    """Records merged since the scan last yielded to the reactor."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -397,7 +397,7 @@ class MergedScan:
 
 
 async def _fetch_all(scans: Sequence[NodeScan]) -> None:
-    """Fetch the next keys of several nodes at the same time. Raises what `NodeScan.fetch` does."""
+    """Fetch the next keys of several nodes concurrently, and raise the first error."""
     if len(scans) < 2:
         for scan in scans:
             await scan.fetch()

@@ -228,7 +228,7 @@ class GossipProtocol(DatagramProtocol):
         self._carry_out(self.swim.complain(self._clock.seconds(), name))
 
     def update_description(self, **changes: Any) -> None:
-        """Change what this node publishes about itself."""
+        """Update fields of this node's member record, and gossip the change."""
         self._carry_out(self.swim.update_description(self._clock.seconds(), **changes))
 
     def count_lost_datagrams(self) -> None:

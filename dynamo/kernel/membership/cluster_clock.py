@@ -15,7 +15,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.peer_table import PeerTable, nearest_to_zero
 
 TOLERATED_S = 1.0
-"""Smaller differences between clocks are not corrected."""
+"""Clock offsets from the majority of up to this many seconds are not corrected."""
 
 LOOK_S = 5.0
 """Interval between recomputations of the clock correction."""
@@ -33,11 +33,11 @@ class AgreedClock:
     wall_clock: Callable[[], float]
 
     _offset: float = 0.0
-    """The agreed time minus the time of `clock`."""
+    """The offset from monotonic time to cluster-corrected Unix time."""
 
     _next_look: float = 0.0
     _revision: int = -1
-    """The revision of `peers` at the last comparison."""
+    """The peer table's revision when the clock correction was last computed."""
 
     def __call__(self) -> float:
         now: float = self.clock.seconds()

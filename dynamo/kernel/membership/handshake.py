@@ -40,7 +40,7 @@ SOON_S = 0.001
 DOUBT_S = 1.0
 """Minimum time for which a member is suspected after a failed request."""
 UNREACHABLE_AFTER = 3
-"""Request timeouts without a TCP response after which a member counts as unreachable."""
+"""Time without a TCP response until a member is unreachable, as a multiple of the timeout."""
 TROUBLE_S = 5.0
 """Handshake interval while a member blocks a ring change, or bucket metadata is unpersisted."""
 AT_ONCE = 64
@@ -58,7 +58,7 @@ class HandshakeHost(Protocol):
         """Adopt the peer's layout if it is newer."""
 
     def caught_up_with(self, name: str) -> None:
-        """Record that this node has the member's metadata as of the last `ask_all_again`."""
+        """Record that this node has merged the member's current bucket metadata."""
 
     def update_readiness(self, peer: PeerState | None) -> None:
         """Re-evaluate readiness after a change of one member, or of any if `peer` is None."""
@@ -85,7 +85,6 @@ class Handshakes:
     _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(AT_ONCE))
 
     def stop(self) -> None:
-        """Start no more handshakes."""
         self._stopped = True
 
     def meet(self, member: MemberRecord, *, appeared: bool) -> PeerState:

@@ -1,7 +1,7 @@
-"""The identity of a node as it states it to others.
+"""The information that a node advertises about itself.
 
-Gossip starts with a `MemberRecord`. Every request to a peer carries a `MessageOrigin`. A peer that
-asks for more gets a `NodeInfo`.
+It gossips a `MemberRecord`, attaches a `MessageOrigin` to every peer request, and returns a
+`NodeInfo` in handshakes.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class NodeIdentity:
     """A random number that identifies this data directory."""
 
     boot: str
-    """A random text that identifies this run of the process."""
+    """A random id that changes on every process start."""
 
     clock: IReactorTime
     wall_clock: Callable[[], float]

@@ -67,7 +67,7 @@ from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.worker_threads import Run
 
 EVENTS_KEPT = 100
-"""Number of latest member events that `Membership.events` holds."""
+"""Number of recent membership events retained."""
 APPEARED = frozenset(("joined", "returned", "replaced"))
 """Gossip events after which a member needs a new handshake."""
 CATCH_UP_S = 5.0
@@ -179,7 +179,6 @@ class Membership:
         return self._stop_announced
 
     def stop(self) -> None:
-        """Stop gossip, the layout service and handshakes."""
         self._stopped = True
         self._seeds.stop()
         self.readiness.stop()
@@ -417,7 +416,7 @@ class Membership:
             )
 
     async def _yield_if_duplicate(self, address: str) -> None:
-        """Take no further part in the cluster if an older process at `address` is this node too."""
+        """Stop serving if an older clone of this node is running at `address`."""
         if await has_to_yield(self.identity, self.dial("", address), address):
             winner = replace(self.identity.member(), address=address)
             self.gossip_stopped(GossipStopped("name_taken", winner))

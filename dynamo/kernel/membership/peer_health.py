@@ -13,16 +13,14 @@ class PeerHealth(Enum):
     """A member's usability, as seen by this node."""
 
     AWAY = auto()
-    """Dead or stopped. Fallbacks replace it."""
+    """The member is dead or stopped, so its requests go to fallback nodes."""
     GREETING = auto()
-    """Up, but the handshake is pending. It receives requests, and so does a fallback."""
+    """The member is up, but its handshake is pending. Requests go to it and to a fallback."""
     READY = auto()
-    """Healthy."""
     DOUBTED = auto()
-    """Suspected by gossip or after a failed request. It receives requests, and so does a
-    fallback."""
+    """Gossip suspects the member, or a request failed. Requests go to it and to a fallback."""
     UNREACHABLE = auto()
-    """Up according to gossip, but unresponsive over TCP. Fallbacks replace it."""
+    """The member gossips but does not respond over TCP, so its requests go to fallback nodes."""
 
     @property
     def is_asked(self) -> bool:
@@ -53,7 +51,7 @@ class Sign(Enum):
     GREETED = auto()
     """A handshake has succeeded."""
     CLEARED = auto()
-    """A handshake has succeeded, it is not suspect, and no request has failed for a second."""
+    """A handshake succeeded, gossip reports the member alive, and no request failed recently."""
     STAYED_SILENT = auto()
     """The member has not responded to handshakes for several seconds."""
 
@@ -69,4 +67,4 @@ TRANSITIONS: dict[Sign, dict[PeerHealth, PeerHealth]] = {
     Sign.CLEARED: {PeerHealth.DOUBTED: PeerHealth.READY},
     Sign.STAYED_SILENT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
 }
-"""For each observation, old state to new state. Unlisted states do not change."""
+"""The state transition table, by observation. Unlisted states do not change."""

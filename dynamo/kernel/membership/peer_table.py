@@ -24,7 +24,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.text.phrases import spoken_names
 
 RETURN_S = 3.0
-"""Seconds that gossip gets to confirm the return of a member."""
+"""How long a possibly restarted member receives requests before gossip must confirm it is up."""
 
 
 @attrs.define(eq=False)
@@ -32,28 +32,26 @@ class PeerState:
     """Everything this node knows about one other member."""
 
     member: MemberRecord
-    """The member's record, as gossip knows it."""
     replica: Peer
     info: NodeInfo | None = None
     """The member's last `hello` response, or None."""
     health: PeerHealth = PeerHealth.AWAY
     """Whether the member is usable. Only `PeerTable.apply` changes it."""
     failing_since: float | None = None
-    """Time since which the member has answered nothing over TCP, or None."""
+    """When the member stopped responding over TCP, or None."""
     failure: str = ""
     """The reason why the last handshake failed, or "" if it did not."""
     asked: bool = False
     """True if a handshake was attempted since the member appeared or this node last became
     stale."""
     stopped_without_hints: bool = False
-    """True if the member kept no hints for this node when it was stopped, and has not answered
-    since its return."""
+    """True if the member stopped with no hints for this node, and has not responded since."""
     silent: bool = False
     """True if the last `hello` was sent but got no response."""
     asking: Deferred[None] | None = None
     """Fires when the running handshake ends. None if there is none."""
     timer: IDelayedCall | None = None
-    """Begins the next handshake."""
+    """The timer for the next handshake."""
     appeared: int = 0
     """Number of times that the member has appeared or come back."""
     missed: int = 0
@@ -76,7 +74,7 @@ class PeerState:
 
     @property
     def blocker(self) -> str:
-        """The reason why a member that is up cannot follow a change of the ring, or ""."""
+        """Why this live member cannot take part in a ring change, or ""."""
         if self.health is PeerHealth.UNREACHABLE:
             return f"TCP connections to its port {self.member.address} fail"
         return self.info.moved.blocker if self.info is not None and self.is_running else ""
@@ -99,11 +97,12 @@ class PeerState:
 
     @property
     def has_other_disks(self) -> bool:
-        """True if gossip says that the member's disks have changed since its last answer."""
+        """True if the member's gossiped disk digest differs from that of its last handshake."""
         return self.info is not None and digest_disks(self.info.disks) != self.member.disks_digest
 
     def can_join(self, layout: Layout) -> bool:
-        """Return True if the member has an actor, and uses exactly this layout."""
+        """Return True if the member has a handshake, an actor id and exactly this layout
+        version."""
         is_named = self.health.is_greeted and not self.lacks_actor
         return is_named and self.member.layout == layout.version
 
@@ -116,7 +115,7 @@ class Dialer(Protocol):
 
 
 class PeerTable:
-    """The other members, as the node called `name` knows them."""
+    """The health and handshake state of all other members. `name` is this node's name."""
 
     def __init__(
         self, name: str, protocol: ProtocolVersions, clock: IReactorTime, dialer: Dialer
@@ -155,8 +154,8 @@ class PeerTable:
             self.health_revision += 1
 
     def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
-        """Store what gossip says about a member. If the member has `appeared`, a handshake must
-        follow before it is relied on."""
+        """Store a member's gossip record. A member that joined or returned needs a new
+        handshake."""
         peer = self.by_name.get(member.name)
         # At a new address there may be another process, so nothing known about the old one
         # applies.
@@ -234,12 +233,12 @@ class PeerTable:
         self.health_revision += 1
 
     def record(self, name: str) -> MemberRecord | None:
-        """Return the member's record, as gossip knows it, or None."""
+        """Return a member's gossip record, or None."""
         peer = self.by_name.get(name)
         return peer.member if peer is not None else None
 
     def all_running(self, holds: Callable[[PeerState], bool]) -> bool:
-        """Return True if `holds` is true for every member that is up."""
+        """Return True if every live member satisfies the predicate."""
         return all(holds(peer) for peer in self.by_name.values() if peer.is_running)
 
     def have_all_told(self) -> bool:
@@ -407,7 +406,7 @@ def _has_stopped(peer: PeerState) -> bool:
 
 
 def nearest_to_zero(least: float, most: float) -> float:
-    """Return the number from `least` to `most` that is nearest to 0."""
+    """Return the value closest to 0 in a closed interval."""
     return least if least > 0 else min(most, 0.0)
 
 

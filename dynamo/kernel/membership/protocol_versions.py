@@ -53,7 +53,7 @@ class ProtocolVersions:
         self.met = known.met
         """The protocol versions older than release 0.2.0 that this cluster has ever run."""
         self._counted: Layout | None = None
-        """The layout for which `_common` holds. None if a member's version has changed since."""
+        """The layout for which the common protocol version is cached; None if invalidated."""
         self._common = UNKNOWN
         self._is_saving = self._is_unsaved = False
 
@@ -113,11 +113,11 @@ class ProtocolVersions:
         return version <= self._common or version <= self._raised
 
     def members_before(self, version: int) -> list[str]:
-        """Return the names of the members of the ring that are not known to speak `version`."""
+        """Return the ring members that are not known to support protocol `version`."""
         return [name for name in self._layouts.layout.names() if self.version_of(name) < version]
 
     def version_of(self, name: str) -> int:
-        """Return the newest version that a member is known to speak, or `UNKNOWN`."""
+        """Return the newest protocol version that a member supports, or `UNKNOWN`."""
         if name == self._name:
             return self.release[1]
         known = self._members.get(name)

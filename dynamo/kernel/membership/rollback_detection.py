@@ -58,7 +58,7 @@ class RollbackDetector:
     is_renewing: bool = False
     """True while a new actor epoch is being stored."""
     doubted: bool = False
-    """True if the node has started a new actor epoch, for certain or as a precaution."""
+    """True if the node has started a new actor epoch after a confirmed or suspected rollback."""
     found: bool = False
     """True if a rollback was confirmed and a new actor epoch is stored."""
 

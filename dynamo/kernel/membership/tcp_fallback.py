@@ -23,12 +23,12 @@ class TcpFallback:
     timeout: float
     cluster: str
     dropped: Counter[str]
-    """Number of unusable states received, by reason."""
+    """Number of invalid push-pull responses, by reason."""
     refusal: str = ""
     """Why the last push-pull was rejected by its peer, or ""."""
 
     async def probe(self, member: MemberRecord) -> Outcome:
-        """Ask the process at a member's address for its name."""
+        """Probe a member over HTTP, and verify the name of the node that responds."""
         try:
             hello = await self.dialer.dial(member.name, member.address).hello(self.timeout)
         except PeerUnreachable as error:

@@ -18,7 +18,8 @@ _EPOCHS = 1 << 20
 never exhausts its range."""
 
 _PLACES = (1 << 12, 1 << 31)
-"""Range of the random base, in units of `_EPOCHS`. Lower epochs predate `random_epoch`."""
+"""Range of an actor's random epoch base, in units of `_EPOCHS`. Older releases used lower
+epochs."""
 
 
 def random_epoch(rng: Random) -> int:

@@ -58,7 +58,7 @@ BALLOT = b"turn"
 """The key in `Bucket.changes` of the latest ballot for changing the bucket."""
 
 _PROPERTIES = ""
-"""A pseudo document name that refers to all properties other than documents."""
+"""The name that stands for a bucket's plain properties in a set of configuration entry names."""
 
 DOCUMENTS_BYTES_MAX = 128 * 1024
 """Size limit for a bucket's configuration documents together. Every member holds them in memory."""
@@ -169,19 +169,18 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """Timestamp of the previous generation's deletion, or 0."""
 
     made: int = 0
-    """Creation timestamp. A change raises it above that of any competing creation."""
+    """Creation timestamp. Updates raise it so that a delayed concurrent creation cannot win."""
 
     data_generation: int = 0
     """After an undelete, the earlier generation whose bucket id this one uses. Otherwise 0."""
 
     retained: tuple[RetainedBucket, ...] = ()
-    """Sorted by generation. A deleted generation that is not listed was purged or undeleted."""
+    """Deleted generations whose data is retained, in order. Others were purged or undeleted."""
 
     vote: BucketVote = BucketVote()
 
     @cached_property
     def is_there(self) -> bool:
-        """Return True if the bucket exists."""
         return not self.deleted
 
     @property
@@ -275,7 +274,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(taken, made=self._made_unrivalled)
 
     def is_like(self, other: Bucket) -> bool:
-        """Return True if the two states are equal apart from `changes`."""
+        """Return True if the metadata is equal, ignoring idempotency keys, intents and ballots."""
         return msgspec.structs.replace(self, changes=other.changes) == other
 
     def has_overtaken(self, changed: Bucket, ballot: int) -> bool:
@@ -286,12 +285,12 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self.last_ballot > ballot or self.made > changed.made
 
     def parts_of(self, stamp: int) -> frozenset[str]:
-        """Return the names of the documents (and `_PROPERTIES`) last changed at this timestamp."""
+        """Return the names of the configuration entries (and `_PROPERTIES`) with this timestamp."""
         stamps = {_PROPERTIES: self.stamp, **{d.name: d.stamp for d in self.properties.documents}}
         return frozenset(name for name, each in stamps.items() if each == stamp)
 
     def restamp(self, parts: frozenset[str], stamp: int) -> Bucket:
-        """Return a copy in which `parts`, as returned by `parts_of`, have a new timestamp."""
+        """Return a copy in which the named configuration entries have a new timestamp."""
         texts = {name: self.properties.document(name) for name in parts - {_PROPERTIES}}
         return msgspec.structs.replace(
             self,
@@ -359,7 +358,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
 
 def _join_retained(first: Bucket, second: Bucket) -> tuple[RetainedBucket, ...]:
-    """Return the generations that one state retains, and that the other has not released."""
+    """Merge two lists of retained buckets, omitting those that either side purged or undeleted."""
     joined = {}
     for mine, theirs in ((first, second), (second, first)):
         twins = {each.generation: each for each in theirs.retained}

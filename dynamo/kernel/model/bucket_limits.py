@@ -32,7 +32,7 @@ def check_configuration_size(properties: BucketProperties) -> None:
 
 
 def bucket_id_of(state: Bucket) -> bytes | None:
-    """Return the bucket id that a bucket or permission entry refers to, otherwise None."""
+    """Return a bucket's id, or for a permission entry its bucket's id. None for other entries."""
     return bucket_id_of_right(state.name) if state.is_entry else state.bucket_id
 
 

@@ -36,7 +36,7 @@ def chunks_in(record: Record, version_id: str) -> ChunkList:
 
 
 class ChunkSpan(NamedTuple):
-    """The bytes from `start` up to `stop` of a chunk that has `size` bytes."""
+    """A byte range within one chunk. `size` is the length of the whole chunk."""
 
     number: int
     """Zero-based index of the chunk within its version."""

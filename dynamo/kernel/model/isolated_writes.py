@@ -48,7 +48,7 @@ def is_marked(record: Record) -> bool:
 
 
 def needs_bucket(key: bytes, record: Record, gone: Bucket, *, now_ms: int) -> bool:
-    """Return True if `record` holds a later write that requires recreating the bucket `gone`."""
+    """Return True if a write from a minority partition requires recreating the deleted bucket."""
     return (
         gone.deleted
         and gone.generation < GENERATIONS_MAX

@@ -51,8 +51,7 @@ RecordId = tuple[bytes, bytes]
 """The bucket id and the key under which a record is stored."""
 
 CONTEXT_LONG = 16
-"""If a context has more entries than this, entries that no version needs are purged with the
-tombstones."""
+"""Version vector size above which tombstone garbage collection prunes unused entries."""
 
 WRITE_BYTES = 12
 """Length of the random id of a write without an idempotency key."""
@@ -71,8 +70,8 @@ DECIDED = "if/decided"
 """The context entry that holds the Paxos ballot of the last conditional write."""
 
 REPLACED_IF_DECIDED_MAX = 128
-"""Replaces `REPLACED_MAX` once a file has had a conditional write, so that a retry gets a definite
-result even for a lease that is renewed every second."""
+"""Number of superseded writes remembered for a file with conditional writes. It is high enough to
+give retries a definite result even if a client renews a lease every second."""
 
 REFUSAL_BYTES = 10
 """Length of the entries in `Record.replaced` that are not stored writes: ids of rejected
@@ -146,7 +145,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     the key under which it was set (`dynamo.kernel.model.formats.fragments`)."""
 
     def named(self, actor: str, counter: int, stamp: int, twin: bytes = b"") -> Version:
-        """Return this draft with the dot `actor` and `counter`, and with `stamp` if it has none."""
+        """Return a copy with its dot (actor and counter) assigned, and its timestamp if unset."""
         stamp = self.stamp or stamp
         return msgspec.structs.replace(self, actor=actor, counter=counter, stamp=stamp, twin=twin)
 
@@ -178,16 +177,13 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return (self.follows or (self.stamp, self.etag, 0), self.actor, self.counter)
 
     def strip(self) -> Version:
-        """Return the version without its content.
-
-        This is enough to compare, list and describe it.
-        """
+        """Return the version's metadata, without its inline body or chunk list."""
         if not (self.body or self.chunks):
             return self
         return msgspec.structs.replace(self, body=b"", chunks=(), sizes=(), stripped=True)
 
     def change(self, write: bytes, notes: Documents) -> Version:
-        """Return a draft that updates the mutable metadata of this version."""
+        """Return a new write, without a dot yet, that updates this version's mutable metadata."""
         notes = join_documents(self.notes, notes)
         return msgspec.structs.replace(self, actor="", counter=0, write=write, notes=notes)
 
@@ -498,7 +494,7 @@ UNREADABLE = Record({}, (Version("", 0, 0, b"", 0, ""),))
 
 
 def join_contexts(a: Context, b: Context) -> dict[str, int]:
-    """Return a context that covers both. Each actor gets the higher of its two counters."""
+    """Merge two version vectors, taking each actor's maximum counter."""
     union = dict(a)
     for actor, counter in b.items():
         if counter > union.get(actor, 0):
@@ -564,7 +560,8 @@ def _fuller(
     theirs: dict[tuple[str, int], Version],
     dot: tuple[str, int],
 ) -> Version:
-    """Choose between two replicas of a version, preferring one with content or `is_settled`."""
+    """Choose between two replicas of a version. Prefer one with content, or a purgeable
+    tombstone."""
     version = mine.get(dot)
     if version is None or (dot in theirs and (version.stripped or theirs[dot].is_settled)):
         return theirs[dot]

@@ -24,10 +24,10 @@ from dynamo.errors import Overloaded
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Record, RecordId
 
 FIRST_SLOT = 2
-"""The first actor slot for reserved dots. Slot 1 is the node's own actor id."""
+"""The lowest actor id suffix (slot) for reserved dots. Local writes use slot 1."""
 
 SLOTS_MAX = 16
-"""Highest slot number. It limits concurrent writes to one key through nodes that do not own it."""
+"""Maximum actor ids (slots) per node. Limits concurrent writes to a key through non-owners."""
 
 OPEN_MAX = 50_000
 """Maximum number of outstanding dot reservations per process."""
@@ -121,7 +121,7 @@ class Reservations:
         self._keep(record_id, known, left)
 
     def forget(self, but: str) -> None:
-        """Drop the reservations of all actor epochs other than `but`, which issue no more dots."""
+        """Drop the reservations of past actor epochs. `but` is the current epoch."""
         for record_id, known in list(self._open.items()):
             left = [dot for dot in known if dot.actor.startswith(f"{but}~")]
             self._keep(record_id, known, left)

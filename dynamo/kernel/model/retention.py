@@ -18,19 +18,19 @@ PER_NAME_MAX = 8
 
 
 def delete(state: Bucket, stamp: int, until_ms: int) -> Bucket:
-    """Return the deleted state, which retains the bucket until `until_ms`."""
+    """Return bucket metadata marked as deleted, with its data retained until `until_ms`."""
     added = RetainedBucket(state.without_history(), stamp, until_ms)
     return replace(state.delete(stamp), retained=(*state.retained, added))
 
 
 def purge(state: Bucket, generations: Container[int]) -> Bucket:
-    """Return the state that no longer retains these generations."""
+    """Return bucket metadata that no longer retains these deleted generations."""
     rest = tuple(each for each in state.retained if each.generation not in generations)
     return replace(state, retained=rest)
 
 
 def undelete(state: Bucket, retained: RetainedBucket, stamp: int) -> Bucket:
-    """Return the state in which a retained bucket exists again. The name must be free."""
+    """Return metadata that restores a deleted bucket. No existing bucket may have its name."""
     old, properties = retained.bucket, retained.bucket.properties
     if properties.document(CLOSING):
         properties = properties.with_documents(max(stamp, old.revision + 1), {CLOSING: ""})

@@ -20,8 +20,7 @@ VERSIONS_MAX = 100
 """Maximum siblings that client writes can create, as in Riak."""
 
 RECORD_BYTES_MAX = 4 * 1024 * 1024
-"""Size up to which clients can grow a record. A request between nodes can carry four times as
-much."""
+"""Maximum record size for client writes: a quarter of the inter-node request limit."""
 
 CHUNKS_MAX = 400_000
 """Maximum chunks per version, so that the chunk list fits into one inter-node request."""

@@ -72,13 +72,13 @@ class KeyWatches:
     """
 
     _watched: dict[RecordId, tuple[str, int]] = attrs.field(factory=dict)
-    """Watching member and round number, by key."""
+    """For each key monitored for writes: the member purging its tombstone, and the purge round."""
 
     _asked: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
-    """Round number and keys, by watching member."""
+    """For each member that is purging tombstones: its current round number and keys."""
 
     def watch(self, asker: str, number: int, keys: Iterable[RecordId]) -> None:
-        """Watch these keys for `asker`, as its round `number`."""
+        """Start monitoring keys for writes during a member's tombstone purge round."""
         before, old = self._asked.get(asker, (0, ()))
         for key in old:
             if self._watched.get(key) == (asker, before):
@@ -89,12 +89,14 @@ class KeyWatches:
             self._watched[key] = (asker, number)
 
     def key_touched(self, bucket_id: bytes, key: bytes) -> None:
-        """End the watch of a key, because the key changes now or is about to."""
+        """Record a current or imminent write to a key, which cancels its pending tombstone
+        purge."""
         if self._watched:
             self._watched.pop((bucket_id, key), None)
 
     def is_untouched(self, asker: str, number: int, key: RecordId) -> bool:
-        """Return True if the key was watched for this round since it began and was not touched."""
+        """Return True if the key has been monitored, and not written, throughout this purge
+        round."""
         return self._watched.get(key) == (asker, number)
 
     def __len__(self) -> int:

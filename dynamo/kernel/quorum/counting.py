@@ -21,7 +21,6 @@ Verdict = Literal["pending", "won", "lost"]
 
 
 def majority(n: int) -> int:
-    """Return the smallest number that is more than half of `n`."""
     return n // 2 + 1
 
 
@@ -37,7 +36,6 @@ class JointQuorum:
 
     @classmethod
     def of_group(cls, names: Iterable[str], needed: int) -> JointQuorum:
-        """Return the quorum of a single group."""
         return cls(((frozenset(names), needed),))
 
     def is_met(self, names: Set[str]) -> bool:
@@ -48,13 +46,14 @@ class JointQuorum:
         return True
 
     def without(self, name: str) -> JointQuorum:
-        """Return what is still needed if `name` is counted already."""
+        """Return the remaining quorum after counting one member's response."""
         return JointQuorum(
             tuple((group - {name}, needed - (name in group)) for group, needed in self.groups)
         )
 
     def shortfall(self, names: Set[str]) -> tuple[int, int]:
-        """Return (answered, needed) for the group that lacks the most answers."""
+        """Return (responses received, responses required) for the group furthest from its
+        quorum."""
         return min(
             ((len(group & names), needed) for group, needed in self.groups),
             key=lambda found: found[0] - found[1],
@@ -63,16 +62,16 @@ class JointQuorum:
 
 class _Tally(msgspec.Struct):
     needed: int
-    """Answers that the request needs: R or W."""
+    """The required number of responses: R or W."""
 
     open: set[str] = set()
-    """Nodes that were asked and have not answered."""
+    """Nodes with a request in flight."""
 
     faults: dict[str, str] = {}
     """Reason of each failure, by node."""
 
     spare: int = 0
-    """Number of further nodes that could be asked."""
+    """Number of additional nodes that could still be contacted."""
 
     def add_question(self, name: str) -> None:
         self.open.add(name)
@@ -87,11 +86,10 @@ class WriteTally(_Tally):
     """
 
     acks: dict[str, Context] = {}
-    """Nodes that have the write on disk, in order of arrival. Each has its causal context of the
-    key."""
+    """The causal context returned by each node that acknowledged the write, in arrival order."""
 
     fallback_for: dict[str, str] = {}
-    """The owner that each fallback stands for."""
+    """Maps each fallback node to the owner that it substitutes for."""
 
     def add_ack(self, name: str, context: Context) -> None:
         self.open.discard(name)
@@ -119,7 +117,7 @@ class WriteTally(_Tally):
         return replace(self, open=self.open - {name}).verdict == "lost"
 
     def fault_summary(self) -> str:
-        """Return all failures and missing answers as one clause for an error text."""
+        """Describe the failed and pending requests, for an error message."""
         return fault_clause(self.faults, self.open)
 
 
@@ -127,15 +125,15 @@ NOBODY: frozenset[str] = frozenset()
 
 
 class ReadTally(_Tally):
-    """The answers to one read.
+    """Counts the responses to one quorum read.
 
-    An answer names the members on which it depends, because they may hold writes that the replica
-    missed. It counts towards R only after these members have answered the same read. Otherwise a
-    node that was down could report an acknowledged write as not found.
+    A response lists the members that may hold writes that its replica missed. It counts towards R
+    only once they have responded too. Otherwise a node that was down could report an acknowledged
+    write as not found.
 
-    A fallback lacks everything written before its owner went down. So fallbacks count only if fewer
-    than R owners answer. By then every target must have been asked, and each must have answered,
-    failed or been silent until the caller lost patience. Owners in `gone` are not waited for.
+    A fallback lacks everything written before its owner went down, so fallbacks count only if fewer
+    than R owners respond. By then every target must have responded, failed or timed out. Owners
+    that are known to be down are not awaited.
     """
 
     records: dict[str, Record] = {}
@@ -154,7 +152,7 @@ class ReadTally(_Tally):
     """Owners that are believed to be down."""
 
     unasked: int = 0
-    """Number of targets that were not asked yet."""
+    """Number of target nodes not yet queried."""
 
     patient: bool = True
     """False once the coordinator has stopped waiting for unresponsive owners."""
@@ -205,7 +203,8 @@ class ReadTally(_Tally):
         return unknown
 
     def is_blocked_by(self, absent: Set[str]) -> bool:
-        """Return True if only dependencies on `absent` members keep R answers from counting."""
+        """Return True if the read quorum fails only because replicas await writes held by
+        `absent`."""
         lacking = [
             awaited - self.records.keys()
             for name, awaited in self.awaiting.items()
@@ -217,14 +216,14 @@ class ReadTally(_Tally):
         return free + unknown < self.needed <= len(usable) + unknown
 
     def merged(self, latest: bool) -> Record:
-        """Return the merge of all answers. `latest` keeps only the newest version."""
+        """Merge all received records, by last-write-wins if `latest` is set."""
         merged = EMPTY
         for record in self.records.values():
             merged = record if merged is EMPTY else merged.merge(record, latest=latest)
         return merged.newest() if latest and len(merged.versions) > 1 else merged
 
     def fault_summary(self) -> str:
-        """Return all failures and missing answers as one clause for an error text."""
+        """Describe the failed, pending and possibly stale responses, for an error message."""
         faults = dict(self.faults)
         for name in self.records:
             absent = sorted(self.awaiting[name] - set(self.records))
@@ -234,7 +233,7 @@ class ReadTally(_Tally):
 
 
 def fault_clause(faults: Mapping[str, str], silent: Iterable[str] = ()) -> str:
-    """Return what went wrong at each node, as one clause for an error text."""
+    """Describe each node's failure or missing response, for an error message."""
     # Some faults are sentences, and some begin with the node's name already.
     said = [
         f"{spoken_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"

@@ -42,7 +42,7 @@ class Poll(Generic[K, T]):
         """The pending requests."""
         self.answers: dict[K, T] = {}
         self.errors: dict[K, BaseException] = {}
-        """Like `answers`, in order of arrival."""
+        """The errors of failed requests, in arrival order."""
         self.is_over = False
         """True after a wait has ended."""
         self._is_waiting = False
@@ -54,7 +54,7 @@ class Poll(Generic[K, T]):
         """Nesting depth of hook calls. A request that a hook sends may complete synchronously."""
         self._timeline = timeline.current.get()
         self._is_awaited = False
-        """True while the timeline of a client's request counts this wait."""
+        """True while this wait is charged to a client request's latency trace."""
         self._last: K | None = None
         """The request whose completion is being handled."""
 
@@ -122,7 +122,7 @@ class Poll(Generic[K, T]):
         return False
 
     def ask_next(self) -> bool:
-        """Ask one more node. Return False if there is none."""
+        """Send the request to one more node. Return False if none is left."""
         return False
 
     def note_answer(self, name: K, answer: T) -> None:
@@ -206,9 +206,9 @@ def _node_of(question: Hashable) -> str:
 
 
 class Inquiry(Poll[str, T]):
-    """A hedged request to `needed` of the nodes `names`, in order of preference.
+    """A hedged request that queries nodes in preference order until `needed` have responded.
 
-    `ask(name)` sends it. Each failure, and each `pace` without a quorum, adds the next node.
+    The callback `ask` sends it to one node. Each failure or hedging timeout adds the next node.
     """
 
     def __init__(
@@ -222,14 +222,14 @@ class Inquiry(Poll[str, T]):
         self._send, self._left, self._needed = ask, list(names), needed
 
     def start(self, seconds: float) -> Deferred[None]:
-        """Ask as many nodes as must answer, and `wait` for them."""
+        """Send the minimum number of requests, and wait up to `seconds` for a quorum."""
         while not self.suffice(self.open | self.answers.keys()) and self.ask_next():
             pass
         return self.wait(seconds)
 
     @property
     def error(self) -> DynamoError | None:
-        """Return the last error that a node gave, or None."""
+        """Return the most recent error from any node, or None."""
         errors = [each for each in self.errors.values() if isinstance(each, DynamoError)]
         return errors[-1] if errors else None
 
@@ -244,5 +244,5 @@ class Inquiry(Poll[str, T]):
         return True
 
     def suffice(self, names: Set[str]) -> bool:
-        """Return True if the answers of these nodes would be enough."""
+        """Return True if responses from these nodes would form a quorum."""
         return len(names) >= self._needed

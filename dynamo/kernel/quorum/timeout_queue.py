@@ -1,8 +1,7 @@
-"""A timeout for many operations that all have the same time limit.
+"""Serves many timeouts of equal duration with one reactor timer.
 
-Nearly every operation ends long before its limit. A reactor timer for each of them would be made,
-sorted into a heap and cancelled for nothing. Here one timer serves all. Because the limit is the
-same, the operation that began first is also the first to time out.
+Nearly every timeout is cancelled, so individual timers would be wasted heap operations. Equal
+durations expire in FIFO order.
 """
 
 from __future__ import annotations
@@ -21,11 +20,9 @@ class Timeout(msgspec.Struct, eq=False):
     late: Callable[[], None] | None
 
     def active(self) -> bool:
-        """Return True if the timeout can still fire."""
         return self.late is not None
 
     def cancel(self) -> None:
-        """Prevent the timeout from firing."""
         self.late = None
 
     def fire(self) -> None:
@@ -45,7 +42,7 @@ class TimeoutQueue:
         self._ticking = False
 
     def start_timeout(self, late: Callable[[], None]) -> Timeout:
-        """Call `late` after this queue's number of seconds, unless the result is cancelled."""
+        """Schedule a callback after this queue's fixed delay, and return a handle to cancel it."""
         watched = self._watched
         while watched and watched[0].late is None:
             # Operations mostly end in the order in which they began.

@@ -89,7 +89,7 @@ class ReplicaComparison:
     """The local disk's error count at the start of the epoch, by peer."""
 
     _faults_verified: dict[str, int | None] = attrs.field(factory=dict)
-    """The error count covered by each peer's last comparison; None if that found a missed write."""
+    """By peer, the local disk's error count at the last comparison; None if a write was missing."""
 
     def may_lack_writes_of(self, peer: str) -> bool:
         """Return True if a write was missed or failed locally since the last comparison with
@@ -133,7 +133,8 @@ class ReplicaComparison:
             raise error
 
     def _remember_results(self) -> None:
-        """Keep the outcome for each peer, which may be down in the next epoch."""
+        """Save each peer's comparison result, in case the peer is down during the next
+        comparison."""
         for peer in self._faults_at_start.keys() - {pair[1] for pair in self._open}:
             self._faults_verified[peer] = self._faults_at_start[peer]
         for check in filter(None, self._open.values()):

@@ -22,7 +22,7 @@ class ReferencedFile(NamedTuple):
     """A file body referenced by a stored row, or a placeholder for a corrupt row."""
 
     file: FileRef
-    """Has an empty key if the row is a corrupt fragment row."""
+    """The file's identity. Its key is empty for a corrupt fragment row."""
 
     chunks: Sequence[bytes] = ()
     """Digests of the file's chunks that this disk should store."""

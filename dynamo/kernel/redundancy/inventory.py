@@ -60,8 +60,7 @@ class InventoryPass:
     disk: object = None
     placement: object = None
     damage: int = 0
-    """The values of `_disk`, `_placement` and `CorruptionRepair.found` for which the scan is
-    valid."""
+    """The corruption count (`CorruptionRepair.found`) that this scan covers."""
 
     folder: int = 256
     """The next chunk directory to compare (first digest byte); 256 when done."""
@@ -73,7 +72,7 @@ class InventoryPass:
     """Remaining (bucket id, table, position) ranges; None during the first phase."""
 
     verifies: bytes = b""
-    """The `_digest_placement` under which the rows are read. Empty if a result is reused."""
+    """Digest of the placement that this scan verifies. Empty if an earlier result is reused."""
 
     inspected: dict[str, str] = attrs.field(factory=dict)
     findings: dict[PlacementFinding, None] = attrs.field(factory=dict)
@@ -188,7 +187,8 @@ class Inventory(Task):
         return owned, spreading, coded.revision, coded.schemes(), self._invalidations
 
     def _digest_placement(self) -> bytes:
-        """Return the equivalent of `_placement` that is comparable across restarts."""
+        """Return a digest of the layout and erasure coding schemes that is stable across
+        restarts."""
         view, buckets = self._view, self._records.buckets
         schemes = sorted(
             (bucket_id, buckets.by_id[bucket_id].revision, s.ring.version, s.k, s.width, s.copies)

@@ -22,10 +22,10 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import PeerMessage
 
 FORMAT = b"\x01"
-"""First byte of a batch without an origin."""
+"""Format byte of a batch without a sender header."""
 
 ENVELOPE = b"\x02"
-"""First byte of a batch with an origin."""
+"""Format byte of a batch with a sender header (`MessageOrigin`)."""
 
 M = TypeVar("M", bound=PeerMessage)
 

@@ -31,8 +31,6 @@ class LayoutReply(PeerReply, frozen=True, tag=40):
 
 
 class LayoutRead(PeerRequest[LayoutReply], frozen=True, tag=40):
-    """Ask which layout the peer uses."""
-
     lane = VOTES
 
 
@@ -84,16 +82,16 @@ class TombstoneCheckReply(PeerReply, frozen=True, tag=30):
 
 
 class TombstoneCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=30):
-    """Ask for each key if the peer holds exactly this tombstone, or nothing.
+    """Check for each key that the peer stores either exactly this tombstone or no record.
 
-    The peer also starts to watch these keys, for round `number` of `sender`.
+    The peer also starts monitoring the keys for writes during the sender's purge round.
     """
 
     lane = TOMBSTONES
 
     sender: str
     ring: str
-    """The ring that the sender uses, as its version and the version of its layout."""
+    """The sender's ring and layout versions."""
 
     number: int
     graves: tuple[PurgeCandidate, ...]
@@ -132,7 +130,7 @@ class TombstoneFence(PeerRequest[TombstoneCheckReply], frozen=True, tag=32):
 
 
 class TombstonePurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=33):
-    """Tell the peer to delete these tombstones, because every member holds them or nothing."""
+    """Purge these tombstones, after all members confirmed that they store no other version."""
 
     lane = TOMBSTONES
 

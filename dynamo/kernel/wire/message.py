@@ -19,7 +19,7 @@ class Lane:
     """A request class with its own queue per peer, so that reads do not wait behind disk writes."""
 
     in_flight_max: int
-    """The number of batches that may be on their way to a peer at the same time."""
+    """Maximum number of concurrent batches per peer."""
 
 
 READS = Lane(1)

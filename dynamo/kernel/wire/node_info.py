@@ -30,7 +30,7 @@ class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
 
     inodes: int = 0
     inodes_free: int = 0
-    """Each chunk file uses one inode. Both inode counts are 0 if the file system has no limit."""
+    """Free inodes, of which each chunk file needs one. 0 if the file system has no inode limit."""
 
 
 class NodeInfo(msgspec.Struct, frozen=True):
@@ -86,7 +86,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """Version of the layout that the node uses."""
 
     birth: int = 0
-    """Lineage id of that layout, which identifies the cluster's bootstrap."""
+    """The lineage id chosen at bootstrap, which distinguishes separately created clusters."""
 
     moved: TransferReport = TransferReport()
     """Progress of copying data that the node will own after a ring change."""

@@ -196,7 +196,7 @@ class StampReply(PeerReply, frozen=True, tag=17):
     """True if the peer has already seen an earlier attempt of this write."""
 
     others: tuple[tuple[int, bool], ...] = ()
-    """Results for `StampRead.others`. Only older releases send them."""
+    """(timestamp, write already seen) for additional keys. Only older releases send these."""
 
 
 class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
@@ -223,7 +223,7 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     """True if there are no more keys."""
 
     awaiting: tuple[str, ...] = ()
-    """See `ReadReply.awaiting`."""
+    """Members that may hold writes that the peer missed, and must be scanned too."""
 
     corrupt: tuple[bytes, ...] = ()
     """The keys whose record is corrupt on the peer. Their entries are empty."""
@@ -246,7 +246,7 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     prefix: bytes
     limit: int
     strict: bool = False
-    """See `Read.strict`."""
+    """Also report owners that are down, if they may hold data that the peer lost."""
 
     file: bool = False
     """Return only the key `prefix` and its co-located records, such as its object versions."""
@@ -282,7 +282,7 @@ class BucketsReply(PeerReply, frozen=True, tag=5):
 
 
 class BucketRead(PeerRequest[BucketsReply], frozen=True, tag=5):
-    """Ask for the state of a bucket name."""
+    """Request the peer's metadata for a bucket name."""
 
     lane = READS
 
@@ -313,9 +313,9 @@ class BucketClaimReply(PeerReply, frozen=True, tag=6):
 
 
 class BucketClaim(PeerRequest[BucketClaimReply], frozen=True, tag=8):
-    """Ask if `request` may create this generation of a bucket. This does not create anything.
+    """Request a short lease on creating this generation of a bucket. Nothing is created.
 
-    The answer is no if another request asked first, or if the bucket has this generation already.
+    It is denied if another request holds the lease, or if the generation already exists.
     """
 
     lane = READS
@@ -328,7 +328,7 @@ class BucketClaim(PeerRequest[BucketClaimReply], frozen=True, tag=8):
 
 class BucketSizesReply(PeerReply, frozen=True, tag=19):
     sizes: tuple[tuple[bytes, int, int], ...]
-    """Bucket id, number of files and bytes of each bucket of which the peer owns something."""
+    """(bucket id, file count, bytes) of the replicas that the peer owns, per bucket."""
 
     complete: bool
     """False if the peer knows that it has missed writes."""
@@ -406,7 +406,7 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     """Duration of the lease."""
 
     checks: int = 10
-    """How many leading chunks to look up and report if missing. Before 0.5.0, all are."""
+    """Number of leading chunks to check for existence. Releases before 0.5.0 check all."""
 
 
 class InspectReply(PeerReply, frozen=True, tag=8):
@@ -448,7 +448,7 @@ class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):
 
     sender: str
     of: int
-    """Number of partitions in the cluster, as the sender knows it."""
+    """The cluster's partition count, according to the sender."""
 
     copies: int
     """Replication factor of the compared buckets."""
@@ -494,11 +494,11 @@ class TreeKeysReply(PeerReply, frozen=True, tag=11):
     """Bucket id, key and fingerprint of each key, ordered by position."""
 
     last: bytes = b""
-    """Position up to which the list is complete, b"" if there is nothing more."""
+    """The hash position at which to resume, or b"" if the list is complete."""
 
 
 class TreeKeys(PeerRequest[TreeKeysReply], frozen=True, tag=14):
-    """Ask for the keys in these leaves, in order, after the position `after`."""
+    """List the keys and fingerprints in these Merkle leaves, resuming after a hash position."""
 
     lane = TREES
 

@@ -11,7 +11,8 @@ UNKNOWN = 0
 """Placeholder for a member that has not advertised its protocol version yet."""
 
 FORWARDED_WRITES = 1
-"""An owner coordinates each write, and context tokens are not signed. This is the first release."""
+"""The first release's protocol: an owner coordinates each write, and context tokens are
+unsigned."""
 
 RESERVED_DOTS = 2
 """The second release: the node that receives a write coordinates it, with a dot reserved by an
@@ -27,41 +28,41 @@ TWIN_TRIES = 5
 """Release 0.4.0: replacing one attempt of a retried write supersedes only its duplicates."""
 
 VERIFIED_CHUNKS = TWIN_TRIES
-"""A member can be asked to verify chunks."""
+"""The protocol version that added requests to verify chunks."""
 
 BRIEF_READS = TWIN_TRIES
-"""A member can return a range of a chunk list."""
+"""The protocol version that added range reads of a file's chunk list."""
 
 AUDITS_AND_TRACES = TWIN_TRIES
-"""A member can return its audit log and request traces."""
+"""The protocol version that added requests for a member's audit log and request traces."""
 
 DISK_SIZES = TWIN_TRIES
-"""Ring members may have disk capacities, by which a host divides its partitions."""
+"""The protocol version that added dividing a host's partitions by disk capacity."""
 
 CODED_FILES = TWIN_TRIES
-"""Members store erasure-coded versions and their fragments."""
+"""The protocol version that added erasure coding."""
 
 CHUNK_BATCHES = TWIN_TRIES
-"""A member accepts several chunks in one request."""
+"""The protocol version that added sending several chunks in one request."""
 
 REDUNDANCY_REPORTS = 6
-"""A member reports which partitions it holds completely, and scrubs on request. This is release
-0.5.0."""
+"""The protocol of release 0.5.0, which added redundancy reports and on-demand scrubs."""
 
 SECRET_DELIVERY = REDUNDANCY_REPORTS
-"""A member can be sent a new cluster secret or admin token directly."""
+"""The protocol version that added sending a new cluster secret or admin token to a member."""
 
 IDENTITY_POLICIES = REDUNDANCY_REPORTS
-"""Members evaluate the policies of access keys."""
+"""The protocol version that added policies on access keys."""
 
 FULL_CLUSTERS = REDUNDANCY_REPORTS
-"""Fragments are freed during ring changes, and nearly full members erasure-code one at a time."""
+"""From this protocol version on, fragments are freed during ring changes, and nearly full members
+erasure-code one at a time."""
 
 RETAINED_BUCKETS = REDUNDANCY_REPORTS
-"""Members retain the data of a deleted bucket until it is purged or undeleted."""
+"""The protocol version that added retaining deleted buckets for undelete."""
 
 BALANCED_FRAGMENTS = REDUNDANCY_REPORTS
-"""A ring may balance its hosts and disks for erasure-coded fragments."""
+"""The protocol version that added balancing erasure-coded fragments across hosts and disks."""
 
 SPEAKS = (FORWARDED_WRITES, REDUNDANCY_REPORTS)
 """The oldest and newest protocol version that this release supports."""
@@ -75,6 +76,7 @@ def encode_version(newest: int) -> bytes:
 
 
 def decode_version(meta: bytes) -> int:
-    """Return the newest version in a `MemberRecord.meta`. Before 0.2.0 it is `UNKNOWN`."""
+    """Extract a member's newest protocol version from gossip; `UNKNOWN` for releases before
+    0.2.0."""
     found = _PUBLISHED.search(meta)
     return int(found[1]) if found else UNKNOWN

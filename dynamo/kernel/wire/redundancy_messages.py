@@ -9,7 +9,7 @@ from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 
 INSPECTIONS = Lane(2)
 REPORTS = Lane(4)
-"""Separate from `INSPECTIONS`, because a report may wait for inspections."""
+"""The request queue for redundancy reports. It is separate because they wait for inspections."""
 
 
 class FileRef(msgspec.Struct, frozen=True, array_like=True):
@@ -42,7 +42,7 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
 
     is_coded: bool = False
     is_uncertain: bool = False
-    """True if a read error hides whether a damaged chunk is intact."""
+    """True if an I/O error prevented reading a chunk that may still be intact."""
 
     contents: tuple[bytes, ...] = ()
     """For a record, the content ids of its chunked bodies."""
@@ -122,13 +122,13 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     findings: tuple[PlacementFinding, ...] = ()
     lost: tuple[LostFiles, ...] = ()
     inspected_digest: bytes = b""
-    """Digest sent instead of `inspected` unless `is_outdated`, to avoid quadratic traffic."""
+    """A digest of `inspected`, normally sent in its place to avoid quadratic traffic."""
 
     unstored_hints: int = 0
     """The number of hints that this process has failed to store anywhere."""
 
     compared: bytes = b""
-    """The epoch of `behind` and `uncompared`."""
+    """Identifies the Merkle comparison round that produced `behind` and `uncompared`."""
 
     behind: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
     """Partitions in which the member lacks another owner's writes, by replication factor."""
@@ -137,7 +137,7 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     """Partitions whose Merkle comparison has not finished, by replication factor."""
 
     store_epoch: str = ""
-    """The member's `NodeState.store_epoch`."""
+    """An id that changes whenever the member's store may have lost committed rows."""
 
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):

@@ -55,7 +55,7 @@ class Signer:
         return bool(self._keys) and not self._accepts_open
 
     def sign(self, now: float, method: bytes, path: bytes, body: bytes) -> bytes:
-        """Return the value of the header `HEADER`. `now` is in seconds since the epoch."""
+        """Return a request's signature header value. `now` is Unix time."""
         stamp = b"%.3f" % now
         return stamp + b":" + _mac(self._keys[0], stamp, method, path, body)
 

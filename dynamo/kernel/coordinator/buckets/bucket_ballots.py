@@ -33,7 +33,7 @@ PAUSE_S = (0.01, 0.2)
 CHANGE_MARK = ENTRY_MARK + "turn/"
 """Prefix of the lease name for a bucket's next change. It collides with no bucket."""
 STAMP_CLASSES = 1024
-"""Each member uses its own residue modulo this number, which makes ballots unique."""
+"""Ballots modulo this number identify the proposing member, which makes them unique."""
 
 Derive = Callable[[Bucket, int], Awaitable[Bucket]]
 """Computes new bucket metadata from the current state and a timestamp. It may raise, and may be
@@ -119,7 +119,7 @@ class BucketBallots:
         return BucketClaimReply(self.view.name, known, new)
 
     def _stamp(self, known: Bucket) -> int:
-        """Return a unique ballot above all those in `known`."""
+        """Return a unique ballot above every ballot in the given bucket metadata."""
         after = max(known.last_ballot, self._last.pop(known.name, 0))
         least = self.stamps.tick(after=after)
         own = sum(member.name < self.view.name for member in self.view.members())

@@ -117,7 +117,7 @@ class BucketCoordinator:
         return bucket
 
     def require_kept(self, bucket: Bucket) -> None:
-        """Raise `NoSuchBucket` if this node knows that a bucket was deleted since it was found."""
+        """Raise `NoSuchBucket` if the local table shows that this bucket has since been deleted."""
         if self.table.get(bucket.name).generations_gone >= bucket.generation:
             raise NoSuchBucket(bucket.name)
 
@@ -136,7 +136,7 @@ class BucketCoordinator:
         return await self.register.latest(name, self._deadline())
 
     async def list_all(self) -> list[Bucket]:
-        """Return all buckets that this node knows, sorted by name."""
+        """Return the existing buckets in the local table, sorted by name."""
         if self.view.was_away():
             await self.catch_up()
         names = {*(bucket.name for bucket in self.table.live.values()), *self.table.unstored}
@@ -282,7 +282,7 @@ class BucketCoordinator:
         return BucketClaimReply(self.view.name, gone, False)
 
     def can_retain(self) -> bool:
-        """Return True if no member would free a deleted bucket on its own."""
+        """Return True if all members support retaining deleted buckets for undelete."""
         return bool(self.table.retaining) or self.view.protocol.all_speak(RETAINED_BUCKETS)
 
     def _deletion(self, known: Bucket, stamp: int, grace_s: float) -> Bucket:
@@ -294,7 +294,8 @@ class BucketCoordinator:
         return retention.delete(known, stamp, until_ms)
 
     async def _purge_unwanted(self, gone: Bucket, until: float) -> None:
-        """Purge what a deletion does not retain. If that fails, `BucketExpiry` does it later."""
+        """Purge deleted buckets without a grace period or over the limit. `BucketExpiry`
+        retries."""
         chosen = retention.excess_of_name(gone) + [r for r in gone.retained if not r.until_ms]
         with suppress(QuorumNotMet, NotReady):
             if chosen and any(each.until_ms for each in await self.purge(gone, chosen, until)):
@@ -310,7 +311,7 @@ class BucketCoordinator:
         return [each for each in chosen if each.bucket.bucket_id not in stored]
 
     async def _publish_creation(self, known: Bucket, wanted: Bucket, until: float) -> Bucket | None:
-        """Publish and return the generation after `known`. Return None if an undelete took it."""
+        """Replicate and return a new bucket. Return None if a concurrent undelete won the name."""
         if not known.retained:
             await self.register.publish(wanted, until)
             return wanted

@@ -35,7 +35,8 @@ class BucketClosing:
     def __init__(self, replicas: Replicas) -> None:
         self.replicas, self.buckets, self.clock = replicas, replicas.buckets, replicas.clock
         self._met: dict[str, tuple[str, float]] = {}
-        """Per bucket, its closing marker and when that first blocked a write on this node."""
+        """By bucket name: the pending deletion's marker, and when it first blocked a local
+        write."""
 
     async def delete_if_empty(
         self,
@@ -47,7 +48,8 @@ class BucketClosing:
     ) -> BucketClaimReply:
         """Delete a bucket. If it has files, old versions or delete markers, raise `refusal`.
 
-        Raises `NotReady` if another request deletes it too, and all that `delete` does.
+        Also raises `NotReady` on a concurrent deletion, and the errors of
+        `BucketCoordinator.delete`.
         """
         try:
             await self._require_empty(name, refusal)
@@ -63,7 +65,7 @@ class BucketClosing:
 
         def require_closed(properties: BucketProperties) -> None:
             if properties.document(CLOSING) != mine or self.clock.seconds() > until:
-                raise NotReady(f"The bucket {name!r} was opened again meanwhile. Try again.")
+                raise NotReady(f"Deleting the bucket {name!r} was interrupted. Try again.")
 
         def announce_deletion(properties: BucketProperties) -> Mapping[str, str]:
             require_closed(properties)
@@ -124,6 +126,6 @@ class BucketClosing:
             self._met[bucket.name] = (text, now)
         if now < self._met[bucket.name][1] + CLOSING_S:
             raise NotReady(
-                f"The bucket {bucket.name!r} is being deleted, unless it has files. Try again in a "
-                "moment."
+                f"Writes to the bucket {bucket.name!r} are blocked while a delete request checks "
+                "that it is empty. Try again in a moment."
             )

@@ -36,9 +36,8 @@ from dynamo.kernel.wire.peer_messages import (
 )
 
 NAMESPACE = b"buckets!"
-"""The bucket id under which the names of buckets themselves are placed on the ring."""
+"""A pseudo bucket id, used to hash bucket names onto the ring."""
 HERE = ("alive", "suspect")
-"""The liveness of members that may be up."""
 RETRY_S = 0.1
 SILENT_S = 0.3
 """Seconds after which a bucket read or write proceeds without an unresponsive member."""
@@ -58,7 +57,7 @@ class BucketRegister:
     table: BucketTable
     clock: IReactorTime
     stamps: StampClock
-    """Advanced by members' replies, so that a recreated bucket is newer than all its old files."""
+    """The hybrid clock. Replies advance it, so a recreated bucket is newer than its old files."""
     older: OlderMembers | None = None
 
     async def fit(self, known: Bucket, wanted: Bucket) -> Bucket:
@@ -122,9 +121,9 @@ class BucketRegister:
         return [states[name] for name in sorted(states)]
 
     async def spread(self, bucket: Bucket, until: float) -> Bucket:
-        """Write a state with no client-visible change to a majority. Return it merged with theirs.
+        """Replicate a ballot or a read's write-back to a majority, and return the merged replies.
 
-        Raises `QuorumNotMet` at the deadline `until`.
+        It must contain no new client-visible change. Raises `QuorumNotMet` at the deadline `until`.
         """
         self._require_time(bucket, until)
         poll = _Poll(self.clock)
@@ -163,7 +162,7 @@ class BucketRegister:
         return told.addTimeout(READ_S, self.clock, late)
 
     def ranking(self, name: str) -> list[str]:
-        """Return the members of the ring that vote, in an order that depends on a bucket's name."""
+        """Return the voting members in the preference order for this bucket name."""
         ring = self.view.ring
         return list(map(host_of, ring.ranking(ring.partition(NAMESPACE, name.encode()))))
 
@@ -263,7 +262,7 @@ class BucketRegister:
         ]
 
     def _try_to_tell(self, name: str, bucket: Bucket, tries: int) -> Deferred[BucketsReply]:
-        """Send a state to a member once, directly or through another member."""
+        """Make one attempt to send bucket metadata to a member, directly or through a relay."""
         others = [n for n in self.ranking(bucket.name) if n not in (name, self.view.name)]
         others = [n for n in others if self.view.is_healthy(n)]
         if tries % 2 and others:
@@ -278,7 +277,7 @@ class BucketRegister:
         return not self.view.is_healthy(name) and not self.view.is_doubtful(name)
 
     def _members(self, name: str) -> list[str]:
-        """Return the voting members of the ring, and while it changes those of the second ring."""
+        """Return the voting members, including those of both rings during a ring change."""
         beside = () if self.view.second_ring is None else self.view.second_ring.hosts
         return list(dict.fromkeys([*self.ranking(name), *beside]))
 
@@ -294,7 +293,6 @@ def _too_few(what: str, name: str, answered: tuple[int, int], why: str) -> Quoru
 
 
 def _state(name: str, reply: BucketsReply) -> Bucket:
-    """Return a member's state of a bucket, from its reply."""
     return next((state for state in reply.buckets if state.name == name), Bucket(name))
 
 

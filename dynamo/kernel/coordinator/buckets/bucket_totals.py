@@ -19,7 +19,7 @@ from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.wire.peer_messages import BucketSizes
 
 PATIENCE_S = 0.5
-"""Seconds that a member has to answer."""
+"""Timeout for fetching a member's bucket counters."""
 FRESH_S = 2.0
 """How long the members' bucket counters are cached."""
 
@@ -29,7 +29,6 @@ class BucketTotal:
     """The file count and size of a bucket."""
 
     objects: int
-    """The number of files that exist."""
     bytes: int
     """The logical size of the bucket's files, before replication."""
     exact: bool
@@ -54,9 +53,9 @@ class BucketTotals:
     _sizes: dict[str, dict[bytes, tuple[int, int]]] = attrs.field(factory=dict)
     """(files, bytes) by member and bucket id."""
     _hidden: dict[str, dict[bytes, tuple[int, bool]]] = attrs.field(factory=dict)
-    """`BucketSizesReply.hidden` by member and bucket id."""
+    """(noncurrent versions and delete markers, whether exact) by member and bucket id."""
     _are_complete: bool = False
-    """True if no member that has answered knows of missed writes."""
+    """True if none of the responding members reported missed writes."""
     _fresh_until: float = 0.0
 
     async def of(self, buckets: Iterable[Bucket]) -> dict[str, BucketTotal]:

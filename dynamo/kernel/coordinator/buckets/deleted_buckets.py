@@ -101,7 +101,7 @@ class DeletedBuckets:
             raise NoSuchDeletedBucket(name, kept[0].generation)
 
     async def _read(self, name: str, client_left: Callable[[], bool]) -> tuple[Bucket, float]:
-        """Return the latest state of a name, and the deadline of the request."""
+        """Read a bucket's metadata from a majority, and return it with the request's deadline."""
         self.replicas.require_joined()
         buckets = self.replicas.buckets
         until = buckets.clock.seconds() + buckets.defaults.timeout

@@ -1,4 +1,4 @@
-"""The operations on buckets that a client can ask for. `Coordinator` adds those on files."""
+"""Client operations on buckets. The subclass `Coordinator` adds the file operations."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ class BucketOperations:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket, bool]:
-        """Create a bucket, or change the properties of an existing one, by `edit` if it is given.
+        """Create a bucket, or update its properties, using the callback `edit` if one is passed.
 
-        The result also has a flag that is True for a new bucket.
+        Return (coordinator name, bucket, whether it was created).
         """
         self.replicas.require_joined()
         made = await self.buckets.make(
@@ -125,6 +125,6 @@ class BucketOperations:
         return await self.replicas.find_bucket(name)
 
     async def list_buckets(self) -> list[Bucket]:
-        """Return all buckets that this node knows, sorted by name."""
+        """Return the existing buckets in the local table, sorted by name."""
         self.replicas.require_joined()
         return await self.buckets.list_all()

@@ -41,7 +41,7 @@ SEEK_GROWTH_MAX = 4
 """The wait between two attempts to join grows up to this many times `seed_interval`."""
 
 SEEDS_AT_ONCE = 3
-"""Number of addresses that are asked in one attempt to join."""
+"""Number of seed or member addresses contacted per join attempt."""
 
 
 def exchange_scale(members: int) -> int:
@@ -71,10 +71,9 @@ class Joiner:
     _wait: float = 0.0
     """Seconds until the next attempt to join."""
     _tried: dict[str, float] = attrs.field(factory=dict)
-    """Time of the last attempt to reach each lost member, by name, and each silent seed, by
-    address."""
+    """Last reconnect attempt, by name of a down member or by address of an unresponsive seed."""
     _stranger_at: float = float("-inf")
-    """Time at which this node last asked an unknown sender for a full exchange."""
+    """When this node last started a push-pull with an unknown sender, for rate limiting."""
     _is_new: bool = False
     """True if this node has started with an empty disk."""
     joined: bool = False
@@ -112,12 +111,12 @@ class Joiner:
         self._found_if_alone()
 
     def stop(self) -> None:
-        """Start no more exchanges."""
         for step in (self._seek, self._exchange, self._reconnect):
             self._local.timers.cancel((step,))
 
     def _seek(self) -> None:
-        """Ask some of the known addresses for a full exchange, and schedule the next attempt."""
+        """Start a push-pull with a few seeds or known members, and schedule the next join
+        attempt."""
         local = self._local
         if self.joined:
             return
@@ -202,17 +201,14 @@ class Joiner:
             local.effects.append(ExchangeState(pick))
 
     def _add_unmentioned(self) -> None:
-        """Add the members known from disk that no other node has mentioned since the start. Those
-        that were up are suspected."""
+        """Add persisted members that no peer has reported since startup, as suspects if they were
+        up."""
         for _, member in sorted(self._table.remembered.items()):
             self._liveness.remember(member)
 
     def meet(self, origin: MemberId, sender: str) -> None:
-        """Ask the sender of a message for a full exchange, because it or its incarnation is
-        unknown here.
-
-        At most one such exchange starts in each `seed_interval`.
-        """
+        """Start a push-pull with an unknown member or incarnation, at most once per
+        `seed_interval`."""
         if self._local.now - self._stranger_at >= self._local.settings.seed_interval:
             self._stranger_at = self._local.now
             self._local.effects.append(ExchangeState(sender, origin.name))
@@ -232,10 +228,7 @@ class Joiner:
         self._local.effects.append(ExchangeState(entry.member.address, entry.member.name))
 
     def _is_lost(self, member: MemberRecord) -> bool:
-        """Return True if the member is dead or was stopped, and may come back at its address.
-
-        If the member had this node's own address, this very process has taken its place.
-        """
+        """Return True for a dead or stopped member, unless this node now uses its address."""
         may_return = not member.is_running and not member.has_left
         return may_return and member.address != self._local.me.address
 
@@ -268,7 +261,7 @@ class Joiner:
                 self._introductions.learn(Update(member, remote.origin.name), cause, exchange=True)
 
     def _is_known(self, address: str) -> bool:
-        """Return True if this node knows the address from its seeds, its disk or its members."""
+        """Return True if the address belongs to a seed, or to a current or persisted member."""
         if address in self._seeds:
             return True
         members = [*self._table.remembered.values(), *(entry.member for entry in self._table)]

@@ -36,7 +36,7 @@ class LivenessRules:
     _suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
     """Active suspicions by member name."""
     on_suspected: Callable[[Entry], None] = lambda entry: None
-    """`Prober.confirm`, which may probe a member that others suspect."""
+    """Called when a member is suspected, so that the prober can confirm the suspicion."""
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
         """Apply a received record about another member. `exchange` marks a full state exchange."""

@@ -104,7 +104,6 @@ class SwimMachine:
 
     @property
     def me(self) -> MemberRecord:
-        """This member's own record."""
         return self._local.me
 
     @property
@@ -335,7 +334,7 @@ class SwimMachine:
         self._compare_claim(sender, origin, entry, answered=isinstance(message, Ping))
 
     def _sent_to(self, address: str) -> int:
-        """Return how many bytes this call has sent to an address so far."""
+        """Return the bytes queued for an address while handling the current event."""
         sent = (e for e in self._local.effects if isinstance(e, SendDatagram))
         return sum(size(each.message) for each in sent if each.address == address)
 

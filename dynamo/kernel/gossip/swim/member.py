@@ -39,7 +39,7 @@ _DISKS = re.compile(rb"d(\d{1,10});")
 """Encoding of `MemberRecord.disks_digest` in `meta`."""
 
 FIXED_BYTES = 80
-"""An upper bound for the numbers and headers in an encoded record."""
+"""Upper bound on the encoded size of a member record's numeric fields and framing."""
 
 INCARNATION_MAX = 2**53
 VERSION_MAX = 2**53

@@ -30,8 +30,7 @@ PROBES_MAX = 64
 """Maximum number of concurrent probes."""
 
 FURTHER_SLOWER_MIN = 4
-"""Non-primary processes multiply the probe interval by their host's member count, or at least
-this."""
+"""Minimum factor by which a host's secondary processes probe less often than its primary."""
 
 REFUSED_SHARE = 0.25
 """Fraction of the indirect probe timeout that remains after a refused TCP connection."""

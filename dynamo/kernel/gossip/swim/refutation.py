@@ -27,7 +27,7 @@ class Refutation:
         self.contested = False
         """True while this node waits for a live member to release its name."""
         self._objected = self._looked = float("-inf")
-        """Rate limiting: the times of the last `_object_to` and the last duplicate check."""
+        """When this node last asserted its name, and last checked for a clone (rate limits)."""
 
     def claim(self) -> None:
         """Increment this node's incarnation and broadcast its record."""

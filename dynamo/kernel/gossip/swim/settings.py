@@ -128,7 +128,7 @@ class GossipSettings:
 
 
 LAN = GossipSettings()
-"""For round trips below a few milliseconds, and processes that pause for less than 0.3 s."""
+"""The gossip profile for round trips of a few milliseconds and process pauses below 0.3 s."""
 
 WAN = GossipSettings(
     probe_interval=5.0,
@@ -145,7 +145,7 @@ WAN = GossipSettings(
     leave_linger=3.0,
     stall_min=0.5,
 )
-"""For round trips up to a second, and some packet loss."""
+"""The gossip profile for round trips of up to a second, with some packet loss."""
 
 LOCAL = GossipSettings(
     probe_interval=0.25,
@@ -162,8 +162,7 @@ LOCAL = GossipSettings(
     leave_linger=0.5,
     stall_min=0.05,
 )
-"""For processes on one machine. Crashes are found fast, at eight packets a second for each
-member."""
+"""The gossip profile for one machine: fast failure detection, at 8 packets/s per member."""
 
 PROFILES = {"lan": LAN, "wan": WAN, "local": LOCAL}
 """The valid values of the `gossip.profile` setting."""

@@ -41,7 +41,6 @@ class Timers:
         return self._at.get(key, NEVER)
 
     def set(self, key: Key, at: float) -> None:
-        """Schedule or reschedule a timer."""
         self._at[key] = at
         # The counter breaks ties in insertion order.
         self._count += 1

@@ -57,7 +57,7 @@ class HostMembers:
         return max([allowed, *(1 + index_of(name) for name in layout.members_of(self.me.name))])
 
     def has_disks(self, layout: Layout) -> bool:
-        """Return True if this host lists disks, or if the ring remembers that it had some."""
+        """Return True if this host has data disks in its configuration or in the ring."""
         if self.disks.listed or not layout.has_disks:
             return bool(self.disks.listed)
         return any(member.size for member in on_host(layout.next_members, host_of(self.me.name)))

@@ -29,13 +29,14 @@ ASK_S = 2.0
 """Polling interval for a member that delays a ring change, per 100 members."""
 
 DISK_BLOCKER = "its disk is full or fails"
-"""The blocker of a member that cannot store new files. Peers compare this text, so it is fixed."""
+"""Reported by a member whose disk blocks a ring change. Peers compare the text; do not change
+it."""
 
 log = make_logger()
 
 
 class OwnProgress(Protocol):
-    """This node's own progress. `LayoutService` has it, and explains the fields."""
+    """This node's progress through a ring change, as implemented by `LayoutService`."""
 
     acked_version: int
     synced: int
@@ -47,13 +48,13 @@ class ProgressHost(Protocol):
     """The knowledge about members and buckets that `LayoutProgress` needs."""
 
     def record(self, name: str) -> MemberRecord | None:
-        """Return the record of another member as gossip knows it, or None."""
+        """Return another member's gossip record, or None."""
 
     def copy_counts(self) -> frozenset[int]:
         """Return the distinct replication factors of all buckets."""
 
     def blocker(self, name: str) -> str:
-        """Return why a member that is up cannot follow a change of the ring, or ""."""
+        """Return why a live member cannot take part in a ring change, or ""."""
 
     def ask_again(self, name: str) -> None:
         """Refresh a member's state, so that `blocker` is up to date."""
@@ -71,14 +72,14 @@ class LayoutProgress:
         self._left_behind_of: tuple[object, tuple[str, ...]] = (None, ())
         """Cache key and result of `left_behind`."""
         self._looked: tuple[int, float] = (0, 0.0)
-        """A layout version, and the time at which `log_waiting` last looked for a reason."""
+        """(layout version, time) of the last check for why the ring change is blocked."""
         self._why = self._told = ""
         self._last = {"use": "", "ready": ""}
         """Per check, the last member that failed it. Testing it first keeps checks cheap."""
         self._began: tuple[int, float] = (0, 0.0)
-        """A layout version, and the time at which `follow` first saw it."""
+        """The current layout version, and when this node first observed it."""
         self._overdue = 0
-        """The latest layout version that has waited `FOLLOW_S` seconds."""
+        """The latest layout version for which the wait for blocked members has timed out."""
         self._asked_at = 0.0
 
     def follow(self, layout: Layout, now: float) -> None:
@@ -103,7 +104,7 @@ class LayoutProgress:
         return record.layout if record is not None else 0
 
     def synced_layout(self, name: str) -> int:
-        """Return the latest layout version for which a member holds all the data it has to hold."""
+        """Return the latest layout version for which a member has received all its data."""
         if name == self._me:
             return self._mine.synced
         record = self._host.record(name)
@@ -145,19 +146,18 @@ class LayoutProgress:
         return [name for name in names if self._is_behind(layout, name) and self.acked_layout(name)]
 
     def can_advance(self, layout: Layout) -> bool:
-        """Return True if the next step of a change can be taken."""
+        """Return True if the ring change can advance to its next stage."""
         if not self._are_ready(layout) or self.left_behind(layout):
             return False
         return not self._untaken(layout)
 
     def can_drop_old_ring(self, layout: Layout, gone: str) -> bool:
-        """Return True if the old ring only waits for owners that are down, and the host `gone`
-        has one of them."""
+        """Return True if only down owners block the last stage, and one is on the host `gone`."""
         waits = layout.stage == "going" and self._are_ready(layout)
         return waits and any(belongs_to(name, gone) for name in self.left_behind(layout))
 
     def missing_members(self, layout: Layout) -> list[str]:
-        """Return the members that are down or blocked, and without which a change cannot go on."""
+        """Return the down or blocked members that prevent the ring change from advancing."""
         return sorted({name for names in self._missing(layout).values() for name in names})
 
     def waits_for(self, layout: Layout) -> list[str]:
@@ -275,7 +275,7 @@ class LayoutProgress:
         return bool(changed) and are_dead and self._overdue == layout.version
 
     def _are_ready(self, layout: Layout) -> bool:
-        """Return True if no member lacks anything for the next step."""
+        """Return True if all members are ready for the next stage of the ring change."""
         return not self._any("ready", layout, lambda n: self._lack(layout, n) != "")
 
     def _is_behind(self, layout: Layout, name: str) -> bool:
@@ -317,7 +317,7 @@ class LayoutProgress:
         return self._untaken_of[1]
 
     def _any(self, what: str, layout: Layout, holds: Callable[[str], bool]) -> bool:
-        """Return True if `holds` is true for any member, trying the last match first."""
+        """Return True if any member satisfies the predicate. The previous match is tested first."""
         last = self._last[what]
         if last and layout.knows(last) and holds(last):
             return True

@@ -31,10 +31,9 @@ from dynamo.kernel.wire.control_messages import (
 from dynamo.kernel.wire.message import PeerRequest
 
 ANSWER_S = 1.5
-"""Seconds that an acceptor may take to answer."""
+"""Timeout of a request to a Paxos acceptor."""
 LISTEN_S = 0.5
-"""Seconds for which a proposer waits for further promises, if they may show that an earlier change
-was never decided."""
+"""Extra wait for promises beyond a majority, which may prove an earlier value was never chosen."""
 BACKOFF_S = 0.2
 """Base delay after a failed ballot. It grows with each further failure."""
 
@@ -49,7 +48,7 @@ class Proposer:
     _seen: Ballot = NO_BALLOT
     """The highest ballot that this node has heard of."""
     why: str = ""
-    """The reason why the last ballot decided nothing."""
+    """The acceptors' errors in the last ballot, for error messages."""
 
     async def decide(
         self, base: Layout, value: Layout, make: Callable[[Layout], Layout | None]
@@ -76,13 +75,12 @@ class Proposer:
         return chosen if mine.decided else None
 
     def ask_within_limit(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
-        """Send a request to a member, with the timeout `ANSWER_S`."""
         return self.view.replica(name).call(op).addTimeout(ANSWER_S, self.clock)
 
 
 @attrs.define(eq=False)
 class BallotRound:
-    """The requests of one ballot, and the answers to them."""
+    """Runs the prepare and accept phases of one Paxos ballot."""
 
     _proposer: Proposer
     _proposal: LayoutProposal

@@ -14,7 +14,7 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.runtime.worker_threads import Run
 
 KEPT = 4
-"""Number of rings kept. Two successive layouts have up to three."""
+"""Capacity of the ring cache. Two successive layouts need up to three rings."""
 
 
 class RingCache:

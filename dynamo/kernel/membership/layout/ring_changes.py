@@ -84,8 +84,7 @@ class RingChanges:
         return await self.layouts.propose(self._as_it_was(name, make), PATIENCE_S)
 
     def _as_it_was(self, name: str, make: Make) -> Make:
-        """Return `make` with a check that raises `Refused` if the member's role in the ring has
-        changed."""
+        """Wrap a layout builder to raise `Refused` if the member's ring role changes meanwhile."""
         asked = last = self.layouts.layout
         proposed: Layout | None = None
 

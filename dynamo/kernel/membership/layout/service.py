@@ -54,9 +54,9 @@ from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Run
 
 TICK_S = 0.5
-"""Seconds between two checks whether there is something to propose."""
+"""Interval at which a node checks whether it should propose a new layout."""
 REST_S = 10.0
-"""Replaces `TICK_S` on secondary processes while the ring is stable."""
+"""Layout polling interval of a host's secondary processes while the ring is stable."""
 LATE_S = 3.0
 """If a proposal overruns its deadline by this much, the process was paused and abandons it."""
 TRY_S = 3.0
@@ -72,8 +72,7 @@ MAY_FOLLOW = (
 """Appended to an error if the failed change had reached the accept phase."""
 
 Make = Callable[[Layout], Layout | None]
-"""A function that returns the layout to propose after the given one, or None if there is nothing
-to do."""
+"""Builds the next layout from the current one, or returns None if no change is needed."""
 
 log = make_logger()
 
@@ -97,7 +96,7 @@ class LayoutHost(ClusterView, ProgressHost, Protocol):
         """Announce by gossip how many of this host's processes may join."""
 
     def update_description(self, **changes: Any) -> None:
-        """Change what this node publishes about itself by gossip."""
+        """Update fields of this node's member record, and gossip the change."""
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         """Called after this node adopts a layout.
@@ -145,35 +144,35 @@ class LayoutService:
         self._birth, self._key = rng.getrandbits(BIRTH_BITS), rng.randbytes(32)
         """The lineage id and shared key to use if this node bootstraps a cluster."""
         self._synced_for: tuple[RingMember, ...] = ()
-        """The members of the last second ring for which this node pulled all data it needs."""
+        """The members of the latest pending ring for which this node has received all its data."""
         self._ready_since: tuple[int, float] = (0, 0.0)
-        """A layout version, and the time since which its next step could be taken."""
+        """A layout version, and when it became ready to advance to the next stage."""
         self._asks_since: tuple[int, float] = (0, 0.0)
-        """A layout version, and the time since which this node wants to join the ring by it."""
+        """A layout version, and when this node began waiting to propose its join under it."""
         self._timer: IDelayedCall | None = None
         self._busy = self._fetching = self._stopped = self._poked = False
         self.layout = NONE
         self.ring = empty_ring
         """The ring that reads use."""
         self.second_ring: Ring | None = None
-        """The second ring, whose owners must also get each write while the ring changes."""
+        """During a ring change, the other ring on which writes must also reach a quorum."""
         self.synced = self.min_layout = 0
-        """`synced` is the latest layout version for which this node holds all the data it has to
-        hold.
+        """`synced` is the latest layout version for which this node has received all its data.
 
-        `min_layout` is the latest version that all live members were seen to use at the same time.
-        Requests by an earlier version are refused, because they could miss some of the owners.
+        `min_layout` is the latest version that all live members have acknowledged. Requests routed
+        by an older layout are rejected, because they could miss some owners.
         """
         self._take(layout_store.layout)
         self._own_decision = decided_alone(me.name, layout_store.layout, layout_store.last_vote)
         """A layout decided by this node's vote alone but not applied before a crash, or None. Other
         members may already use it."""
         self.acked_version = layout_store.layout.version
-        """The acked layout: the latest version that all requests in progress here use."""
+        """The acknowledged layout version: no local request in flight uses an older one."""
 
     @property
     def is_current(self) -> bool:
-        """False while this node must not serve clients, because it knows of a later layout."""
+        """False while a layout decided before a crash is unapplied, which blocks client
+        requests."""
         return self._own_decision is None or self._own_decision.order <= self.layout.order
 
     @property
@@ -193,7 +192,6 @@ class LayoutService:
         return since is not None and self._clock.seconds() - since > FOLLOW_S
 
     def start(self) -> None:
-        """Start to check regularly whether there is something to propose."""
         self._tick()
 
     def stop(self) -> None:
@@ -202,7 +200,7 @@ class LayoutService:
             self._timer.cancel()
 
     def check_soon(self) -> None:
-        """Check at once whether there is something to propose, because something has changed."""
+        """Check in the next reactor iteration whether a new layout should be proposed."""
         if self._timer is not None and self._timer.active() and not self._poked:
             self._poked = True
             self._timer.reset(0)
@@ -352,7 +350,7 @@ class LayoutService:
             raise
 
     async def _propose(self, make: Make, make_for_vote: Make, patience: float) -> Layout:
-        """Do the work of `propose`. Call `make_for_vote` right before the members vote."""
+        """Retry ballots until the timeout. `make_for_vote` runs just before each accept phase."""
         until, tries = self._clock.seconds() + patience, 0
 
         def in_time(make: Make, base: Layout) -> Layout | None:
@@ -504,8 +502,7 @@ class LayoutService:
         return base.switch_reads() if base.stage == "coming" else base.finish()
 
     def _with_own_host(self, base: Layout, version: int) -> Layout | None:
-        """Return the layout that has this host as it is configured, and all others that want to
-        join."""
+        """Return a layout that applies this host's configuration and adds all joining hosts."""
         processes = self._host.processes
         if base.version != version or not (own := processes.own_members(base)):
             return None
@@ -545,8 +542,8 @@ class LayoutService:
         return now >= self._ready_since[1] + YIELD_S * there.index(self.me.name)
 
     def _announce(self, base: Layout, layout: Layout) -> None:
-        """Send the new layout to the live members of both layouts. Those that miss it hear of it
-        by gossip."""
+        """Send a decided layout to all live members, old and new. Gossip covers any that miss
+        it."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
             if self.progress.is_running(name):
                 told = self._host.replica(name).call(LayoutLearn(layout))

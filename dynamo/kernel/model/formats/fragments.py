@@ -45,15 +45,15 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
     key: bytes
 
     chunks: tuple[bytes, ...]
-    """All chunks of the content."""
+    """Digests of all chunks of the original file body."""
 
     k: int
     index: int
     parity: tuple[bytes, ...] = ()
-    """For an `index` of k or more, the parity chunk of each stripe."""
+    """For a parity fragment, the digest of its chunk in each stripe."""
 
     sizes: tuple[int, ...] = ()
-    """For an `index` of k or more, the length of each of `data_chunks`."""
+    """For a parity fragment, the lengths of the file's data chunks."""
 
     cut: Cut | None = None
     """Set if the last stripe was re-split into equal tail chunks."""
@@ -71,7 +71,7 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def own_chunks(self) -> tuple[bytes, ...]:
-        """Return the chunks of this fragment, one for each stripe that has one."""
+        """Return this fragment's chunk digests, at most one per stripe."""
         return self.parity if self.index >= self.k else self.data_chunks[self.index :: self.k]
 
     def as_record(self) -> Record:

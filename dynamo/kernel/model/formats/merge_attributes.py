@@ -7,8 +7,8 @@ SETTLED = "settled"
 purge it independently."""
 
 REMOVED = "removed"
-"""Flags an individually deleted version (`Version.removal`). Followed by a lock's name, it records
-the lock state that the delete had seen."""
+"""The attribute that flags an individually deleted version (`Version.removal`). It also prefixes
+the attributes that record which object locks the delete observed."""
 
 LOCKS = ("legal-hold", "retention")
 """The object lock attributes, which protect a version from deletion."""

@@ -26,7 +26,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
 
 
 def encode_parts(parts: Sequence[Part]) -> tuple[bytes, str]:
-    """Return the list of the parts as it is stored, and the value of `PARTS_META`."""
+    """Encode a multipart part list. Return its bytes and the `PARTS_META` metadata value."""
     data = msgspec.msgpack.encode(parts)
     return data, f"{len(parts)} {len(data)}"
 

@@ -66,7 +66,7 @@ def stamp_of(version_id: str) -> int:
 
 
 def is_id(text: str) -> bool:
-    """Return True if `text` can be the id of a version."""
+    """Return True if `text` is a well-formed object version id."""
     if text == NULL:
         return True
     is_hexadecimal = all(digit in "0123456789abcdef" for digit in text)
@@ -82,7 +82,7 @@ def record_key(key: str, version_id: str) -> str:
 
 
 def version_id_of(record_key: str) -> str:
-    """Return the id of the version that a record holds, "" if it holds no version."""
+    """Extract the object version id from a record key. Return "" for other internal keys."""
     _, mark, rest = record_key.partition("\0")
     if not mark:
         return NULL

@@ -14,7 +14,7 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, Shard, ShardSet
 
 FileState = Literal["healthy", "degraded", "unavailable", "lost", "deleted"]
-"""A file is `lost` only if every member has answered, and no read error hides a chunk."""
+"""A file's health. `lost` requires responses from all members, and no inconclusive read error."""
 
 
 @attrs.frozen

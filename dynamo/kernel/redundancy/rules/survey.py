@@ -22,7 +22,7 @@ from dynamo.text.phrases import spoken_names
 
 State = Literal["healthy", "unknown", "degraded", "unavailable"]
 STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
-"""Ordered from best to worst."""
+"""Partition health states, from best to worst."""
 
 
 class Grade(NamedTuple):
@@ -174,7 +174,8 @@ class Survey:
 
     @cached_property
     def _vouched(self) -> dict[str, set[str]]:
-        """For each member, the verified members whose store epoch its inventory covers."""
+        """For each member, the verified members whose current store its inventory scan
+        inspected."""
         vouched = dict.fromkeys(self.reports, self._verified)
         for name in self.outdated:
             seen = self.reports[name].inspected

@@ -69,7 +69,8 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
     if cluster not in ("", mine):
         cluster_name, _, partitions = cluster.rpartition("/")
         raise DynamoError(
-            f"{where} belongs to cluster/partitions {cluster}, but the configuration has {mine}. "
+            f"{where} belongs to cluster {cluster_name} with {partitions} partitions, but this "
+            f"node is configured for {config.cluster.name} with {config.cluster.partitions}. "
             f"Set cluster.name to {cluster_name} and cluster.partitions to {partitions}. These two "
             "cannot be changed later. For another cluster, set node.data_dir to a new directory."
         )

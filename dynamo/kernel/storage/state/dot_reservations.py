@@ -41,7 +41,7 @@ class DotReserver:
     reservations: Reservations = attrs.field(factory=Reservations)
 
     _marked: bool = False
-    """True if the marker is on disk."""
+    """True once the marker that forces a new actor epoch after a crash is on disk."""
 
     _keeps_marker: bool = False
 
@@ -52,7 +52,8 @@ class DotReserver:
     """The highest counter that this process has reserved."""
 
     def ready(self) -> Deferred[Any]:
-        """Return a Deferred that fires when the marker is on disk, so that dots may be reserved."""
+        """Persist the marker that forces a new actor epoch after a crash. Must precede
+        `reserve`."""
         if self._marked:
             return succeed(None)
 
@@ -150,7 +151,8 @@ class DotReserver:
             self.reservations.close_known(record_id, held)
 
     def close(self) -> Deferred[Any]:
-        """Remove the marker if no dot is reserved. The next process then keeps this actor epoch."""
+        """Clear the crash marker if no reservation is pending, so a restart keeps the actor
+        epoch."""
         if not self._marked or self._keeps_marker or self.reservations:
             return succeed(None)
         self._marked = False

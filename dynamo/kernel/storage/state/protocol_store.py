@@ -44,7 +44,7 @@ class KnownVersions(msgspec.Struct, frozen=True, array_like=True):
 
     members: dict[str, MemberVersion] = {}
     met: tuple[int, ...] = ()
-    """See `NodeInfo.met`."""
+    """The protocol versions older than release 0.2.0 that this cluster has ever run."""
 
 
 KNOWN: Codec[KnownVersions] = Codec(KnownVersions)

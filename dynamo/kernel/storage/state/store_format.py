@@ -30,13 +30,13 @@ USUAL = 3
 """The minimum format of any store that this release has opened."""
 
 SIZED_MEMBERS = 6
-"""Required once a layout with disk sizes has been stored."""
+"""The store format required once a layout with disk sizes has been stored."""
 
 CODED_FILES = 7
-"""Required once a fragment or an erasure-coded version has been stored."""
+"""The store format required once a fragment or an erasure-coded version has been stored."""
 
 COMPRESSED_CHUNKS = 8
-"""Earlier releases would treat compressed chunks as corrupt."""
+"""The store format for compressed chunks, which earlier releases would treat as corrupt."""
 
 PREFIX = b"format"
 """Prefix of the format key. A space and the number follow, except in format 1."""
@@ -121,8 +121,8 @@ def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
             f"{has}, and this release reads formats up to {max(FORMATS)}. The data is unchanged."
         )
     raise StorageFault(
-        "The data directory was written by a version from before the first release, which this "
-        "release cannot read. Start that version, and copy the files from there to a new cluster. "
+        "The data directory was written by a development build from before the first release, and "
+        "cannot be read. Start that build and copy its files to a new cluster. "
         "The data is unchanged."
     )
 

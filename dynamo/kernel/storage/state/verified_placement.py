@@ -13,10 +13,10 @@ VERIFIED = b"inventory"
 
 
 class VerifiedPlacement(msgspec.Struct, frozen=True, array_like=True):
-    """The conditions under which a scan without findings remains valid."""
+    """The cluster state at the last clean inventory scan, which is valid until that changes."""
 
     placement: bytes = b""
-    """A digest of the ring and the bucket settings. Empty if there is no such scan."""
+    """A digest of the ring and the bucket settings. Empty if no clean scan is recorded."""
 
     store_epochs: dict[str, str] = {}
     """The `NodeState.store_epoch` of each member that was inspected."""
