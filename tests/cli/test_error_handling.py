@@ -44,7 +44,7 @@ def test_an_answer_of_another_program_gives_no_traceback(store):
     [
         ("link b/f --for 30d", "at most 7 days"),
         ("key make k --expires 999999w", "more than a thousand years"),
-        ("key make k --owner b/folder", "Write --owner b."),
+        ("key make k --owner b/folder", "Use --owner b."),
         ("bucket make b --n two", "is not a replica count"),
         ("ls --node a..b", "is not the address of a node"),
     ],

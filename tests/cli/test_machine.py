@@ -1,4 +1,4 @@
-"""Tests of the subcommands that concern this machine: unit, completion, demo, and parts of doctor."""
+"""Tests of the local subcommands: unit, completion, demo, and parts of doctor."""
 
 from __future__ import annotations
 

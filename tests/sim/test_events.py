@@ -42,4 +42,4 @@ def test_a_task_that_is_paused_and_resumed_is_told_everywhere() -> None:
     cluster.run(12)
     began, over = texts(cluster, "n1")[-2:]
     assert began.startswith("The background task scrub is paused on n2.")
-    assert over == "Over"
+    assert over == "Resolved"

@@ -69,7 +69,7 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     assert cluster.ask("/v1/cluster")["members"][1]["liveness"] == "alive"
     cluster.start("n2")
     cluster.run(12)
-    assert [text.split(".")[0] for text in texts(cluster, "n1")[before:]] == [says[:-1], "Over"]
+    assert [text.split(".")[0] for text in texts(cluster, "n1")[before:]] == [says[:-1], "Resolved"]
 
     before += 2
     cluster.kill("n2")
@@ -89,7 +89,7 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     cluster.run(15)
     assert problems(cluster, "n1/2")[0] == (
         "quorum_lost",
-        "A read or write needs 2 nodes, and only 1 node is up. Away: n2 and n3.",
+        "A read or write needs 2 nodes, and only 1 node is up. Down: n2 and n3.",
     )
 
 

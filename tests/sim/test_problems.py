@@ -109,7 +109,7 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
     node.kernel.storage.disk.health.note("store", StorageFault("It burns."))
     why = node.self_check.why_not_ready()
     assert why is not None
-    assert why.says == "The disk of n1 fails: It burns."
+    assert why.says == "The disk of n1 is failing: It burns."
     node.kernel.storage.disk.health._last.clear()
     answer: Deferred[None] = Deferred()
     monkeypatch.setattr(node.kernel.storage.disk, "check", lambda: answer)
@@ -205,7 +205,7 @@ def test_hints_that_are_not_delivered_are_reported(monkeypatch: Any) -> None:
     assert told(cluster.world, "n1") == {}
     cluster.run(30)
     found = told(cluster.world, "n1")["hints_stay"]
-    assert found.says == "n3 is up, but n1 cannot hand over 1 write that n3 has missed."
+    assert found.says == "n3 is up, but n1 cannot deliver 1 hint to it."
     monkeypatch.undo()
     cluster.run(10)
     assert told(cluster.world, "n1") == {}

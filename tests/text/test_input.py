@@ -155,7 +155,7 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
         (b'{"n": ${N}}', "has an unexpanded variable"),
         (b'{"n": 1', "ends too early"),
         ('{\n"name": "größe"}'.encode("cp1252"), "is not UTF-8 in line 2"),
-        (b'{"name": "\\ud800"}', "half of a character"),
+        (b'{"name": "\\ud800"}', "an unpaired surrogate"),
         (b"[]", "has no fields"),
     ],
 )
