@@ -19,8 +19,8 @@ from dynamo.features.disks.salvage_client import run_salvage
 from dynamo.features.disks.status_table import Json, list_disks, print_disks
 from dynamo.text.phrases import names, printable, size
 
+# The timeout and interval of polling for a change to appear. The node may restart meanwhile.
 SHOWN_S, POLL_S = 120.0, 0.2
-"""The timeout and interval of polling for a change to appear. The node may restart meanwhile."""
 
 _node = click.argument("name", metavar="NODE", shell_complete=complete_member)
 _size = click.option(

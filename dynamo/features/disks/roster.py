@@ -56,7 +56,7 @@ log = make_logger()
 
 
 class DiskRoster(Roster):
-    """The `Roster` of a multi-disk node. `seen` has the probe results from startup."""
+    """Decides which processes a multi-disk node runs. `seen` has the disk probes from startup."""
 
     patience_s = 15.0  # Short, because a stall is most likely a disk fault.
 

@@ -55,8 +55,8 @@ from dynamo.kernel.storage.disk.files import remedy
 from dynamo.kernel.wire.protocol import DISK_SIZES
 from dynamo.text.phrases import spoken_names, spoken_size
 
+# How often a request checks whether the supervisor has picked up its change.
 POLL_S, POLLS_MAX = 0.1, 40
-"""How often a request checks whether the supervisor has picked up its change."""
 
 
 class DiskChange(msgspec.Struct, forbid_unknown_fields=True):

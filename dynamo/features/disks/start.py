@@ -40,7 +40,7 @@ class FoundDisks:
     """The disks with which a node starts."""
 
     listed: DiskList | None
-    """None if the node uses only its data directory."""
+    """The node's disk list, or None if it stores everything in its data directory."""
 
     seen: dict[str, Sighting]
 
@@ -140,8 +140,8 @@ class _Start:
         if folder not in mounted and (mounted or not is_first):
             raise Refused(
                 "bad_folder",
-                f"{folder} is on the system's disk. Mount its own disk. Or "
-                f"leave it out here, and run {how} with --force.",
+                f"{folder} is on the system's disk, so its own disk may not be mounted. Mount it. "
+                f"To use it anyway, remove it from node.disks and run {how} with --force.",
             )
         return new_disk(listed, folder, new_id(), ())
 

@@ -29,7 +29,7 @@ class _State(msgspec.Struct, forbid_unknown_fields=True):
     store: tuple[str, int, int, int]
     saved_at: float
     scans: dict[str, dict[bytes, SavedScan]]
-    """By task name and bucket id."""
+    """The saved scans, by task name and then by bucket id."""
 
     totals: dict[bytes, dict[str, int]]
     store_epochs: dict[str, str]

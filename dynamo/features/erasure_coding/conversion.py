@@ -116,7 +116,7 @@ class Conversion(ScanningTask):
         return verdicts | await self._code(plan, due)
 
     def _find_blocker(self, plan: CodePlan, key: bytes) -> Verdict | None:
-        """Return a verdict if a holder is down or joining, so that no replica can be freed."""
+        """Return why a key cannot be encoded now (a holder is down or joining), or None."""
         holders = plan.holders(key)
         if away := self.plans.down(holders):
             return wait_for(away)

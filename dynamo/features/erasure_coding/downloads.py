@@ -59,7 +59,7 @@ class _CutSearch:
     """The only member to query, or None while fragments of several schemes may exist."""
 
     async def find(self, digest: bytes) -> list[Cut]:
-        """Return the tail splits of the file that contains this chunk."""
+        """Return how the last stripe of the file that contains this chunk is split, if it is."""
         await self.reader.find_cuts(digest, self.holder)
         return list(self.reader.cuts)
 
@@ -69,11 +69,11 @@ class _Replicas:
     """Reads replicas, and falls back to fragments if the file has been encoded meanwhile."""
 
     copies: ChunkOrigin
-    """Fetches by digest from any member, which also finds chunks that only a lease retains."""
+    """The replica source. It also finds freed chunks that a download lease still pins."""
 
     reader: FragmentReader
     cuts: _CutSearch | None
-    """None if the file cannot have a tail split."""
+    """Finds out whether the last stripe is split into smaller chunks. None if it cannot be."""
 
     async def fetch(self, span: ChunkSpan) -> bytes:
         with suppress(MissingChunks):

@@ -69,7 +69,7 @@ class Build:
     """The digests of the pinned chunks."""
 
     error: DynamoError | None = None
-    """The error of the last time slice."""
+    """The error that interrupted the latest work on this build, if any."""
 
     is_over: bool = False
     is_stored: bool = False
@@ -96,15 +96,15 @@ class Builder:
 
     built: int = 0
     is_full: bool = False
-    """Set by a disk-full error, and cleared when a fragment is stored."""
+    """True from a disk-full error until the next fragment is stored."""
 
     _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(BUILDS_AT_ONCE))
     _begun: int = 0
     _full_until: dict[bool, float] = attrs.field(factory=dict)
-    """When builds may start again, keyed by `uses_reserve`."""
+    """When builds may resume after a disk-full error, for those with and without the reserve."""
 
     def was_refused(self, *, uses_reserve: bool, grace_s: float = 0.0) -> bool:
-        """Return True if such a build recently failed for lack of space, as under a quota."""
+        """Return True if the disk recently rejected a build as full, for example under a quota."""
         return self.readers.clock.seconds() < self._full_until.get(uses_reserve, -inf) + grace_s
 
     def begin(
@@ -163,7 +163,7 @@ class Builder:
 
     @contextmanager
     def _recording_errors(self, build: Build) -> Iterator[None]:
-        """Record a failure, and abort the build unless an input was temporarily unavailable."""
+        """Record a build's error, and abort it unless an input was temporarily unavailable."""
         try:
             yield
         except DynamoError as error:

@@ -62,11 +62,11 @@ class FragmentCollector(Task):
     rounds: PurgeRounds
     responder: TombstoneResponder
     reminders: MutableMapping[Content, None]
-    """`FragmentRebalance.reminders`, which covers a leader that crashes during a round."""
+    """Files of recent purge rounds, which this member reports again in case the leader crashes."""
 
     candidates: dict[Content, int] = attrs.field(factory=dict, init=False)
-    """Contents that no local version references, each with a sequence number that reveals whether
-    it was added again during a round."""
+    """Files whose fragments may be garbage, because no local version references them. The value is
+    a sequence number, which reveals whether a file was added again during a purge round."""
 
     freed: int = attrs.field(default=0, init=False)
     _added: int = attrs.field(default=0, init=False)
@@ -101,14 +101,15 @@ class FragmentCollector(Task):
     # The leader's side.
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
-        """Add the contents that a commit has dropped as purge candidates."""
+        """Queue the fragments of deleted or overwritten versions for purging."""
         staying = [version.chunks for version in new.versions]
         for version in large_versions(key, old):
             if version.chunks not in staying and self._leads(plan.bucket_id, key):
                 self._add_candidate((plan.bucket_id, key, content_id(version.chunks)))
 
     async def receive_report(self, op: NameFragments) -> YesReply:
-        """Add a holder's reported contents as candidates, unless a local version uses them."""
+        """Queue the fragments that a holder reports for purging, unless a local version uses
+        them."""
         if not all(self._leads(bucket_id, key) for bucket_id, key, _ in op.contents):
             raise NotReady(f"{self.plans.view.name} has a different ring or bucket list.")
         for content in await self._find_unreferenced(list(op.contents)):
@@ -185,7 +186,8 @@ class FragmentCollector(Task):
     # The participants' side.
 
     def check(self, op: FragmentCheck) -> Deferred[TombstoneCheckReply]:
-        """Report which contents no local version references, and start watching their keys."""
+        """Report which purge candidates no local version references, and watch their keys for
+        writes."""
         self.reminders.update(dict.fromkeys(op.contents))
         self.responder.begin_round(op.sender, op.ring, op.number, [c[:2] for c in op.contents])
 

@@ -55,7 +55,7 @@ class HolderClient:
     _attempts: BoundedMap[Hashable, set[str]] = attrs.field(
         factory=lambda: BoundedMap(ATTEMPTS_MAX)
     )
-    """For each file whose last verdict was `later`, the holders that have been asked about it."""
+    """For each file with an unfinished attempt, the holders that have already started on it."""
 
     _rejections: BoundedMap[Hashable, set[str]] = attrs.field(
         factory=lambda: BoundedMap(ATTEMPTS_MAX)

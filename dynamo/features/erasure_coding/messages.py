@@ -50,7 +50,7 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
 class KeepReply(PeerReply, frozen=True, tag=100):
     answers: tuple[Answer, ...]
     why: str = ""
-    """The reason for a `no`."""
+    """Why the holder could not build or verify a fragment, if any answer is `no`."""
 
     share: float = 1.0
     """The share of time, from 0 to 1, that background work may use on the peer."""
@@ -116,7 +116,7 @@ class FoundReply(PeerReply, frozen=True, tag=101):
     """The stripes for which the peer stores a parity chunk."""
 
     cuts: tuple[Cut, ...] = ()
-    """The tail splits of the peer's fragments."""
+    """How the file's last stripe is split into smaller chunks in each of the peer's fragments."""
 
 
 class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):

@@ -33,7 +33,7 @@ class Plans(CodedBuckets):
     """Incremented when a watched bucket is added or changed."""
 
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
-    """Called when `revision` rises."""
+    """Callbacks that run when an erasure-coded bucket is added or changed."""
 
     _made: dict[bytes, tuple[object, CodePlan]] = attrs.field(factory=dict)
 
@@ -101,7 +101,7 @@ class Plans(CodedBuckets):
         return [name for name in names if not self.view.is_healthy(name)]
 
     def are_members(self, names: Iterable[str]) -> bool:
-        """Return False if any is still joining. A cancelled join would lose its fragments."""
+        """Return True if all these members have finished joining, and can safely hold fragments."""
         return all(map(self.view.ring.has_member, names))
 
     def near(self, bucket_id: bytes, key: bytes) -> list[str]:

@@ -126,7 +126,7 @@ class FragmentReader:
     """Further host failures that the file survives, as of the last search. None before it."""
 
     cuts: dict[Cut, None] = attrs.field(factory=dict)
-    """The known tail splits. There may be several during a scheme change."""
+    """The known ways in which the last stripe is split into smaller chunks, one per scheme."""
 
     _holders: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
     """The members that have reported each chunk, by digest."""
@@ -187,7 +187,8 @@ class FragmentReader:
         return [s for s in self._stripes.get(chunks[0], ()) if (s.k, s.chunks) == (k, chunks)]
 
     async def find_cuts(self, digest: bytes, holder: str | None) -> None:
-        """Look up the file's tail splits, querying only `holder` if it has a fragment."""
+        """Find out how the file's last stripe is split. Query `holder` first, then nearby
+        members."""
         async with self._searching:
             if holder is not None and self.spare is None:
                 await self._search(digest, {holder}, SEARCH_S)
@@ -208,7 +209,8 @@ class FragmentReader:
         await self._search(digest, set(near) - self._silent, SEARCH_S)
 
     async def _try_all_members(self, digest: bytes, have: dict[bytes, bytes]) -> None:
-        """Make the final attempt for a chunk, with all members and the full timeout, or raise."""
+        """Fetch a chunk as a last resort, querying all members with the full timeout. Raises
+        `MissingChunks` or `FileLost`."""
         plans, timeout = self.shared.plans, self.shared.timeout
         self._silent.clear()
         all_members = set(plans.all_members())

@@ -53,7 +53,7 @@ class _LocalFragment:
 
     row: bytes
     fragment: Fragment | None
-    """None if the row is corrupt."""
+    """The decoded fragment, or None if its row is corrupt."""
 
     lacking: list[int]
     """The stripes whose chunks are missing or damaged."""
@@ -79,19 +79,20 @@ class FragmentRebalance(ScanningTask):
     reminders: BoundedMap[Content, None] = attrs.field(
         factory=lambda: BoundedMap(REMINDERS_MAX), init=False
     )
-    """Contents to report again after a membership change. A crashed purge leader rediscovers only
-    those of which it has a fragment itself."""
+    """Files whose fragments are reported for garbage collection again after a membership change.
+    The purge leader may have crashed, and then rediscovers only files of which it has a
+    fragment."""
 
     _suspects: BoundedMap[bytes, None] = attrs.field(
         factory=lambda: BoundedMap(LOST_MAX), init=False
     )
-    """The rows whose chunk files are looked up. For all others that is left to the scrub."""
+    """Fragment rows suspected of damage. Only their chunk files are checked for existence."""
 
     _losses: Counter[bytes] = attrs.field(factory=Counter, init=False)
     """The number of chunks lost on this disk since each bucket's last scan began."""
 
     _is_deep: dict[bytes, bool] = attrs.field(factory=dict, init=False)
-    """Whether each bucket's current scan treats all rows as suspects."""
+    """For each bucket, whether its current scan checks that all chunk files exist."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()

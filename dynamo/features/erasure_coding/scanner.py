@@ -33,17 +33,17 @@ SCAN_INTERVAL_S = 12 * 3600.0
 OVERFLOW_S = 60.0
 """The minimum delay before a scan recovers work that overflowed the queue, in seconds."""
 
+# An idle task's polling interval in seconds, with and without erasure-coded buckets.
 POLL_S, REST_S = 1.0, 3600.0
-"""An idle task's polling interval in seconds, with and without erasure-coded buckets."""
 
 RESTARTS_S = 5.0
 """Seconds between checks for restarts that were too quick for failure detection."""
 
+# Retry backoff in seconds: initial, maximum, and maximum for lost files.
 RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
-"""Retry backoff in seconds: initial, maximum, and maximum for lost files."""
 
+# The limit on failed items in the queue, and the delay before a scan retries the excess.
 RETRIES_MAX, RETRY_SCAN_S = 1000, 300.0
-"""The limit on failed items in the queue, and the delay before a scan retries the excess."""
 
 DEFERRED_MAX = 10_000
 """The limit on deferred items per bucket. Beyond it, a scan finds them again."""
@@ -125,7 +125,8 @@ class ScanningTask(Task):
 
     @abstractmethod
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        """Process a batch of items. Those without a verdict are finished."""
+        """Process queued items of a bucket, and return their outcomes. Omitted items are
+        finished."""
 
     def scans_first(self) -> bool:
         """Return True if scanning takes priority over queued work."""
@@ -291,7 +292,7 @@ class ScanningTask(Task):
                     self._settle((bucket_id, key), Verdict("failed", "This node's disk failed."))
 
     def _settle(self, item: Item, verdict: Verdict | None) -> None:
-        """Finish, defer or retry an item according to its verdict."""
+        """Finish, defer or retry a work item, according to the holders' combined response."""
         failures = self.retries.pop(item, (0, None))[0]
         if verdict is None:
             return

@@ -15,12 +15,12 @@ TIMEOUT_S = 1.0
 
 @attrs.define(eq=False)
 class StoreEpochs:
-    """Tracks each member's `NodeState.store_epoch`."""
+    """Polls each member's store epoch, an id that changes when its store may have lost data."""
 
     locator: Locator
     known: dict[str, str] = attrs.field(factory=dict)
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
-    """Called when a member is new or has a new epoch."""
+    """Callbacks that run when a member is first seen, or reports a different store epoch."""
 
     _members: list[tuple[str, int]] = attrs.field(factory=list)
     _unconfirmed: set[str] = attrs.field(factory=set)

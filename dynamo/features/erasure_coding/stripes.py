@@ -37,7 +37,7 @@ class StripeChunk(NamedTuple):
 
     digest: bytes = b""
     data: bytes = b""
-    """Empty, like `digest`, if a short last stripe has no chunk for this fragment."""
+    """The chunk's bytes. Empty if a short last stripe has no chunk for this fragment."""
 
     sizes: Sequence[int] = ()
     """For parity, the lengths of the stripe's data chunks."""

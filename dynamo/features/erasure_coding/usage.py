@@ -23,11 +23,11 @@ from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
+# Limits per step: rows or files read, and chunks listed in those rows.
 READS_PER_STEP, CHUNKS_PER_STEP = 64, 10_000
-"""Limits per step: rows or files read, and chunks listed in those rows."""
 
+# How long a caller waits for a new result, in steps and in seconds.
 PROMPT_STEPS, PROMPT_S = 16, 0.5
-"""How long a caller waits for a new result, in steps and in seconds."""
 
 REST_PER_STEP_S = 0.5
 """Seconds for which a result is reused, for each step that it took beyond `PROMPT_STEPS`."""

@@ -30,7 +30,7 @@ UPLOADING_S = 0.5
 """Seconds after its last chunk for which an upload counts as active."""
 
 SUSPECTS_MAX = 3
-"""Recently freed chunks that a lease checks, in addition to its first chunks."""
+"""The limit on recently freed chunks whose existence is checked when a download starts."""
 
 
 @attrs.define(eq=False)

@@ -299,7 +299,7 @@ def _sorted(members: Iterable[RingMember]) -> tuple[RingMember, ...]:
 
 
 Lack = Literal["", "presence", "use", "data"]
-"""A member's first unmet condition: being up, using the layout, or holding its new data."""
+"""What a ring change awaits from a member: being up, adopting the layout, or pulling its data."""
 
 
 def missing_step(layout: Layout, name: str, *, there: bool, uses: int, synced: int) -> Lack:

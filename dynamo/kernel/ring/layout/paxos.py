@@ -76,7 +76,8 @@ class LayoutProposal:
     """The members that may vote."""
 
     needed: int
-    """The quorum size. Acceptors that may have lost promises count only if all vote."""
+    """The quorum size. Votes of acceptors that lost their state count only if all acceptors
+    vote."""
 
     gone: frozenset[str] = frozenset()
     """Acceptors that are down and removed by the change. Unanimity does not require them."""
@@ -110,7 +111,8 @@ class LayoutProposal:
 
     @property
     def is_free(self) -> bool:
-        """True once enough promises allow the proposer's own value. More promises may help."""
+        """True if a quorum has promised, and no earlier value must be proposed instead of our
+        own."""
         return self.heard and self.value_to_accept == self.value
 
     def choose(self) -> Layout:
