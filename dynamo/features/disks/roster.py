@@ -185,15 +185,15 @@ class DiskRoster(Roster):
         return "takes long to open" if is_slow else self._own_faults.get(disk.index, "")
 
     def _poll(self) -> None:
-        self._opening = {index: looks + 1 for index, looks in self._opening.items()}
-        self._stalled = {index: looks + 1 for index, looks in self._stalled.items()}
+        self._opening = {index: polls + 1 for index, polls in self._opening.items()}
+        self._stalled = {index: polls + 1 for index, polls in self._stalled.items()}
         paths = {*map(str, self.node.disks), *(d.folder for d in self._listed.disks if d.folder)}
         self._seen = {folder: seen for folder, seen in self._seen.items() if folder in paths}
         for folder in sorted(paths):
             if folder not in self._unanswered:
                 self._unanswered[folder] = 0
-                tell = partial(self._reactor.callFromThread, self._probed, folder)
-                folders.look_in_thread(folder, tell)
+                on_result = partial(self._reactor.callFromThread, self._probed, folder)
+                folders.look_in_thread(folder, on_result)
             elif self._unanswered[folder] < UNRESPONSIVE_POLLS:
                 self._unanswered[folder] += 1
             else:

@@ -161,8 +161,8 @@ class _Start:
 
 
 def _probe_all(paths: Iterable[str]) -> dict[str, Sighting]:
-    looks = {path: Future[Sighting]() for path in paths}
-    for path, look in looks.items():
-        folders.look_in_thread(path, look.set_result)
-    wait(looks.values(), ANSWER_S)
-    return {path: look.result() if look.done() else SILENT for path, look in looks.items()}
+    probes = {path: Future[Sighting]() for path in paths}
+    for path, probe in probes.items():
+        folders.look_in_thread(path, probe.set_result)
+    wait(probes.values(), ANSWER_S)
+    return {path: probe.result() if probe.done() else SILENT for path, probe in probes.items()}

@@ -28,7 +28,7 @@ from dynamo.features.erasure_coding.rules.scheme import (
     read_code,
     setting_of,
 )
-from dynamo.features.erasure_coding.status import PATIENCE_S, CodedTotal, CodeStatus
+from dynamo.features.erasure_coding.status import TIMEOUT_S, CodedTotal, CodeStatus
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.route_description import Named, about, describe
@@ -272,7 +272,7 @@ class CodesApi:
             raise NotReady("No owner of the file has answered.")
         contents = sorted({each[1] for reply in replies.values() for each in reply.versions})
         files = [FileRef(plan.bucket_id, stored.encode(), content) for content in contents]
-        located = await self.forecasts.redundancy.locator.locate(files, PATIENCE_S)
+        located = await self.forecasts.redundancy.locator.locate(files, TIMEOUT_S)
         versions = _versions_json(
             plan, stored.encode(), replies, dict(zip(contents, located, strict=True))
         )

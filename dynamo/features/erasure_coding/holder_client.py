@@ -77,17 +77,17 @@ class HolderClient:
         ]
         begun = {each: self._attempts.pop(each, set()) for each in dict.fromkeys(ids)}
 
-        def is_hindered(at: int) -> bool:
+        def is_blocked(at: int) -> bool:
             return bool(away[at] or answers[at].keys() - {"yes"})
 
-        async def ask_holder(name: str, is_sparing: bool, places: list[int]) -> None:
+        async def ask_holder(name: str, is_sparing: bool, indexes: list[int]) -> None:
             some = tuple(
                 replace(files[at], is_new_attempt=frees and name not in begun[ids[at]])
-                for at in places
+                for at in indexes
             )
             op = KeepFragments(plan.bucket_id, plan.terms, some, frees, is_sparing)
-            said, why = await self._ask_holder(name, op)
-            for at, answer in zip(places, said, strict=True):
+            replied, why = await self._ask_holder(name, op)
+            for at, answer in zip(indexes, replied, strict=True):
                 answers[at].setdefault(answer, []).append(why)
                 if answer != "no":
                     begun[ids[at]].add(name)
@@ -95,11 +95,11 @@ class HolderClient:
                     self._rejections.setdefault(ids[at], set()).add(name)
 
         self.share = 1.0
-        for turn in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):
+        for phase in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):
             asked: dict[tuple[str, bool], list[int]] = {}
-            for at, names in enumerate(turn):
-                for name in () if frees and is_hindered(at) else names:
-                    asked.setdefault((name, is_hindered(at)), []).append(at)
+            for at, names in enumerate(phase):
+                for name in () if frees and is_blocked(at) else names:
+                    asked.setdefault((name, is_blocked(at)), []).append(at)
             await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
         verdicts = [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
         for each, verdict in zip(ids, verdicts, strict=True):
@@ -113,10 +113,10 @@ class HolderClient:
             bare = tuple([replace(file, chunks=()) for file in op.files])
             reply = await self._call(name, replace(op, files=bare))
             answers = list(reply.answers)
-            if places := [at for at, answer in enumerate(answers) if answer == "list"]:
-                why, whole = reply.why, tuple([op.files[at] for at in places])
+            if indexes := [at for at, answer in enumerate(answers) if answer == "list"]:
+                why, whole = reply.why, tuple([op.files[at] for at in indexes])
                 reply = await self._call(name, replace(op, files=whole))
-                for at, answer in zip(places, reply.answers, strict=True):
+                for at, answer in zip(indexes, reply.answers, strict=True):
                     answers[at] = answer
                 return answers, reply.why or why
         except DynamoError as error:

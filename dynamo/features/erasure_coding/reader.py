@@ -134,7 +134,7 @@ class FragmentReader:
     _stripes: dict[bytes, dict[Stripe, None]] = attrs.field(factory=dict)
     """The known stripes of each data chunk, once for each parity."""
 
-    _silent: set[str] = attrs.field(factory=set)
+    _unresponsive: set[str] = attrs.field(factory=set)
     """Members that failed or timed out. Only the final attempt for a chunk queries them again."""
 
     _searching: DeferredLock = attrs.field(factory=DeferredLock)
@@ -142,7 +142,7 @@ class FragmentReader:
 
     def avoid(self, name: str) -> None:
         """Use this member only as a last resort."""
-        self._silent.add(name)
+        self._unresponsive.add(name)
 
     async def fetch(self, digest: bytes) -> bytes:
         """Fetch one chunk. Calls are serialized, so that each benefits from the cache."""
@@ -177,7 +177,7 @@ class FragmentReader:
 
     def holders_of(self, digest: bytes) -> list[str]:
         """Return the responsive holders of a chunk, this member first."""
-        names = self._holders.get(digest, {}).keys() - self._silent
+        names = self._holders.get(digest, {}).keys() - self._unresponsive
         me = self.shared.plans.view.name
         # Ordering by digest spreads the load over the replicas.
         return sorted(names, key=lambda name: (name != me, digest_of(name.encode() + digest)))
@@ -205,21 +205,21 @@ class FragmentReader:
     async def _search_near(self, digest: bytes) -> None:
         plans = self.shared.plans
         near = plans.near(*self.record_id)
-        self._silent.update(plans.down(near))
-        await self._search(digest, set(near) - self._silent, SEARCH_S)
+        self._unresponsive.update(plans.down(near))
+        await self._search(digest, set(near) - self._unresponsive, SEARCH_S)
 
     async def _try_all_members(self, digest: bytes, have: dict[bytes, bytes]) -> None:
         """Fetch a chunk as a last resort, querying all members with the full timeout. Raises
         `MissingChunks` or `FileLost`."""
         plans, timeout = self.shared.plans, self.shared.timeout
-        self._silent.clear()
+        self._unresponsive.clear()
         all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
         layouts = await self._search(digest, all_members, timeout)
         await self._gather([digest], have, timeout)
         if digest not in have:
             # If layouts differ, a fragment may have moved between two responses.
-            is_sure = not self._silent and layouts == {plans.view.layout.version}
+            is_sure = not self._unresponsive and layouts == {plans.view.layout.version}
             raise (FileLost if is_sure else MissingChunks)((digest,))
 
     async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
@@ -229,7 +229,7 @@ class FragmentReader:
             poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
         await poll.wait(seconds, lambda: not any(map(view.is_healthy, poll.open)))
         found = dict(poll.answers)
-        self._silent |= names - found.keys()
+        self._unresponsive |= names - found.keys()
         if len(self._holders) + len(self._stripes) > 8 * WINDOW:
             self._holders, self._stripes = {}, {}
         for name, reply in found.items():
@@ -249,10 +249,12 @@ class FragmentReader:
         """Add to `have` the chunks that can be read, decoded or reassembled from known holders."""
         await self._gather_stored(digests, have, seconds)
         for cut in list(self.cuts):
-            places = {d: locate(cut, d) for d in digests if d in cut.chunks and d not in have}
-            pieces = [span.digest for spans in places.values() for span in spans]
+            spans_by_chunk = {
+                d: locate(cut, d) for d in digests if d in cut.chunks and d not in have
+            }
+            pieces = [span.digest for spans in spans_by_chunk.values() for span in spans]
             await self._gather_stored(pieces, have, seconds)
-            for digest, spans in places.items():
+            for digest, spans in spans_by_chunk.items():
                 if all(span.digest in have for span in spans):
                     have[digest] = await self.shared.in_thread(partial(_join, spans, have, digest))
 
@@ -276,17 +278,17 @@ class FragmentReader:
         names = self.holders_of(digest)
         asked = Inquiry(lambda n: view.replica(n).read_chunk(digest), names, 1, self.shared.silence)
         await asked.start(seconds)
-        self._silent |= asked.open
+        self._unresponsive |= asked.open
         for name, error in asked.errors.items():
             if isinstance(error, MissingChunks | Corrupt):
                 holders.pop(name, None)
             else:
-                self._silent.add(name)
+                self._unresponsive.add(name)
         for name, data in asked.answers.items():
             if name == view.name or digest_of(data) == digest:
                 self._keep(digest, data, have)
                 return
-            self._silent.add(name)
+            self._unresponsive.add(name)
 
     async def _decode(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
         """Add a chunk to `have` if it can be computed from one of its known stripes."""
@@ -314,14 +316,14 @@ class FragmentReader:
     ) -> dict[int, bytes]:
         """Read up to `count` chunks of a stripe. `names` and the result are keyed by index."""
         known: dict[int, bytes] = {}
-        left = [i for i, d in names.items() if d in got or self._is_in_reach(d)]
+        left = [i for i, d in names.items() if d in got or self._is_reachable(d)]
         while len(known) < count <= len(known) + len(left):
             some, left = left[: count - len(known)], left[count - len(known) :]
             await all_results(self._read(names[index], got, seconds) for index in some)
             known |= {index: got[names[index]] for index in some if names[index] in got}
         return known
 
-    def _is_in_reach(self, digest: bytes) -> bool:
+    def _is_reachable(self, digest: bytes) -> bool:
         is_recent = self.recent is not None and self.recent.get(digest) is not None
         return is_recent or bool(self.holders_of(digest))
 

@@ -113,7 +113,7 @@ class ScanningTask(Task):
     _has_retried: bool = attrs.field(default=False, init=False)
     _known: object = attrs.field(default=None, init=False)
     _members: object = attrs.field(default=None, init=False)
-    _looked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
+    _checked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
 
     def __attrs_post_init__(self) -> None:
         self.client, self.idle_s = HolderClient(self.plans), POLL_S
@@ -259,9 +259,9 @@ class ScanningTask(Task):
 
     async def _check_members(self) -> None:
         view, now = self.plans.view, self.clock.seconds()
-        if now < self._looked[0] + RESTARTS_S and view.revision == self._looked[1]:
+        if now < self._checked[0] + RESTARTS_S and view.revision == self._checked[1]:
             return
-        self._looked = now, view.revision
+        self._checked = now, view.revision
         await self.epochs.refresh()
         if (members := self.epochs.list_running()) != self._members:
             await self.members_changed()
@@ -311,8 +311,8 @@ class ScanningTask(Task):
                 scan.defer(item[1])
         else:
             self.retries[item] = failures + 1, verdict
-            most_s = LOST_S if verdict.outcome == "lost" else RETRY_MAX_S
-            wait_s = backoff(failures, RETRY_S, most_s)
+            max_s = LOST_S if verdict.outcome == "lost" else RETRY_MAX_S
+            wait_s = backoff(failures, RETRY_S, max_s)
             self.queue.add(item, self.clock.seconds() + wait_s)
 
 

@@ -28,7 +28,7 @@ from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.ops.problems.rules.snapshot import Problem
 
-PATIENCE_S = 2.0
+TIMEOUT_S = 2.0
 """The timeout of status requests, in seconds."""
 
 
@@ -124,7 +124,7 @@ class CodeStatus:
     async def _ask(self, names: Iterable[str], op: PeerRequest[Reply]) -> dict[str, Reply]:
         view = self.plans.view
         asked = filter(view.is_healthy, names)
-        return (await ask_members(view, self.coding.clock, asked, op, PATIENCE_S))[0]
+        return (await ask_members(view, self.coding.clock, asked, op, TIMEOUT_S))[0]
 
     def problems(self) -> Iterator[Problem]:
         view = self.plans.view

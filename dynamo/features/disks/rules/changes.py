@@ -76,8 +76,8 @@ def new_disk(
     index = min(free) if disk_id else 0
     if place is None:
         # Avoid the slots of leaving disks, which would make this disk their replacement.
-        places = set(range(PROCESSES_MAX)) - {disk.place for disk in listed.disks}
-        place = index if index in places else min(places)
+        slots = set(range(PROCESSES_MAX)) - {disk.place for disk in listed.disks}
+        place = index if index in slots else min(slots)
     return ListedDisk(index, 0, place, folder, id=disk_id)
 
 

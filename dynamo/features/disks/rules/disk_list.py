@@ -120,11 +120,11 @@ def follow_labels(listed: DiskList, node: str, seen: Mapping[str, Sighting]) -> 
     """
     recalled = recall_disks(node, seen)
     for disk in listed.disks:
-        places = [folder for folder, each in seen.items() if is_at(disk, each)]
+        paths = [folder for folder, each in seen.items() if is_at(disk, each)]
         if not disk.id and (found := recalled.get(disk.index)):
             listed = listed.put(replace(disk, folder=found.folder, id=found.id))
-        elif places and disk.folder not in places:
-            listed = listed.put(replace(disk, folder=places[0]))
+        elif paths and disk.folder not in paths:
+            listed = listed.put(replace(disk, folder=paths[0]))
     return listed
 
 

@@ -70,10 +70,10 @@ class CodedFilesForecast(Forecast):
 
     def plan_change(self, before: Ring, after: Ring, whole: Collection[str]) -> FragmentMoves:
         groups, notes, warnings = self._groups(before, after), list[str](), list[str]()
-        gets: dict[str, float] = defaultdict(float)
+        received: dict[str, float] = defaultdict(float)
         for group in groups:
             for name, share in _arrivals(group.now, group.then).items():
-                gets[name] += share * group.size
+                received[name] += share * group.size
             notes += _describe_new_code(group)
             if not any(describe_zones(group.now)):
                 warnings += describe_zones(group.then)
@@ -88,8 +88,10 @@ class CodedFilesForecast(Forecast):
             warnings.append(waits)
         overflow = self._describe_overflow(groups)
         warnings += filter(None, [overflow])
-        total, most = sum(gets.values()), max(gets.values(), default=0)
-        return FragmentMoves(round(total), round(most), tuple(notes), tuple(warnings), not overflow)
+        total, largest = sum(received.values()), max(received.values(), default=0)
+        return FragmentMoves(
+            round(total), round(largest), tuple(notes), tuple(warnings), not overflow
+        )
 
     def overflow(self, new: CodePlan) -> str:
         """Return a warning if a bucket's encoded files would not fit under `new`, or ""."""

@@ -34,7 +34,7 @@ KEEP_S = 300.0
 RENEW_S = 100.0
 """Seconds between lease renewals."""
 
-PATIENCE_S = 1.0
+ACQUIRE_TIMEOUT_S = 1.0
 """Seconds that acquiring a lease waits for unresponsive nodes."""
 
 CHECKS_MAX = 60
@@ -63,7 +63,7 @@ class ChunkLease:
         self._clock = clock
         self._timer: IDelayedCall | None = None
         self._lacking: set[bytes] = set()
-        self._silent = len(keepers)
+        self._pending = len(keepers)
         self._acquired: Deferred[None] = Deferred()
         self.read = 0
 
@@ -78,7 +78,7 @@ class ChunkLease:
         checks = CHECKS_MAX // (len(self._keepers) if len(self._digests) > 1 else 1)
         for asked in self._send(self._digests, KEEP_S, checks):
             asked.addBoth(self._answered)
-        self._acquired.addTimeout(PATIENCE_S, self._clock, lambda result, seconds: None)
+        self._acquired.addTimeout(ACQUIRE_TIMEOUT_S, self._clock, lambda result, seconds: None)
         await self._acquired
         self._lacking |= {d for d in pieces if not self._lacking.isdisjoint(pieces[d])}
         return [digest for digest in self._digests if digest in self._lacking]
@@ -100,10 +100,10 @@ class ChunkLease:
         return [keeper.call(op) for keeper in self._keepers]
 
     def _answered(self, reply: Any) -> None:
-        self._silent -= 1
+        self._pending -= 1
         if not isinstance(reply, Failure):
             self._lacking &= set(reply.digests)
-        if not (self._lacking and self._silent) and not self._acquired.called:
+        if not (self._lacking and self._pending) and not self._acquired.called:
             self._acquired.callback(None)
 
     def _renew(self) -> None:
@@ -259,13 +259,13 @@ class PauseWatch:
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
-        self._patience_s = PAUSE_S
+        self._timeout_s = PAUSE_S
         self._chunks: tuple[ChunkSender, ...] = ()
 
     def begin(self, piece: bytes, *chunks: ChunkSender) -> bytes:
         """Start the stall timer, and return `piece`."""
         self._chunks = chunks
-        self._budget.watch(self._paused, self._patience_s)
+        self._budget.watch(self._paused, self._timeout_s)
         return piece
 
     def end(self) -> None:
@@ -277,7 +277,7 @@ class PauseWatch:
         if kept:
             self._budget.watch(self._paused)
         else:
-            self._patience_s *= 4
+            self._timeout_s *= 4
         return not kept
 
 

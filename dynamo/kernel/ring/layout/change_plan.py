@@ -150,20 +150,20 @@ def plan(
     after = Ring(members, before.partitions, before.copies)
     objects_each, bytes_each = _copy_size(before, held)
     listed: list[Move] = []
-    takes: Counter[str] = Counter()
+    received: Counter[str] = Counter()
     lowest = before.copies
     for partition in range(before.partitions):
         old, new = _owners(before, partition), _owners(after, partition)
         whole = sum(o in alive and o not in restoring for o in old[:copies_least])
         lowest = min(lowest, whole, sum(o in alive for o in new[:copies_least]))
         for source, target in _transfers(old, new, alive):
-            takes[target] += 1
+            received[target] += 1
             if len(listed) < limit:
                 listed.append(Move(partition, source, target, round(bytes_each)))
-    moved, most = takes.total(), max(takes.values(), default=0)
+    moved, largest = received.total(), max(received.values(), default=0)
     copies = after.partitions * min(after.copies, len(after.hosts))
     # Members copy in parallel, so the one that receives most is the last to finish.
-    seconds = most * max(objects_each / rates.objects, bytes_each / rates.bytes)
+    seconds = largest * max(objects_each / rates.objects, bytes_each / rates.bytes)
     return ChangePlan(
         now=before.version,
         then=after.version,
