@@ -45,7 +45,7 @@ async def test_a_node_reports_a_missing_data_directory_and_works_again_once_it_i
         assert 'dynamo_disk_faults_total{part="store"} 0.0' not in metrics
 
         async def logged() -> bool:
-            return "The disk of n1 fails" in cluster["n1"].log_text()
+            return "The disk of n1 is failing" in cluster["n1"].log_text()
 
         await until(logged, "the log says that the disk fails")
         (tmp_path / "away").rename(cluster["n1"].data_dir)
