@@ -754,3 +754,14 @@ def test_a_copy_fails_in_time_if_its_targets_hang() -> None:
     with pytest.raises(QuorumNotMet):
         cluster.put("n1", "copy", upload={"body": source})
     assert cluster.clock.seconds() - began < 2 * cluster.defaults.timeout + 1
+
+
+@pytest.mark.parametrize(("body", "requests"), [(LARGE, 0), (BIG, 1)], ids=["short", "long"])
+def test_a_long_upload_makes_all_replicas_sync_early(body: bytes, requests: int) -> None:
+    cluster, asked = TestCluster(3), list[str]()
+    for name, node in cluster.nodes.items():
+        node.local.handlers[peer_messages.ChunksMissing] = lambda op, name=name: (
+            asked.append(name) or peer_messages.ChunksReply(())
+        )
+    cluster.put("n1", "k", body)
+    assert sorted(asked) == sorted(cluster.names) * requests

@@ -48,6 +48,9 @@ BACKLOG_WAIT_PART = 0.25
 """Extra time that an upload waits for a replica with unsent chunks, as a fraction of its
 duration."""
 
+EARLY_SYNC_CHUNKS = 4
+"""Minimum upload length for an extra request that starts the replicas' syncs before the commit."""
+
 RENEW_S = 15.0
 """Seconds between renewals of an upload's chunk pins."""
 
@@ -119,6 +122,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._group: list[_Chunk] = []
         """Chunks that are waiting for more, so that they share a request."""
         self._gathering: IDelayedCall | None = None
+        self._last_digests: deque[bytes] = deque(maxlen=EARLY_SYNC_CHUNKS)
         self._unwanted: tuple[bytes, ...] = ()
         self._started_at = clock.seconds()
         self._renewal = clock.callLater(RENEW_S, self._renew)
@@ -128,6 +132,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._group.append(_Chunk(digest, data, lease))
         self._held_bytes += len(data)
         self._chunk_count += 1
+        self._last_digests.append(digest)
         if len(self._group) == GROUP_CHUNKS or not self._should_gather():
             self._dispatch_group()
         elif self._gathering is None:
@@ -188,6 +193,12 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._drop_lagging(0)
         self.is_complete = True
         self._end_renewals()
+        if self._chunk_count >= EARLY_SYNC_CHUNKS:
+            # A replica syncs its staged chunks when it is asked about them. Otherwise it would only
+            # start when the record arrives, after the coordinator's own sync and commit.
+            request = ChunksMissing(tuple(self._last_digests))
+            for target in list(active):
+                tell_until_heard(target.replica, request, self.clock, 1)
 
     def discard(self, digests: Sequence[bytes]) -> None:
         """Abort the upload, and unpin its chunks on each target after its last response."""
