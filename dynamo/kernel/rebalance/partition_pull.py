@@ -42,10 +42,7 @@ ROUND_MIN, ROUND_MAX = 8, 64
 
 AT_ONCE = 8
 AT_ONCE_MAX = 64
-"""The initial and maximum number of concurrent partition pulls.
-
-Concurrent pulls share requests and commits, so the number adapts to reach the step sizes below.
-"""
+"""The maximum number of concurrent partition pulls, which share requests and commits."""
 
 STEP_KEYS = 256
 STEP_BYTES = 2 * 1024 * 1024
@@ -139,8 +136,11 @@ class PartitionPuller:
         return True
 
     def _learn(self, partitions: int, full: float) -> None:
-        """Adapt the concurrency. The last step pulled `partitions`, at `full` times the target
-        size."""
+        """Adjust the number of concurrent pulls, so that steps approach their target size.
+
+        `partitions` is the number of pulls in the last step, and `full` its size divided by the
+        target.
+        """
         if full > 1.0:
             self._at_once = max(1, int(partitions / full))
         elif full < 0.5 and partitions == self._at_once:

@@ -60,7 +60,8 @@ class NewOwners:
         return self._missing[case]
 
     def sources(self, partition: int, copies: int) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
-        """Return a partition's (previous owners, unsynchronized ones) per re-replicating bucket."""
+        """For each bucket being re-replicated, return the partition's previous owners, and those
+        among them that this node has not synchronized with."""
         owners = self.view.ring.owners(partition, copies)
         return [
             (owners[:before], self._unsettled(partition, before, copies))

@@ -28,11 +28,11 @@ from dynamo.kernel.wire.peer_messages import Scan, ScanReply
 
 SCAN_LIMIT = 2500
 SCAN_BYTES = 2 * 1024 * 1024
-"""Limits on the keys and bytes in one scan response."""
+"""The maximum size of the keys and metadata in one scan response."""
 
 SCAN_S = 0.05
 LOAD_S = 0.5
-"""Time limits for a listing scan on the reactor and in a reader thread. Each skip may seek."""
+"""The time limit for preloading a scan in a reader thread. `SCAN_S` limits it on the reactor."""
 
 
 @attrs.define(eq=False)
@@ -162,7 +162,7 @@ class _VersionedPageGuess(_PageGuess):
         return b""
 
     def _show(self, newest: Version | None) -> None:
-        """Count `newest` as the current file's next version, or else its main record's."""
+        """Count one version toward the page: the given one, or else that of the main record."""
         version, self._own = newest or self._own, None
         if version is None:
             return

@@ -183,9 +183,9 @@ async def with_chunks(
     pace: Pace | None = None,
     source: Fetch | None = None,
 ) -> T:
-    """Call `store`. On `MissingChunks`, send those chunks to `target` and retry once.
+    """Run an operation that stores a record. If `target` lacks chunks, send them and retry once.
 
-    They are read from `source`, or else from any member that has them.
+    The chunks are read from `source`, or else from any member that has them.
     """
     try:
         return await store()

@@ -269,7 +269,7 @@ class SimulatedDrive:
 
     @property
     def chunks_written(self) -> Mapping[bytes, bytes]:
-        """The chunks that a running node sees."""
+        """The chunk files that exist now, including those whose names are not synced."""
         return MappingProxyType(self._shelves.live)
 
     def view(self) -> StoreView:

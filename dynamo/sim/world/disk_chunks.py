@@ -60,7 +60,7 @@ class ChunkFiles:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self.live: dict[bytes, bytes] = {}
-        """The chunks that a process sees."""
+        """The chunk files that exist now, including those whose names are not synced."""
         self.durable: dict[bytes, bytes] = {}
         """The chunks that a power cut would leave if all unsynced changes were lost."""
         self.unsynced: dict[int, list[ChunkChange]] = {}

@@ -16,13 +16,13 @@ from dynamo.kernel.storage.disk.files import BTRFS, EXT4, TMPFS, XFS, file_syste
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 
 LINUX_MIN = (5, 17)
-"""Earlier kernels do not report all errors of `syncfs`."""
+"""The first Linux version whose `syncfs` reports all write errors."""
 
 FILE_SYSTEMS = (EXT4, XFS, BTRFS, TMPFS)
-"""On others, such as FUSE, `syncfs` may return before the data is durable."""
+"""File systems with a reliable `syncfs`. On FUSE, for example, it may return too early."""
 
 PATHS_MIN = 3
-"""Fewer paths are synced individually, so that a small upload never waits for unrelated data."""
+"""The smallest group that uses `syncfs`, which may have to wait for unrelated data."""
 
 DIRTY_BYTES_MAX, DIRTY_BYTES_EACH = 256 << 20, 8 << 20
 """Limits on the unwritten page cache, in total and per path. `syncfs` also writes back the data of

@@ -34,7 +34,7 @@ else:
     HAS_ZSTD = True
 
 BLOCK_BYTES = 64 * 1024
-"""Yields 16 checksums per chunk, the most that fit in an ext4 inode."""
+"""The unit of checksumming. It gives 16 checksums per chunk, the most that fit in an ext4 inode."""
 
 ATTRIBUTE = "user.crc32c"
 

@@ -129,10 +129,10 @@ class Chunks(Protocol):
         """Move the chunk to `unclaimed/`, if it exists."""
 
     def count(self, first: int) -> Deferred[list[bytes]]:
-        """Return `names(first)`, and correct `bytes_used` from the sizes of these files."""
+        """List the chunk directory `first` (0 to 255), and recompute its share of `bytes_used`."""
 
     def next_count(self) -> int | None:
-        """Return the first byte that was counted longest ago, or None if all need a `count`."""
+        """Return the chunk directory (0 to 255) to recount next, or None if sizes are unknown."""
 
     def bytes_used(self) -> int:
         """Return the total size of the chunk files. It is too low while `next_count` is None."""
@@ -140,7 +140,7 @@ class Chunks(Protocol):
 
 @attrs.frozen
 class _LocalFiles:
-    """The `StagedFiles` of a real disk."""
+    """The system calls with which `StagingArea` syncs and renames chunk files."""
 
     directories: ChunkDirectories
     folders: Folders

@@ -25,7 +25,7 @@ _DAMAGE = (Corrupt, MissingChunks)
 T = TypeVar("T")
 
 REMEMBERED_S = 30.0
-"""How long a fault is reported after it last occurred. It may have stopped all further writes."""
+"""Seconds for which a disk error is still reported after its last occurrence."""
 
 HANGS_S = 10.0
 """A disk counts as hung after this many seconds without progress."""
@@ -107,7 +107,7 @@ class DiskHealth:
         return part in self._last
 
     def note_working(self, part: str, since: float) -> None:
-        """Clear a component's errors from before `since`, when it began a successful check."""
+        """Clear a component's errors that predate a successful check, which began at `since`."""
         if part in self._last and self._last[part][0] < since:
             del self._last[part]
 

@@ -70,7 +70,7 @@ class Labeller:
         self._members = read_members(where)
 
     def write(self) -> None:
-        """Update whichever of the two has changed. Blocks, and is not thread-safe."""
+        """Rewrite the label and the members file if they changed. Blocks; not thread-safe."""
         label, members = self._present()
         with suppress(OSError):
             self._rename(",".join(quote(str(part), safe="") for part in label))

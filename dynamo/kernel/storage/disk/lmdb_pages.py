@@ -40,7 +40,7 @@ _UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
 """Errors from a corrupt page or a failed mmap. They are ignored: LMDB's own read reports them."""
 
 _RWF_NOWAIT = 8
-"""Python builds from conda-forge and uv lack `preadv2`, so there it is called through ctypes."""
+"""The `preadv2` flag for non-blocking reads. Python builds from conda-forge and uv lack it."""
 
 
 class _Part(ctypes.Structure):

@@ -51,7 +51,8 @@ QUIET_S = 10.0
 
 LOOKS_EACH = 20
 LOOKS_MAX = 1000
-"""The budget for needless prefetches: credit per cache miss, and its upper limit."""
+"""The maximum number of consecutive prefetches that find their data already cached. Each cache miss
+allows `LOOKS_EACH` more."""
 
 T = TypeVar("T")
 
@@ -92,7 +93,7 @@ class Preloader:
         """The time after which the working set counts as cached, unless another miss occurs."""
 
         self.looks_left = LOOKS_MAX
-        """The remaining budget for needless prefetches. They only pay while misses are common."""
+        """How many more prefetches may find their data cached before prefetching stops."""
 
         self._cold = 1.0
         """The recent cache miss rate of record reads."""
@@ -170,7 +171,7 @@ class Preloader:
                 self._note_index(True)
 
     def note_background_read(self, began: float, has_ended: bool) -> None:
-        """Record the latency of a prefetch, or zero if it `has_ended` before it was needed."""
+        """Record the latency of a prefetch, as zero if it finished before its data was needed."""
         self._note(0.0 if has_ended else self.seconds() - began, 1)
 
     def read_index(self, read: Callable[[], T]) -> T:

@@ -118,7 +118,7 @@ class StagingArea:
         self.sync(self._pending())
 
     def sync_overdue(self) -> None:
-        """Flush if a chunk has been staged since before the previous call."""
+        """Flush if a chunk has stayed staged for a whole interval between two calls."""
         overdue = list(self._renamed.copy())
         for chunk in self._staged.copy().values():
             if chunk.is_overdue:

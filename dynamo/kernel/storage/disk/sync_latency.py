@@ -13,7 +13,7 @@ SAMPLES_MIN, SAMPLES_MAX = 5, 12
 KEPT_S = 60.0
 
 DOUBTFUL_S = 0.08
-"""A healthy hard disk syncs faster than this."""
+"""The sync latency above which a disk is suspected to be slow, even if it is a hard disk."""
 
 
 @attrs.define(eq=False)

@@ -22,7 +22,7 @@ WARM_S = 5.0
 
 CHUNKS_MAX = 8192
 RANGE_BYTES_MAX = 128 * 1024
-"""Larger ranges would block the reactor for too long."""
+"""The largest range that is read on the reactor thread."""
 
 
 class WarmChunks:

@@ -68,7 +68,7 @@ BODY_ROWS = 500
 """Rows per commit for tables with values of up to 64 KiB."""
 
 NAMES_MAX = 100_000
-"""The limit on each list of lost and uncertain file names."""
+"""The maximum number of file names that a report lists as lost, and as possibly stale."""
 
 EVERYTHING = Gap(b"", None, "")
 
@@ -407,7 +407,7 @@ def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
 
 
 def _take_body(txn: Transaction, row: bytes, data: bytes) -> None:
-    """Keep an orphaned body. Bodies are immutable, and the scrub deletes unreferenced ones."""
+    """Copy a body row from an unreachable page. Bodies are immutable, so it cannot be stale."""
     BODY.unseal(row, data)
     txn.put(bodies.BODIES, row, data)
 
