@@ -92,14 +92,14 @@ class PartitionPuller:
     needs_all_owners: set[tuple[int, int]] = attrs.field(factory=set)
     """The (partition, replication factor) pairs for which a source was incomplete."""
 
-    _told: int = -1
+    _logged_tenths: int = -1
     """The last logged progress in tenths, or -1 if the start has not been logged."""
 
     _began: tuple[float, int] | None = None
     """The time and the byte counter when the current transfer began."""
 
     _queue: deque[PartitionPull] = attrs.field(factory=deque)
-    _held_until: dict[str | Pair, float] = attrs.field(factory=dict)
+    _retry_at: dict[str | Pair, float] = attrs.field(factory=dict)
     """The earliest retry time, by source or by (partition, source) pair."""
 
     _chunks: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(CHUNKS_AT_ONCE))
@@ -132,10 +132,10 @@ class PartitionPuller:
         self.state.sample(self.clock.seconds())
         keys, size = self.state.keys - keys, self.state.bytes - size - self._chunk_bytes
         full = max(keys / STEP_KEYS, size / STEP_BYTES, self._chunk_bytes / STEP_CHUNK_BYTES)
-        self._learn(len(slices), full)
+        self._adapt_concurrency(len(slices), full)
         return True
 
-    def _learn(self, partitions: int, full: float) -> None:
+    def _adapt_concurrency(self, partitions: int, full: float) -> None:
         """Adjust the number of concurrent pulls, so that steps approach their target size.
 
         `partitions` is the number of pulls in the last step, and `full` its size divided by the
@@ -152,7 +152,9 @@ class PartitionPuller:
     def granted_share(self) -> float:
         """Return the smallest background time budget that a source has recently reported."""
         since = self.clock.seconds() - GRANT_S
-        self._grants = {peer: told for peer, told in self._grants.items() if told[0] > since}
+        self._grants = {
+            peer: reported for peer, reported in self._grants.items() if reported[0] > since
+        }
         return min((share for _, share in self._grants.values()), default=1.0)
 
     def check_counts(self) -> bool:
@@ -177,7 +179,7 @@ class PartitionPuller:
 
     def restart_log(self) -> None:
         """Make the next `log_progress` announce a new transfer."""
-        self._told, self._began = -1, None
+        self._logged_tenths, self._began = -1, None
 
     def is_worth_a_line(self) -> bool:
         """Return True if the current transfer is large or slow enough to be logged."""
@@ -194,9 +196,9 @@ class PartitionPuller:
         partitions.
         """
         tenths = self.state.tenths()
-        if tenths == self._told or self.state.is_done or not self.is_worth_a_line():
+        if tenths == self._logged_tenths or self.state.is_done or not self.is_worth_a_line():
             return
-        began, self._told = self._told < 0, tenths
+        began, self._logged_tenths = self._logged_tenths < 0, tenths
         progress = self.state.progress(self.clock.seconds())
         if began:
             log.info(beginning, left=progress.partitions_left)
@@ -213,7 +215,7 @@ class PartitionPuller:
 
     def appeared(self, peer: str) -> None:
         """Clear the retry delay of a member that has come up."""
-        self._held_until.pop(peer, None)
+        self._retry_at.pop(peer, None)
 
     def members_not_ready(self) -> list[str]:
         """Return the sources that are still building their Merkle trees or recovering."""
@@ -233,7 +235,7 @@ class PartitionPuller:
 
     def _assign(self) -> dict[tuple[str, int], list[int]]:
         """Choose the next round's partitions, grouped by source and replication factor."""
-        now, view, held = self.clock.seconds(), self.context.view, self._held_until
+        now, view, held = self.clock.seconds(), self.context.view, self._retry_at
         peers = [m.name for m in view.ring.members if view.is_healthy(m.name)]
         asked = {p for p in peers if held.get(p, 0.0) <= now}
         found: dict[tuple[str, int], list[int]] = {}
@@ -253,7 +255,7 @@ class PartitionPuller:
         """Begin a round. Return True if any member answered."""
         wanted = self._assign()
         for peer, error in (await self.sources.take(peer for peer, _ in wanted)).items():
-            self._hold(peer, error)
+            self._back_off(peer, error)
         assigned = sorted(each for each in wanted.items() if each[0][0] in self.sources.copied)
         outcomes: list[tuple[bool, Any]] = await DeferredList(
             [
@@ -265,7 +267,7 @@ class PartitionPuller:
         for ((peer, _), _), (ok, result) in zip(assigned, outcomes, strict=True):
             if not ok:
                 result.trap(DynamoError)
-                self._hold(peer, result.value)
+                self._back_off(peer, result.value)
         return any(ok for ok, _ in outcomes)
 
     async def _roots(self, peer: str, copies: int, partitions: list[int]) -> None:
@@ -289,7 +291,7 @@ class PartitionPuller:
             here = records.merkle_index.root(copies, partition)
             if not theirs:
                 self._unready.add((partition, peer, copies))
-                self._held_until[partition, peer, copies] = self.clock.seconds() + RETRY_S
+                self._retry_at[partition, peer, copies] = self.clock.seconds() + RETRY_S
                 continue
             self._unready.discard((partition, peer, copies))
             if here == theirs:
@@ -312,13 +314,13 @@ class PartitionPuller:
                 self.state.has_room = self.state.has_room or pull.done > 0
             except DynamoError as error:
                 self.state.has_room = not isinstance(error, StorageFull)
-                self._hold(pull.peer, error)
+                self._back_off(pull.peer, error)
                 return
             except CancelledError:
-                self._hold(pull.peer, "this node is stopping")
+                self._back_off(pull.peer, "this node is stopping")
                 return
             except Exception:
-                self._hold(pull.peer, "copying a partition failed")
+                self._back_off(pull.peer, "copying a partition failed")
                 log.failure("Copying a partition from {peer} failed", peer=pull.peer)
                 return
         if pull not in self._underway:
@@ -330,12 +332,12 @@ class PartitionPuller:
             self.state.mark_complete(pair)
         else:
             self._blockers[pair] = pull.blocker
-            self._held_until[pair] = self.clock.seconds() + BLOCKED_RETRY_S
+            self._retry_at[pair] = self.clock.seconds() + BLOCKED_RETRY_S
 
-    def _hold(self, peer: str, why: object) -> None:
+    def _back_off(self, peer: str, why: object) -> None:
         """Back off from a failed source for `RETRY_S`."""
         log.debug("Will retry {peer} later: {why}", peer=peer, why=why)
-        self._held_until[peer] = self.clock.seconds() + RETRY_S
+        self._retry_at[peer] = self.clock.seconds() + RETRY_S
 
     async def fetch(self, digest: bytes, peer: str) -> int:
         """Fetch a chunk unless it is intact locally, and return the number of bytes copied.
@@ -358,8 +360,8 @@ class PartitionPuller:
 
     async def _renew_grant(self, peer: str) -> None:
         """Refresh a source's time budget if it is stale, since one file can take hours."""
-        told, share = self._grants.get(peer, (-inf, 1.0))
-        if self.clock.seconds() - told < GRANT_RENEWED_S:
+        reported, share = self._grants.get(peer, (-inf, 1.0))
+        if self.clock.seconds() - reported < GRANT_RENEWED_S:
             return
         self.limit_share(peer, share)  # Prevents duplicate requests from concurrent fetches.
         with suppress(DynamoError):  # The chunks may still come from other members.

@@ -132,7 +132,9 @@ class LocalReplica:
         return _when_complete(replies, waiting) if waiting else replies
 
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
-        return self._records.chunks.read(digest, start, stop).addErrback(self._unread, digest)
+        return self._records.chunks.read(digest, start, stop).addErrback(
+            self._handle_read_error, digest
+        )
 
     def write_chunk(
         self,
@@ -165,20 +167,20 @@ class LocalReplica:
             referenced = records.is_referenced(digest)
         written = referenced.addCallback(write)
         written.addCallback(self._written, digest)
-        return written.addErrback(self._not_written, digest, upload)
+        return written.addErrback(self._handle_write_error, digest, upload)
 
     def _written(self, _: None, digest: bytes) -> None:
         for watcher in self._records.damage_watchers:
             watcher.chunk_intact(digest)
 
-    def _not_written(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:
+    def _handle_write_error(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:
         uses = self._records.uses
         self._records.free(uses.end_upload([digest], upload))
         if failure.check(StorageFull):
             self._records.free(uses.note_full())
         return failure
 
-    def _unread(self, failure: Failure, digest: bytes) -> Failure:
+    def _handle_read_error(self, failure: Failure, digest: bytes) -> Failure:
         if isinstance(failure.value, StorageFault):
             self._records.request_chunk_repair(digest, failure.value)
         if isinstance(failure.value, Corrupt) and isinstance(failure.value.__cause__, OSError):
@@ -264,16 +266,16 @@ class LocalReplica:
         return Deferred.fromCoroutine(answer_verify(self, op))
 
     def _chunks_missing(self, op: peer_messages.ChunksMissing) -> Deferred[PeerReply]:
-        def look() -> PeerReply:
+        def find_missing() -> PeerReply:
             return peer_messages.ChunksReply(self._records.missing_chunks(op.digests))
 
         if not op.upload:
-            return self._records.preloader.run(look)
+            return self._records.preloader.run(find_missing)
         self._records.uses.renew_upload(op.upload)
         for digest in op.digests:
             self._records.free(self._records.uses.add_upload(digest, op.upload))
         # Run after deletes in progress, so that every chunk found is protected by its pin.
-        return self._records.committer.between_commits(look)
+        return self._records.committer.between_commits(find_missing)
 
     def _chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
         self._records.uses.end_upload(op.digests, op.upload)

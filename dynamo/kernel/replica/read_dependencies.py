@@ -66,7 +66,7 @@ class ReadDependencies:
         if self._has_all:
             return hinted
         lacked = self._lacks(bucket_id, key)
-        return _both(hinted, self._expected(lacked) if strict else self._there(lacked))
+        return _union(hinted, self._expected(lacked) if strict else self._not_down(lacked))
 
     def lacks_data(self, bucket_id: bytes, key: bytes) -> bool:
         """Return True if this node has yet to recover or receive its replica of a key."""
@@ -80,16 +80,16 @@ class ReadDependencies:
         if self._has_all:
             return hinted
         lacked = self._lacks_of_bucket(bucket_id)
-        return _both(hinted, self._expected(lacked) if strict else self._there(lacked))
+        return _union(hinted, self._expected(lacked) if strict else self._not_down(lacked))
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the key's other live owners that may have writes that this node lacks."""
-        lost = () if self._has_all else self._there(self._lacks(bucket_id, key))
+        lost = () if self._has_all else self._not_down(self._lacks(bucket_id, key))
         if not (self.view.was_away() or self.view.hint_holders()):
             return lost
         ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
         owners = ring.owners(ring.partition(bucket_id, key), copies)
-        return _both(self._there(n for n in owners if n != self.view.name), lost)
+        return _union(self._not_down(n for n in owners if n != self.view.name), lost)
 
     def missing_from_leavers(self) -> tuple[str, ...]:
         """Return the leaving members that may still hold data that this node lacks.
@@ -119,7 +119,7 @@ class ReadDependencies:
         if self.view.may_be_asked_early():
             partition = self.view.ring.partition(bucket_id, key)
             copies = self.merkle_index.copies_of(bucket_id)
-            new = _both(new, self._not_pulled_from(partition, copies))
+            new = _union(new, self._not_pulled_from(partition, copies))
         if self.node_state.has_all_data:
             return new
         # Without an actor id, previous ownership is unknown, so any member may have data.
@@ -128,7 +128,7 @@ class ReadDependencies:
         ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
         partition = ring.partition(bucket_id, key)
         owners = ring.owners(partition, copies)
-        return _both(self.state.owners_with_missed_writes(partition, copies, owners), new)
+        return _union(self.state.owners_with_missed_writes(partition, copies, owners), new)
 
     def is_pair_recovering(self, pair: Pair) -> bool:
         """Return True if this node's partition is too incomplete for the peer to compare.
@@ -187,7 +187,7 @@ class ReadDependencies:
             for partition in range(self.view.ring.partitions):
                 names.update(self._not_pulled_from(partition, copies))
             new = tuple(sorted(names))
-        return new if self.node_state.has_all_data else _both(self._lost_of_bucket(bucket_id), new)
+        return new if self.node_state.has_all_data else _union(self._lost_of_bucket(bucket_id), new)
 
     def _lost_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
         if not self.node_state.actor:
@@ -216,7 +216,7 @@ class ReadDependencies:
             raise NotReady("The disk of this node is empty, and it does not know its cluster yet.")
         return tuple([m.name for m in self.view.ring.members if m.name != self.view.name])
 
-    def _there(self, names: Iterable[str]) -> tuple[str, ...]:
+    def _not_down(self, names: Iterable[str]) -> tuple[str, ...]:
         return tuple([name for name in names if is_there(self.view, name)])
 
     def _expected(self, names: Iterable[str]) -> tuple[str, ...]:
@@ -236,5 +236,5 @@ def is_given_up(view: ClusterView, name: str) -> bool:
     return name in view.layout.removed and not is_there(view, name)
 
 
-def _both(hinted: tuple[str, ...], lacked: tuple[str, ...]) -> tuple[str, ...]:
+def _union(hinted: tuple[str, ...], lacked: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted({*hinted, *lacked})) if hinted and lacked else hinted or lacked

@@ -146,22 +146,22 @@ class _VersionedPageGuess(_PageGuess):
     def add(self, key: bytes, record: Record) -> bytes:
         file, is_companion, name = key.partition(b"\0")
         if file != self._file:
-            self._show(None)
+            self._count_version(None)
             self._file = file
         if self._unneeded and key.startswith(self._unneeded):
             return self._unneeded
         if name[:1] > VERSION_MARK:  # No version of this file follows.
             self._unneeded = file + b"\0"
-            self._show(None)
+            self._count_version(None)
         elif live := record.siblings():
             if not is_companion:
                 self._own = live[0]
             elif name.startswith(VERSION_MARK):
                 is_older = self._own is not None and self._own.stamp > stamp_of(name[1:].decode())
-                self._show(None if is_older else live[0])
+                self._count_version(None if is_older else live[0])
         return b""
 
-    def _show(self, newest: Version | None) -> None:
+    def _count_version(self, newest: Version | None) -> None:
         """Count one version toward the page: the given one, or else that of the main record."""
         version, self._own = newest or self._own, None
         if version is None:

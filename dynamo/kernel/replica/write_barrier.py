@@ -17,11 +17,11 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.storage.records.record_store import RecordStore
 
-PATIENCE_S = 3.0
+TIMEOUT_S = 3.0
 """How long a new owner's request may wait, since members detect a blocked peer at different
 times."""
 
-LOOK_S = 0.05
+POLL_S = 0.05
 
 
 @attrs.define(eq=False)
@@ -41,12 +41,12 @@ class EarlierWrites:
         return layout.stage == "coming" and self._ended != layout.version
 
     async def wait_for_end(self) -> None:
-        """Wait until `may_come` is False, or for at most `PATIENCE_S` if a member lags behind."""
-        version, until = self.view.layout.version, self.clock.seconds() + PATIENCE_S
+        """Wait until `may_come` is False, or for at most `TIMEOUT_S` if a member lags behind."""
+        version, until = self.view.layout.version, self.clock.seconds() + TIMEOUT_S
         while self.view.min_layout < version:
             if self.clock.seconds() >= until:
                 return
-            await deferLater(self.clock, LOOK_S)
+            await deferLater(self.clock, POLL_S)
         if not self.records.committer.is_idle:
             with suppress(StorageFault):  # Jobs complete in order, even if they fail.
                 await self.records.submit(lambda txn, effects: None, frees_space=True)

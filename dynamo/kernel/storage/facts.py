@@ -29,6 +29,6 @@ def _unseal(key: bytes, data: bytes) -> bytes:
     return bytes(META.unseal(key, data))
 
 
-def write_fact(txn: Transaction, key: bytes, said: bytes) -> None:
+def write_fact(txn: Transaction, key: bytes, value: bytes) -> None:
     """Store a value in `meta` with a checksum, inside a job."""
-    txn.put("meta", key, META.seal(key, said))
+    txn.put("meta", key, META.seal(key, value))

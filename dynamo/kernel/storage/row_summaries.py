@@ -58,11 +58,11 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
     """The chunk list indexes, by version id."""
 
     def chunks_of(
-        self, said: memoryview, version_id: str, start: int, stop: int
+        self, payload: memoryview, version_id: str, start: int, stop: int
     ) -> ChunkList | None:
         """Decode the part of a version's chunk list that covers the bytes [start, stop).
 
-        `said` is the row's content. Return None if the version is missing or a page is corrupt.
+        `payload` is the row's content. Return None if the version is missing or a page is corrupt.
         """
         index = self.indexes.get(version_id)
         if index is None:
@@ -73,16 +73,16 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
 
         numbers = range(len(index.pages) // _PAGE.size - 1)
         first = max(bisect_right(numbers, start, key=lambda number: page(number)[0]) - 1, 0)
-        behind = bisect_left(numbers, stop, first + 1, key=lambda number: page(number)[0])
-        pages = [page(number) for number in range(first, behind + 1)]
+        end_page = bisect_left(numbers, stop, first + 1, key=lambda number: page(number)[0])
+        pages = [page(number) for number in range(first, end_page + 1)]
         for (_, digests, sizes, checksum), (_, digests_end, sizes_end, _) in pairwise(pages):
-            if crc32(said[sizes:sizes_end], crc32(said[digests:digests_end])) != checksum:
+            if crc32(payload[sizes:sizes_end], crc32(payload[digests:digests_end])) != checksum:
                 return None
         (offset, digests, sizes, _), (_, digests_end, sizes_end, _) = pages[0], pages[-1]
-        wanted = slice(first * PAGE_CHUNKS, behind * PAGE_CHUNKS)
+        wanted = slice(first * PAGE_CHUNKS, end_page * PAGE_CHUNKS)
         return ChunkList(
-            _decode_items(said[digests:digests_end], len(range(index.chunks)[wanted])),
-            _decode_items(said[sizes:sizes_end], len(range(index.sizes)[wanted])),
+            _decode_items(payload[digests:digests_end], len(range(index.chunks)[wanted])),
+            _decode_items(payload[sizes:sizes_end], len(range(index.sizes)[wanted])),
             wanted.start,
             offset,
         )
@@ -97,29 +97,29 @@ def needs_outline(record: Record) -> bool:
     return any(len(version.chunks) > PAGE_CHUNKS for version in record.versions)
 
 
-def add_outline(row: bytes, said: bytes, record: Record) -> bytes:
-    """Append a summary to `said`, the encoding of `record` under the key `row`."""
-    assert said[0] == _PLAIN, "the outline takes the place of a fourth field of `Record`"
+def add_outline(row: bytes, payload: bytes, record: Record) -> bytes:
+    """Append a summary to `payload`, the encoding of `record` under the key `row`."""
+    assert payload[0] == _PLAIN, "the outline takes the place of a fourth field of `Record`"
     versions = tuple([v.strip() if v.chunks else v for v in record.versions])
-    indexes = {v.id: _index(said, v) for v in record.versions if v.chunks}
+    indexes = {v.id: _index(payload, v) for v in record.versions if v.chunks}
     outline = _encode(Outline(msgspec.structs.replace(record, versions=versions), indexes))
     end = _END.pack(len(outline), crc32(outline, crc32(row)))
-    return b"".join([bytes([_OUTLINED]), memoryview(said)[1:], _encode(outline + end)])
+    return b"".join([bytes([_OUTLINED]), memoryview(payload)[1:], _encode(outline + end)])
 
 
-def find_outline(row: bytes, said: memoryview) -> Outline | None:
+def find_outline(row: bytes, payload: memoryview) -> Outline | None:
     """Return the summary in a row's content, or None if it is missing or corrupt."""
-    if len(said) < ROW_BYTES_MIN or said[0] != _OUTLINED:
+    if len(payload) < ROW_BYTES_MIN or payload[0] != _OUTLINED:
         return None
-    length, checksum = _END.unpack(said[-_END.size :])
-    outline = said[-_END.size - length : -_END.size]
+    length, checksum = _END.unpack(payload[-_END.size :])
+    outline = payload[-_END.size - length : -_END.size]
     return _decode(outline) if length and crc32(outline, crc32(row)) == checksum else None
 
 
-def _index(said: bytes, version: Version) -> PageIndex:
+def _index(payload: bytes, version: Version) -> PageIndex:
     chunks, sizes, pages = version.chunks, version.sizes, []
     # An earlier occurrence of the same bytes works equally well.
-    offset, digests_at, sizes_at = 0, said.index(_items(chunks)), said.index(_items(sizes))
+    offset, digests_at, sizes_at = 0, payload.index(_items(chunks)), payload.index(_items(sizes))
     for at in range(0, len(chunks), PAGE_CHUNKS):
         some = slice(at, at + PAGE_CHUNKS)
         digests, lengths = _items(chunks[some]), _items(sizes[some])

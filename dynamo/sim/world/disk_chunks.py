@@ -118,21 +118,21 @@ class ChunkFiles:
         change = ChunkChange(self.changes, now, digest, data)
         self.unsynced.setdefault(digest[0], []).append(change)
 
-    def sync(self, shelf: int, number: int) -> None:
+    def sync(self, directory: int, number: int) -> None:
         """Make the changes of one directory durable, up to the one with this number."""
-        changes = self.unsynced.pop(shelf, [])
+        changes = self.unsynced.pop(directory, [])
         left = [change for change in changes if change.number > number]
         if left:
-            self.unsynced[shelf] = left
+            self.unsynced[directory] = left
         for change in changes[: len(changes) - len(left)]:
             _apply(self.durable, change)
 
     def crash(self, rng: random.Random, counts: Counter[str]) -> None:
         """Cut the power. Decide at random how many unsynced changes of each name survive."""
         self._write_back(self._seconds())
-        for shelf in sorted(self.unsynced):
+        for directory in sorted(self.unsynced):
             by_name: dict[bytes, list[ChunkChange]] = {}
-            for change in self.unsynced[shelf]:
+            for change in self.unsynced[directory]:
                 by_name.setdefault(change.digest, []).append(change)
             for changes in by_name.values():
                 kept = rng.randint(0, len(changes))
@@ -173,10 +173,10 @@ class ChunkFiles:
 
     def _write_back(self, now: float) -> None:
         self._written_back = now
-        for shelf, changes in list(self.unsynced.items()):
+        for directory, changes in list(self.unsynced.items()):
             old = [change.number for change in changes if now - change.when > WRITEBACK_S]
             if old:
-                self.sync(shelf, old[-1])
+                self.sync(directory, old[-1])
 
 
 class SimChunks:
@@ -192,9 +192,9 @@ class SimChunks:
     """Simulated drives do not compress."""
 
     def __init__(
-        self, shelves: ChunkFiles, process: Process, room: Callable[[bool], int | None]
+        self, files: ChunkFiles, process: Process, room: Callable[[bool], int | None]
     ) -> None:
-        self._shelves = shelves
+        self._shelves = files
         self._process = process
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = False
@@ -203,10 +203,10 @@ class SimChunks:
         self._open = 0
         self._calls: deque[tuple[Deferred[Any], Call]] = deque()
         self._temps = count()
-        self._staging = StagingArea(shelves, GROUP_CHUNKS)
-        shelves.sync_names(list(shelves.live))  # As `FileChunks` does.
+        self._staging = StagingArea(files, GROUP_CHUNKS)
+        files.sync_names(list(files.live))  # As `FileChunks` does.
         self._stopped: Deferred[None] | None = None
-        shelves.clear_temps()
+        files.clear_temps()
 
     def write(
         self,
@@ -264,7 +264,7 @@ class SimChunks:
         """Reject new calls. The Deferred fires when the queued ones have completed."""
         if self._stopped is None:
             self._stopped = Deferred()
-            self._look_for_the_end()
+            self._check_stopped()
         return self._stopped
 
     # Blocking operations.
@@ -344,13 +344,13 @@ class SimChunks:
         while self._free and self._calls:
             self._free -= 1
             self._process.later(
-                self._process.pace.wake(), partial(self._go_on, *self._calls.popleft())
+                self._process.pace.wake(), partial(self._resume, *self._calls.popleft())
             )
 
-    def _go_on(self, answer: Deferred[Any], call: Call) -> None:
+    def _resume(self, answer: Deferred[Any], call: Call) -> None:
         result: Any
         try:
-            self._process.later(next(call), partial(self._go_on, answer, call))
+            self._process.later(next(call), partial(self._resume, answer, call))
             return
         except StopIteration as end:
             result = end.value
@@ -363,9 +363,9 @@ class SimChunks:
     def _answer(self, answer: Deferred[Any], result: Any) -> None:
         answer.callback(result)  # A `Failure` goes to the errbacks.
         self._open -= 1
-        self._look_for_the_end()
+        self._check_stopped()
 
-    def _look_for_the_end(self) -> None:
+    def _check_stopped(self) -> None:
         if self._stopped is not None and not self._open and not self._stopped.called:
             self._staging.sync_all()
             self._stopped.callback(None)

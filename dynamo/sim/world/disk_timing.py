@@ -174,7 +174,7 @@ class SimWriter:
         """Reject new calls. The Deferred fires when the queued ones have completed."""
         if self._stopped is None:
             self._stopped = Deferred()
-            self._look_for_the_end()
+            self._check_stopped()
         waiter: Deferred[None] = Deferred()
         self._stopped.addCallback(waiter.callback)
         return waiter
@@ -220,9 +220,9 @@ class SimWriter:
         while self._ended and not self._process.dead:
             answer, result = self._ended.popleft()
             answer.callback(result)  # A `Failure` goes to the errbacks.
-        self._look_for_the_end()
+        self._check_stopped()
 
-    def _look_for_the_end(self) -> None:
+    def _check_stopped(self) -> None:
         idle = not (self._working or self._waking)
         if idle and self._stopped is not None and not self._stopped.called:
             self._stopped.callback(None)

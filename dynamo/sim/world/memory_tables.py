@@ -124,7 +124,7 @@ class Store:
         self._views = [watched for watched in self._views if watched() is not None]
         views = [view for watched in self._views if (view := watched()) is not None]
         self.number += 1
-        told = None if self.on_commit is None else _told(self.tables, changes)
+        diff = None if self.on_commit is None else _diff(self.tables, changes)
         for name, rows in changes.items():
             if rows:
                 table = self.tables[name]
@@ -132,8 +132,8 @@ class Store:
                     view.keep(name, table, rows)
                 for key, value in rows.items():
                     table.set(key, value)
-        if told and self.on_commit is not None:
-            self.on_commit(told)
+        if diff and self.on_commit is not None:
+            self.on_commit(diff)
 
     def bytes_used(self) -> int:
         """Return the bytes of all keys and values."""
@@ -203,14 +203,14 @@ class StoreView:
             raise StorageFault("The store is closed.")
 
 
-def _told(tables: dict[str, Table], changes: dict[str, Rows]) -> Changes:
+def _diff(tables: dict[str, Table], changes: dict[str, Rows]) -> Changes:
     """Return the rows that really change, with their old and new values."""
-    told: Changes = {}
+    diff: Changes = {}
     for name, rows in changes.items():
         values = tables[name].values
         differing = {
             key: (old, value) for key, value in rows.items() if (old := values.get(key)) != value
         }
         if differing:
-            told[name] = differing
-    return told
+            diff[name] = differing
+    return diff

@@ -112,20 +112,20 @@ def read_range(
 
     Return None if the checksums are missing or wrong, so that the whole chunk must be verified.
     """
-    first, behind = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
+    first, end_block = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
     bounds, sums = list[int](), _noted_checksums(handle)
     if not sums:
         bounds, sums = _table(digest, bytes(pread(handle, _HEAD_BYTES_MAX, 0)))
-    if not first < behind <= len(sums):
+    if not first < end_block <= len(sums):
         return None
     data: bytes | memoryview
     if bounds:
         at = bounds[first]
-        frames = pread(handle, bounds[behind] - at, at)
-        data = _unpack(frames, [bound - at for bound in bounds[first : behind + 1]])
+        frames = pread(handle, bounds[end_block] - at, at)
+        data = _unpack(frames, [bound - at for bound in bounds[first : end_block + 1]])
     else:
-        data = pread(handle, (behind - first) * BLOCK_BYTES, first * BLOCK_BYTES)
-    if not _is_intact(digest, data, sums[first:behind]):
+        data = pread(handle, (end_block - first) * BLOCK_BYTES, first * BLOCK_BYTES)
+    if not _is_intact(digest, data, sums[first:end_block]):
         return None
     return bytes(data[start - first * BLOCK_BYTES : stop - first * BLOCK_BYTES])
 
@@ -137,8 +137,8 @@ def _blocks(data: bytes) -> list[memoryview]:
 
 def _checksums(digest: bytes, data: bytes) -> list[int]:
     # Seeding with the digest detects a file that is stored under another chunk's name.
-    begun = int.from_bytes(digest[:4])
-    return [crc32c(block, begun) for block in _blocks(data)]
+    seed = int.from_bytes(digest[:4])
+    return [crc32c(block, seed) for block in _blocks(data)]
 
 
 def _is_intact(digest: bytes, data: bytes | memoryview, sums: list[int]) -> bool:
@@ -148,18 +148,18 @@ def _is_intact(digest: bytes, data: bytes | memoryview, sums: list[int]) -> bool
     """
     if -(-len(data) // BLOCK_BYTES) != len(sums):
         return False
-    expected = begun = int.from_bytes(digest[:4])
+    expected = seed = int.from_bytes(digest[:4])
     for number, checksum in enumerate(sums):
         size = min(BLOCK_BYTES, len(data) - number * BLOCK_BYTES)
-        expected = combine_crc32c(expected ^ begun, checksum, size)
-    return bool(crc32c(data, begun) == expected)
+        expected = combine_crc32c(expected ^ seed, checksum, size)
+    return bool(crc32c(data, seed) == expected)
 
 
 def _noted_checksums(handle: int) -> list[int]:
     with suppress(OSError):
         if sys.platform == "linux":
-            noted = os.getxattr(handle, ATTRIBUTE)
-            return [*struct.unpack_from(f"<{len(noted) // 4}I", noted)]
+            attribute = os.getxattr(handle, ATTRIBUTE)
+            return [*struct.unpack_from(f"<{len(attribute) // 4}I", attribute)]
     return []
 
 

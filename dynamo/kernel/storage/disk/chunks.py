@@ -284,7 +284,7 @@ class FileChunks:
             if found := self._warm.read(self._path(digest), digest, start, stop):
                 return succeed(found)
             read = partial(self._read_ahead, digest, start, stop)
-        return self._run(read).addCallback(_noted, self._warm, digest)
+        return self._run(read).addCallback(_mark_warm, self._warm, digest)
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         return self._run(self._directories.all[first].digests)
@@ -339,7 +339,7 @@ class FileChunks:
             self.folders.check()
             chunk = staging.get(digest)
             if os.access(path, os.F_OK):
-                if _holds(path, digest, data):
+                if _contains(path, digest, data):
                     self.sync([digest])
                     return None
                 defers_sync = False  # Until it is replaced, `has` reports the corrupt file.
@@ -426,7 +426,7 @@ class FileChunks:
         return self._directories.of(digest).path_of(digest)
 
 
-def _noted(data: bytes, warm: WarmChunks, digest: bytes) -> bytes:
+def _mark_warm(data: bytes, warm: WarmChunks, digest: bytes) -> bytes:
     warm.note(digest)
     return data
 
@@ -472,7 +472,7 @@ def _write_fault(error: OSError) -> StorageFault:
     return StorageFault(f"A chunk cannot be written: {error.strerror}.")
 
 
-def _holds(path: str, digest: bytes, data: bytes) -> bool:
+def _contains(path: str, digest: bytes, data: bytes) -> bool:
     """Return True if the chunk file is readable and contains exactly `data`."""
     try:
         with open(path, "rb", buffering=0) as file:

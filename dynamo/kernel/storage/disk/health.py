@@ -42,9 +42,9 @@ class DiskHealth:
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
         self._last: dict[str, tuple[float, str]] = {}
-        self._open: Counter[str] = Counter()
+        self._in_flight: Counter[str] = Counter()
         """Calls in flight, by component."""
-        self._moved_at: dict[str, float] = {}
+        self._progress_at: dict[str, float] = {}
         """When each component last completed a call or became busy."""
         self._full_at: float | None = None
         self.refused_at = float("-inf")
@@ -66,12 +66,12 @@ class DiskHealth:
         """Wrap an executor so that its progress and errors are recorded under `part`."""
 
         def watched(call: Callable[[], T], /) -> Deferred[T]:
-            if not self._open[part]:
-                self._moved_at[part] = self._seconds()
-            self._open[part] += 1
+            if not self._in_flight[part]:
+                self._progress_at[part] = self._seconds()
+            self._in_flight[part] += 1
             # Cancellation only affects `done`; the call stays queued.
             done: Deferred[Any] = Deferred()
-            run(call).addBoth(self._note_faults, part).chainDeferred(done)
+            run(call).addBoth(self._record_outcome, part).chainDeferred(done)
             return done
 
         return watched
@@ -84,7 +84,7 @@ class DiskHealth:
         watched = self.watch(part, run)
 
         def guarded(call: Callable[[], T], /) -> Deferred[T]:
-            if self._open[part] >= threads and self.is_silent(part, HANGS_S):
+            if self._in_flight[part] >= threads and self.is_silent(part, HANGS_S):
                 return fail(NotReady(SILENT))
             return watched(call)
 
@@ -92,7 +92,7 @@ class DiskHealth:
 
     def is_silent(self, part: str, seconds: float) -> bool:
         """Return True if a busy component has completed no call for `seconds`."""
-        return self._open[part] > 0 and self._seconds() - self._moved_at[part] >= seconds
+        return self._in_flight[part] > 0 and self._seconds() - self._progress_at[part] >= seconds
 
     def note(self, part: str, fault: StorageFault) -> None:
         """Record a component's storage error."""
@@ -146,9 +146,9 @@ class DiskHealth:
         at = self._restored_at
         return self._restored if at is not None and self._seconds() - at <= RESTORED_S else 0
 
-    def _note_faults(self, result: T, part: str) -> T:
-        self._open[part] -= 1
-        self._moved_at[part] = self._seconds()
+    def _record_outcome(self, result: T, part: str) -> T:
+        self._in_flight[part] -= 1
+        self._progress_at[part] = self._seconds()
         outcomes: Sequence[object] = result if isinstance(result, list) else ()
         if isinstance(result, Failure):
             outcomes = (result.value,)

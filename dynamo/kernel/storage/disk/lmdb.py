@@ -112,10 +112,10 @@ class LmdbEngine:
         self._number: int = self._env.info()["last_txnid"]
         self.last_commit = self._number
         """The number of the last commit that is known to be durable."""
-        self._longest = 0
+        self._max_file_bytes = 0
         """The largest file size observed, used to detect truncation."""
         self._views: list[weakref.ref[LmdbView]] = []
-        self._closed = self._is_shut = False
+        self._closed = self._needs_reopen = False
         self._used = self._file_bytes()
         self._reserve.fill(self._used)
 
@@ -186,9 +186,9 @@ class LmdbEngine:
         if cursor is None:
             return PageRun(b"", 1.0)
         pages, used, last, stop = 0, 0, 0, b""
-        room = self._page_bytes - PAGE_HEAD
+        available = self._page_bytes - PAGE_HEAD
         # A longer row has only its key and a page number in the pages of its table.
-        longest = room // 2 - 4
+        longest = available // 2 - 4
         try:
             for key, value in cursor.iternext():
                 page = page_of(key)
@@ -201,7 +201,7 @@ class LmdbEngine:
                 used += size if size <= longest else ROW_HEAD + len(key) + 8
         except lmdb.Error as error:
             raise self._read_fault(error) from error
-        return PageRun(stop, used / (pages * room))
+        return PageRun(stop, used / (pages * available))
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self._closed:
@@ -216,10 +216,10 @@ class LmdbEngine:
 
     def check(self) -> None:
         """Raise `StorageFault` if the data file was moved, replaced or truncated."""
-        longest = self._longest
-        self._longest = size = self._file.check().st_size
+        longest = self._max_file_bytes
+        self._max_file_bytes = size = self._file.check().st_size
         if size < longest:
-            self._longest = longest
+            self._max_file_bytes = longest
             raise self._damage(f"it has shrunk from {longest} to {size} bytes")
 
     def maintain(self) -> None:
@@ -230,10 +230,10 @@ class LmdbEngine:
         if self._closed:
             return
         try:
-            self._open_again()
+            self._reopen()
             self._reserve.fill(self._file_bytes())
             with self._env.begin() as txn:
-                if self._is_map_full() and self._room(txn) < 1 << 20:
+                if self._is_map_full() and self._available_bytes(txn) < 1 << 20:
                     raise self._full()
         except (lmdb.Error, OSError) as error:
             raise self._write_fault(error) from error
@@ -262,9 +262,9 @@ class LmdbEngine:
                 if not (is_full(_code(error)) and self._reserve.release()):
                     raise
 
-    def _open_again(self) -> None:
+    def _reopen(self) -> None:
         """Reopen LMDB after a fatal error, such as a failed meta page write."""
-        if not self._is_shut:
+        if not self._needs_reopen:
             return
         self._env.close()
         self._file.check()
@@ -273,7 +273,7 @@ class LmdbEngine:
             self._env.close()
             # The node's in-memory state no longer matches the store.
             raise self._damage("it contains a commit that was reported as failed")
-        self._is_shut = False
+        self._needs_reopen = False
 
     def _cursor_at(self, table: str, key: bytes) -> Any:
         """Return a zero-copy cursor at the first row from `key`, or None."""
@@ -303,22 +303,27 @@ class LmdbEngine:
             try:
                 return self._write(jobs, growing)
             except StorageFull:
-                if growing or self._is_shut or self._is_map_full() or not self._reserve.release():
+                if (
+                    growing
+                    or self._needs_reopen
+                    or self._is_map_full()
+                    or not self._reserve.release()
+                ):
                     raise
 
     def _write(self, jobs: Sequence[Job], growing: bool) -> list[Any]:
         txn: Any = None
         try:
             self.check()
-            self._open_again()
+            self._reopen()
             txn = self._env.begin(write=True)
-            room = self._room(txn) if growing else 0
-            if room < 0:
+            available = self._available_bytes(txn) if growing else 0
+            if available < 0:
                 raise self._full()
             transaction = LmdbTransaction(txn, self._dbs, self._read_fault)
             outcomes = [transaction.run(job) for job in jobs]
             if transaction.changed:
-                if growing and room < _growth(transaction, self._page_bytes):
+                if growing and available < _growth(transaction, self._page_bytes):
                     raise self._full()
                 # Set the number before a view can show the commit. If the commit fails, the number
                 # is too high, which does no harm.
@@ -341,11 +346,11 @@ class LmdbEngine:
         try:
             self._env.begin(write=True).abort()
         except lmdb.Error:
-            self._is_shut = True
+            self._needs_reopen = True
             with suppress(lmdb.Error, OSError, StorageFault):
-                self._open_again()
+                self._reopen()
 
-    def _room(self, txn: Any) -> int:
+    def _available_bytes(self, txn: Any) -> int:
         """Return how many bytes a commit may add without using the reserve for deletes.
 
         Free pages inside the file also count as reserve, since the file never shrinks. Counting
@@ -360,7 +365,7 @@ class LmdbEngine:
 
     def _is_map_full(self) -> bool:
         """Return True if the map size, rather than the disk, limits the store."""
-        left = self._map_bytes - self._longest
+        left = self._map_bytes - self._max_file_bytes
         return left < self._reserve_bytes + (8 << 20) and left < bytes_free(self._path)
 
     def _full(self) -> StorageFull:

@@ -196,18 +196,18 @@ class LmdbFile:
     def _nodes(self, number: int, kind: int) -> list[_Node]:
         """Return the nodes of a branch or a leaf. Raises `Corrupt`."""
         page = self._read(number, self.page_bytes)
-        garbage = Corrupt(f"page {number} is corrupt")
+        corrupt = Corrupt(f"page {number} is corrupt")
         own, _, flags, lower, upper = _PAGE.unpack_from(page)
         if (
             (own, flags) != (number, kind)
             or not PAGE_HEAD < lower <= upper <= len(page)
             or lower % 2
         ):
-            raise garbage
+            raise corrupt
         nodes, taken = [], 0
         for at in memoryview(page)[PAGE_HEAD:lower].cast("H"):
             if not upper <= at <= len(page) - NODE_HEAD:
-                raise garbage
+                raise corrupt
             size, flags, key_bytes = _NODE.unpack_from(page, at)
             start = end = at + NODE_HEAD + key_bytes
             if kind == BRANCH:
@@ -215,11 +215,11 @@ class LmdbFile:
             else:
                 end += _NUMBER.size if flags == IS_LONG else size
             if end > len(page) or flags not in (0, IS_LONG, IS_TABLE):
-                raise garbage
+                raise corrupt
             taken += end - at + (end - at) % 2
             nodes.append(_Node(page[at + NODE_HEAD : start], flags, size, page[start:end]))
         if taken != len(page) - upper:  # LMDB packs nodes without gaps.
-            raise garbage
+            raise corrupt
         return nodes
 
     def _value(self, node: _Node) -> tuple[bytes, int, int]:
@@ -268,9 +268,9 @@ class LmdbFile:
             self.is_foreign = True
         size, flags, *_ = TREE.unpack(free)
         is_head = (magic, version, _PAGE.unpack_from(data)[2]) == (MAGIC, VERSION, HEAD)
-        is_sound = size in PAGE_SIZES and page_bytes in (0, size) and 0 < last < 1 << 36
+        is_valid = size in PAGE_SIZES and page_bytes in (0, size) and 0 < last < 1 << 36
         is_head = is_head and flags & 0xFF == HAS_NUMBER_KEYS
-        if not (is_head and is_sound and commit < 1 << 48 and (not commit or commit % 2 == number)):
+        if not (is_head and is_valid and commit < 1 << 48 and (not commit or commit % 2 == number)):
             return None
         return Head(commit, size, last + 1, catalog, free)
 

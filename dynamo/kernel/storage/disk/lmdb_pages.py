@@ -58,17 +58,17 @@ if _preadv2 is not None:
 CAN_READ_AT_ONCE = sys.platform == "linux" and _preadv2 is not None
 
 
-def read_at_once(handle: int, room: bytearray, at: int) -> int:
+def read_at_once(handle: int, buffer: bytearray, at: int) -> int:
     """Read from the page cache into a buffer without blocking, and return the byte count.
 
     Raises `BlockingIOError` if the first byte is not cached. The kernel then starts loading it.
     """
     if hasattr(os, "RWF_NOWAIT"):
-        return os.preadv(handle, [room], at, _RWF_NOWAIT)
+        return os.preadv(handle, [buffer], at, _RWF_NOWAIT)
     assert _preadv2 is not None
     if at >> 63:
         raise OverflowError(at)
-    part = _Part(ctypes.addressof(ctypes.c_char.from_buffer(room)), len(room))
+    part = _Part(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
     count: int = _preadv2(handle, ctypes.byref(part), 1, at, _RWF_NOWAIT)
     if count < 0:
         raise OSError(code := ctypes.get_errno(), os.strerror(code))
@@ -102,9 +102,9 @@ class LmdbPages:
         Return True if they are cached. Otherwise prefetch the first missing page.
         """
         if self._can_touch:
-            room = self._byte if size == 1 else bytearray(size)
+            buffer = self._byte if size == 1 else bytearray(size)
             try:
-                return read_at_once(self._file.fileno(), room, number * PAGE_BYTES) == size
+                return read_at_once(self._file.fileno(), buffer, number * PAGE_BYTES) == size
             except BlockingIOError:
                 return False
             except OverflowError:
@@ -131,10 +131,10 @@ class LmdbPages:
             if behind < len(keys):
                 stop = keys[behind]
             page, numbers = children[first], children[first:behind]
-        there = [number for number in numbers if self.touch(number)]
-        for number in there:
+        cached = [number for number in numbers if self.touch(number)]
+        for number in cached:
             self.touch(number)  # A second access moves the page to Linux's active list.
-        return TouchedPages(stop, len(numbers), len(numbers) - len(there))
+        return TouchedPages(stop, len(numbers), len(numbers) - len(cached))
 
     def begin_read(self, tree: bytes, key: bytes) -> int:
         """Prefetch a value's overflow pages. Return the last page number, or 0 if unneeded."""
@@ -149,10 +149,10 @@ class LmdbPages:
             return 0 if self.touch(number) else number
         if self.touch(number, size):
             return 0
-        self._read_behind(number * PAGE_BYTES, size)
+        self._prefetch(number * PAGE_BYTES, size)
         return number + (size - 1) // PAGE_BYTES
 
-    def _read_behind(self, at: int, size: int) -> None:
+    def _prefetch(self, at: int, size: int) -> None:
         """Prefetch a byte range of the file."""
         with suppress(*_UNUSABLE):
             pages = self._mapped(at // PAGE_BYTES)

@@ -122,7 +122,7 @@ class Preloader:
             took, pages = self._waited(began)
             # Shorter times are inconclusive, because they include waiting for the GIL.
             if took > SLOW_S * pages > 0:
-                self._note(took, pages)
+                self._add_sample(took, pages)
             return result
 
         return self.run(timed)
@@ -141,7 +141,7 @@ class Preloader:
             if pages and self._loads % CHECK_EVERY == 0:
                 began = self.seconds()
                 read()
-                self._note(took - (self.seconds() - began), pages)
+                self._add_sample(took - (self.seconds() - began), pages)
 
         return self.run(timed).addErrback(lambda failure: None)
 
@@ -166,22 +166,22 @@ class Preloader:
         took = self.seconds() - began
         pages = self._new_pages() if took > NOTED_S else 0
         if pages:  # Otherwise the delay was CPU contention.
-            self._note(took, pages)
+            self._add_sample(took, pages)
             if pages > body_pages:
-                self._note_index(True)
+                self._add_index_sample(True)
 
     def note_background_read(self, began: float, has_ended: bool) -> None:
         """Record the latency of a prefetch, as zero if it finished before its data was needed."""
-        self._note(0.0 if has_ended else self.seconds() - began, 1)
+        self._add_sample(0.0 if has_ended else self.seconds() - began, 1)
 
     def read_index(self, read: Callable[[], T]) -> T:
         """Run a metadata read in the calling thread, and update the cache miss rate."""
         before = self._pages()
         result = read()
-        self._note_index(self._pages() > before)
+        self._add_index_sample(self._pages() > before)
         return result
 
-    def _note_index(self, waited: bool) -> None:
+    def _add_index_sample(self, waited: bool) -> None:
         self._cold += INDEX_WEIGHT * (waited - self._cold)
 
     def _new_pages(self) -> int:
@@ -192,7 +192,7 @@ class Preloader:
         self._known.pages = pages
         return new
 
-    def _note(self, waited: float, pages: int) -> None:
+    def _add_sample(self, waited: float, pages: int) -> None:
         """Add a latency sample, and reclassify the disk as slow or fast."""
         now = self.seconds()
         self.reads_until = now + QUIET_S

@@ -67,5 +67,5 @@ def read_ahead(path: str) -> None:
 
 def _from_memory(handle: int, size: int, at: int) -> memoryview:
     """Like `os.pread`, but stop at the first byte that is not in the page cache."""
-    room = bytearray(size)
-    return memoryview(room)[: read_at_once(handle, room, at)]
+    buffer = bytearray(size)
+    return memoryview(buffer)[: read_at_once(handle, buffer, at)]

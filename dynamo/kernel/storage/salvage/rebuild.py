@@ -133,7 +133,7 @@ class Rebuild:
         """After `copy_tables`, recover orphaned rows and derived data. Raises `StorageFault`."""
         self._in_batches(list(self._rows(CHANGES)), _apply_changes)
         if self.file is not None and any(self.gaps.values()):
-            self._in_batches(self.file.stray_rows(), self._take_stray, BODY_ROWS)
+            self._in_batches(self.file.stray_rows(), self._salvage_orphaned_row, BODY_ROWS)
         for row, data in self._rows("buckets"):
             with suppress(Corrupt):
                 bucket = STATE.decode(row, data)
@@ -177,7 +177,7 @@ class Rebuild:
                 size = BODY_ROWS if table == bodies.BODIES else BATCH_ROWS
                 self._in_batches(rows, partial(_copy_row, table), size)
 
-    def _take_stray(self, txn: Transaction, row: bytes, data: bytes) -> None:
+    def _salvage_orphaned_row(self, txn: Transaction, row: bytes, data: bytes) -> None:
         if not 0 < len(row) <= KEY_BYTES_MAX:
             return
         if self.gaps["meta"] and _may_be_fact(row, data):
@@ -185,29 +185,29 @@ class Rebuild:
         if self.gaps[PLACES] == [EVERYTHING] and not (self.is_alone or self.copies == 1):
             return  # Without the key index, no record can be confirmed.
         for table, take in (
-            ("records", self._take_record),
-            (bodies.BODIES, _take_body),
-            ("buckets", self._take_bucket),
+            ("records", self._salvage_record),
+            (bodies.BODIES, _salvage_body),
+            ("buckets", self._salvage_bucket),
         ):
             if self._is_in_gap(table, row):
                 with suppress(Corrupt):
                     take(txn, row, data)
                     return
 
-    def _take_record(self, txn: Transaction, row: bytes, data: bytes) -> None:
+    def _salvage_record(self, txn: Transaction, row: bytes, data: bytes) -> None:
         if not data and len(row) == row_keys.BASE_BYTES + row_keys.SEGMENT + 1:
             txn.put("records", row, data)  # The marker row of a long key's prefix.
             return
         record = RECORD_ROWS["records"].decode(row, data)
-        there = txn.get("records", row)
-        if there is not None and row not in self._unconfirmed:
+        existing = txn.get("records", row)
+        if existing is not None and row not in self._unconfirmed:
             return
         if self._is_confirmed(txn, row, record):
             self._unconfirmed.discard(row)
         else:
             self._unconfirmed.add(row)
-            if there is not None:
-                other = RECORD_ROWS["records"].decode(row, there)
+            if existing is not None:
+                other = RECORD_ROWS["records"].decode(row, existing)
                 record = other.merge_own(record, may_be_latest=True)
         form = PACKED_FORMAT if bodies.is_separated(record) else ROW_FORMAT
         txn.put("records", row, RECORD_ROWS["records"].encode(row, record, form))
@@ -219,10 +219,10 @@ class Rebuild:
         is_equal = entry is not None and entry.fingerprint == fingerprint(where, record)
         return is_equal and not self.gaps[CHANGES]
 
-    def _take_bucket(self, txn: Transaction, row: bytes, data: bytes) -> None:
-        bucket, there = STATE.decode(row, data), txn.get("buckets", row)
+    def _salvage_bucket(self, txn: Transaction, row: bytes, data: bytes) -> None:
+        bucket, existing = STATE.decode(row, data), txn.get("buckets", row)
         if self.is_alone:
-            merged = bucket if there is None else STATE.decode(row, there).merge(bucket)
+            merged = bucket if existing is None else STATE.decode(row, existing).merge(bucket)
             txn.put("buckets", row, STATE.encode(row, merged))
 
     def _check_entry(self, txn: Transaction, where: bytes, data: bytes) -> None:
@@ -406,7 +406,7 @@ def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
         chunk_references.change_references(txn, digest, 1)
 
 
-def _take_body(txn: Transaction, row: bytes, data: bytes) -> None:
+def _salvage_body(txn: Transaction, row: bytes, data: bytes) -> None:
     """Copy a body row from an unreachable page. Bodies are immutable, so it cannot be stale."""
     BODY.unseal(row, data)
     txn.put(bodies.BODIES, row, data)

@@ -79,7 +79,7 @@ class Circumstances:
     """Fallback values for rows of `meta` that may be lost."""
 
 
-def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
+def replace_store(folder: Path, inputs: Circumstances) -> tuple[str, bool]:
     """Rebuild the store in `folder`, which the caller has locked.
 
     Return the report for the operator, and whether data may be permanently lost. After a
@@ -89,10 +89,10 @@ def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
     aside = next(path for n in count(1) if not (path := folder / f"{DAMAGED}{n}").exists())
     shutil.rmtree(work, ignore_errors=True)
     try:
-        losses = _rebuild(data, work, given)
-        told, is_loss = _summary(losses, given, aside, data.exists())
+        losses = _rebuild(data, work, inputs)
+        report, is_loss = _summary(losses, inputs, aside, data.exists())
         aside.mkdir()
-        write_file(str(aside / REPORT), f"{told}\n".encode(), sync=True)
+        write_file(str(aside / REPORT), f"{report}\n".encode(), sync=True)
         if is_loss:
             write_file(str(aside / LOST_FILES), _names(losses).encode(), sync=True)
         _swap(data, work / DATA_FILE, aside / DATA_FILE)
@@ -102,32 +102,32 @@ def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
         shutil.rmtree(work, ignore_errors=True)
         size = data.stat().st_size if data.exists() else 0
         raise StorageFull(
-            f"{data} is damaged: {given.damage}. This node can rebuild it, but needs up to "
+            f"{data} is damaged: {inputs.damage}. This node can rebuild it, but needs up to "
             f"{spoken_size(size + (1 << 20))} for that, and {spoken_size(bytes_free(str(folder)))} "
             "are free. Free up space, or copy the data directory to a larger disk."
         ) from error
     finally:
         shutil.rmtree(work, ignore_errors=True)
-    return told, is_loss
+    return report, is_loss
 
 
-def _rebuild(data: Path, work: Path, given: Circumstances) -> RebuildOutcome:
+def _rebuild(data: Path, work: Path, inputs: Circumstances) -> RebuildOutcome:
     with ExitStack() as stack:
         file = stack.enter_context(closing(LmdbFile(str(data)))) if data.exists() else None
         engine = stack.enter_context(closing(LmdbEngine(work)))
-        rebuild = Rebuild(file, engine, given.is_alone, given.copies)
+        rebuild = Rebuild(file, engine, inputs.is_alone, inputs.copies)
         rebuild.copy_tables()
-        finish_store(rebuild, given)
+        finish_store(rebuild, inputs)
         return rebuild.losses
 
 
-def finish_store(rebuild: Rebuild, given: Circumstances) -> None:
+def finish_store(rebuild: Rebuild, inputs: Circumstances) -> None:
     """Complete a rebuild whose tables are copied, so that a node can start from the result."""
     rebuild.complete()
-    sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, given))]))
+    sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, inputs))]))
 
 
-def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> None:
+def _write_state(rebuild: Rebuild, inputs: Circumstances, txn: Transaction) -> None:
     """Write the node's metadata. If any of it is lost, the node rejoins with a new identity."""
     found = dict([*rebuild.stray_meta, *rebuild.meta.items()])
     number = store_format.format_in(found)
@@ -136,20 +136,20 @@ def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> No
     store_format.raise_format(txn, max(number or max(store_format.FORMATS), store_format.USUAL))
     for name in rebuild.retaining:
         store_format.mark_retaining(txn, name, True)
-    for row, said in given.facts.items():
-        write_fact(txn, row, said)
+    for row, value in inputs.facts.items():
+        write_fact(txn, row, value)
     is_whole = not rebuild.gaps["meta"]
     for row, data in found.items():
         if (is_whole and not row.startswith(DERIVED)) or row.startswith(hints.TARGET_PREFIX):
             txn.put("meta", row, data)
-        elif row in HARMLESS and (row in rebuild.meta or row not in given.facts):
+        elif row in HARMLESS and (row in rebuild.meta or row not in inputs.facts):
             with suppress(Corrupt):
                 write_fact(txn, row, bytes(META.unseal(row, data)))
-    actor_epochs.start_actor_epoch(txn, given.actor_epoch)
+    actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
     if store_format.PLACEMENT_BARRIER in found:
         txn.put("meta", store_format.PLACEMENT_BARRIER, ROW_FORMAT)
-    if layout is not None and not given.is_alone:
+    if layout is not None and not inputs.is_alone:
         write_fact(txn, node_state.REFILL, ROW_FORMAT)
         layout_store.note_forgot(txn, LAYOUT.decode(layout).version + 1)
 
@@ -167,11 +167,11 @@ def _swap(data: Path, new: Path, kept: Path) -> None:
 
 
 def _summary(
-    losses: RebuildOutcome, given: Circumstances, aside: Path, is_kept: bool
+    losses: RebuildOutcome, inputs: Circumstances, aside: Path, is_kept: bool
 ) -> tuple[str, bool]:
     """Return the report on a rebuild, and whether data may be permanently lost."""
-    told = [
-        f"{aside.parent / DATA_FILE} was damaged: {given.damage}.",
+    report = [
+        f"{aside.parent / DATA_FILE} was damaged: {inputs.damage}.",
         f"The node has built a new store, with {spoken_count(losses.records, 'record')} of files.",
     ]
     bad = []
@@ -184,19 +184,19 @@ def _summary(
         )
     if losses.lost or losses.uncertain:
         bad.append(f"{aside / LOST_FILES} lists their names.")
-    if losses.has_unknown and (given.is_alone or given.copies == 1):
+    if losses.has_unknown and (inputs.is_alone or inputs.copies == 1):
         bad.append("Other files or their latest changes may be lost, whose names are not known.")
-    if losses.has_lost_buckets and given.is_alone:
+    if losses.has_lost_buckets and inputs.is_alone:
         bad.append(
             "Buckets and access keys may be lost or in an earlier state, so check them. A bucket "
             "that is recreated may regain its files."
         )
-    if not given.is_alone:
-        told.append("It recovers missing files from the other members, if they have a replica.")
+    if not inputs.is_alone:
+        report.append("It recovers missing files from the other members, if they have a replica.")
     elif not bad:
-        told.append("No file is lost.")
+        report.append("No file is lost.")
     kept = [f"The damaged file is kept in {aside}."] if is_kept else []
-    return " ".join([*told, *bad, *kept]), bool(bad)
+    return " ".join([*report, *bad, *kept]), bool(bad)
 
 
 def _names(losses: RebuildOutcome) -> str:
