@@ -130,8 +130,8 @@ class Bootstrap:
         if ":" in name and not (await self.coordinator.buckets.latest(name)).is_there:
             raise BadRequest(
                 "bad_name",
-                f"bootstrap.buckets has {name!r}, but takes no policy after a name. Remove the "
-                "suffix. If this name is intended, create the bucket by hand.",
+                f"bootstrap.buckets contains {name!r}, but NAME:POLICY is not supported. Remove "
+                "the suffix. If the colon is part of the name, create the bucket manually.",
             )
         owner = self.wanted.key_id if self._has_wanted_key() else None
         properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner or "")
@@ -166,7 +166,7 @@ def _describe_former_key(node: str, key_id: str) -> Problem:
         "warn",
         node,
         f"The former bootstrap key {key_id!r} is still valid and owns all buckets.",
-        f"The section `bootstrap` of {node} names another key, but a restart revokes none.",
+        f"{node} now configures a different bootstrap key, which does not revoke the old one.",
         (
             Remedy("Revoke it.", f"dynamo key rm {quote(key_id)}"),
             Remedy("Or keep it with a new secret.", f"dynamo key rotate {quote(key_id)}"),
@@ -178,7 +178,7 @@ def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
     word = quote(key_id)
     if is_there:
         state, command = (
-            "has another secret in the cluster, which remains valid",
+            "has a different secret in the cluster, which remains valid",
             f"dynamo key rotate {word} --secret -",
         )
     else:

@@ -196,7 +196,7 @@ class FeedReader:
         self, bucket: Bucket, scope: Scope, position: Position, limit: int, is_waiting: bool
     ) -> _Outcome:
         if position.bucket_id != bucket.bucket_id:
-            raise PositionExpired("This position belongs to a different or deleted bucket.")
+            raise PositionExpired("This feed cursor belongs to a different or deleted bucket.")
         coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
         news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
         members = self._members()

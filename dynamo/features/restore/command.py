@@ -64,7 +64,7 @@ def command(
             report.add(part)
             bar.show(str(place), done=report.outcomes.total())
     if not report.outcomes:
-        raise Failure(f"There is no file in {place}, and no old version is kept.", NOT_THERE)
+        raise Failure(f"No files or old versions were found in {place}.", NOT_THERE)
     click.echo("\n".join(report.sum_up()), err=True)
     if failed := report.outcomes["failed"]:
         advice = " It is safe to run the command again." * bool(report.errors)
@@ -77,7 +77,7 @@ def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Itera
     for answer in paginate(lambda at: client.ask("POST", path, body=body | at, accept=(400, 404))):
         if b'"no_such_file"' in answer.body and answer.status == 404:
             advice = "To restore a folder, end its name with a slash."
-            raise Failure(f"There is no {place}, and no old version is kept. {advice}", NOT_THERE)
+            raise Failure(f"{place} does not exist and has no old versions. {advice}", NOT_THERE)
         if answer.status >= 400:
             raise _in_local_time(client.failure(answer), session.timing.wall())
         session.print_or_say(answer, "")

@@ -80,7 +80,7 @@ def _not_found(client: NodeClient, answer: NodeAnswer) -> Failure:
     if b'"no_such_file"' not in answer.body:
         return client.failure(answer)
     advice = "To list the deleted files in a folder, end its name with a slash."
-    return Failure(f"There is no such file, and no old version is kept. {advice}", NOT_THERE)
+    return Failure(f"There is no such file, and it has no old versions. {advice}", NOT_THERE)
 
 
 def _row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[str, ...]:

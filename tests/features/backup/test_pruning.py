@@ -39,7 +39,7 @@ def limit_disk(monkeypatch, capacity: int) -> None:
 
 def test_an_unconfirmed_shorter_retention_is_neither_applied_nor_remembered(old):
     run_daily(old, 3)
-    assert "30 days so far" in old.run("make dir --keep 6min", 2).stderr
+    assert "retention was 30 days" in old.run("make dir --keep 6min", 2).stderr
     assert "warnings" not in old.counts("make dir")
     assert len(snapshots()) == 5
     result = old.counts("make dir --keep 6min --yes")

@@ -31,7 +31,7 @@ def site():
 def test_a_bucket_that_is_restored_first_gets_its_grants_with_the_keys(site):
     site.snapshot()
     new = Secured(site)
-    assert "right of the key app in shop is not restored" in new.run("restore dir shop").stderr
+    assert "permission of key app in shop is not restored" in new.run("restore dir shop").stderr
     new.run("restore dir --dry-run")
     assert not new.can_read("shop/private", "app")
     assert "Warning" not in new.run("restore dir").stderr

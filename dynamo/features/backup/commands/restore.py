@@ -147,7 +147,7 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
             has_any, files = True, spoken_count(lost, "file")
             text = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
         else:
-            text = f"This snapshot has no current file in {name}/{prefix}, but another one has."
+            text = f"This snapshot has no current file in {name}/{prefix}, but another one does."
             found = snapshots.find_files(name, prefix)
         if found is not None:
             is_elsewhere = True

@@ -66,7 +66,7 @@ class Pruner:
             require_intact(self.folder, max(set(times) - incomplete, default=times[-1]))
             usual = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
             if len(expired) > len(usual):
-                timing = f"The retention has been {spoken_time(usual_keep_ms / 1000)} so far."
+                timing = f"The previous retention was {spoken_time(usual_keep_ms / 1000)}."
             else:
                 timing = retention.explain_unusual_timing(times, expired, keep_ms, self.now_ms)
             loss = retention.explain_unusual_loss(references.measure(expired), kept)

@@ -166,7 +166,7 @@ class AccessRestore:
         elif plan.status == "revoked":
             warn(f"The key {key_id} is not restored, because it was revoked after the snapshot.")
         elif changed := self._compare_keys(saved, wanted or held or saved):
-            warn(f"The key {key_id} differs from the snapshot in its {changed}, changed since.")
+            warn(f"The key {key_id} keeps changes to its {changed} made after the snapshot.")
 
     def _compare_keys(self, first: EntryState, second: EntryState) -> str:
         """List the fields that differ between two states of an access key."""
@@ -243,7 +243,7 @@ class AccessRestore:
             if text := _GRANT_OUTCOMES.get(plan.outcome):
                 right, report = plan.right, self._fail if plan.outcome == "conflict" else warn
                 place = f"{where}/{right.prefix}" if right.prefix else where
-                report(f"The {right.right} right of the key {right.key_id} in {place} {text}")
+                report(f"The {right.right} permission of key {right.key_id} in {place} {text}")
 
     def restore_targets(self, entries: Iterable[SavedEntry], bucket: OfBucket | None) -> None:
         """Restore the entries other than keys and grants, such as webhooks and remotes."""

@@ -61,8 +61,8 @@ def explain_unusual_timing(
     late_ms = now_ms - min(expired.values())
     if late_ms > keep_ms // BATCHES + max(LATE_RUNS * interval_ms, share * keep_ms):
         return (
-            f"The oldest expired {spoken_time(late_ms / 1000)} ago, so backups have paused or the "
-            "clock has jumped."
+            f"The oldest snapshot expired {spoken_time(late_ms / 1000)} ago, so backups have "
+            "paused or the clock has jumped."
         )
     # Later snapshots do not count. Otherwise repeating the command would get past the guard.
     last_expiry = max(expired.values())
