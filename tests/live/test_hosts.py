@@ -19,7 +19,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.task import deferLater
 
-from dynamo.features.multicore.forwarding.sender import LATE_S, RETURN_S
+from dynamo.features.multicore.forwarding.sender import LATE_S, RESTART_WAIT_S
 from tests.support.processes import (
     ASK_S,
     POLL_S,
@@ -158,8 +158,8 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         load.start()
         await load.more(12)
         load.sound.clear()
-        # Requests that the process has begun may fail. Later ones wait, but only for `RETURN_S`.
-        load.strict_from, load.strict_until = math.inf, reactor.seconds() + RETURN_S
+        # Requests that the process has begun may fail. Later ones wait up to `RESTART_WAIT_S`.
+        load.strict_from, load.strict_until = math.inf, reactor.seconds() + RESTART_WAIT_S
         os.kill(children(host)[2], signal.SIGKILL)
         await logs(host, "Process 2 exited by signal 9")
         load.strict_from = reactor.seconds()

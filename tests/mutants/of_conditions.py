@@ -82,7 +82,7 @@ MUTANTS = (
         "answered-when-decided",
         "The client is answered before a majority has stored the decision.",
         "read_comes_between_decision_and_merge",
-        Edit(f"{ROUND}.decide", "await spread.answered", "spread.answered.addErrback(id)"),
+        Edit(f"{ROUND}.decide", "await fan_out.answered", "fan_out.answered.addErrback(id)"),
     ),
     _without(
         "promise-broken",
@@ -213,19 +213,19 @@ MUTANTS = (
         "stored-try-unknown",
         "A repeated request is judged anew although an earlier try was stored.",
         "answer_is_lost_and_the_file_replaced",
-        Edit(f"{WRITER}._go_on", "if known.has_write(", "if False and known.has_write("),
+        Edit(f"{WRITER}._evaluate", "if known.has_write(", "if False and known.has_write("),
     ),
     _without(
         "refusal-not-decided",
         "A repeated request gets 412 while the proposal of an earlier try is still open.",
         "second_try_is_refused_while_the_first_is_proposed",
-        Edit(f"{WRITER}._go_on", "if may_have_proposal:", "if False:"),
+        Edit(f"{WRITER}._evaluate", "if may_have_proposal:", "if False:"),
     ),
     _without(
         "refused-try-unknown",
         "A late try of a request is stored although another one got 412.",
         "first_try_wakes_after_the_refusal",
-        Edit(f"{WRITER}._go_on", "if refusal is not None:", "if False:"),
+        Edit(f"{WRITER}._evaluate", "if refusal is not None:", "if False:"),
     ),
     _without(
         "forgotten-try-refused",

@@ -72,7 +72,7 @@ MUTANTS = (
         "feed-pass-runs-ahead",
         "A pass goes beyond the files that one of its members has named.",
         tests.test_a_pass_keeps_step_with_the_member_that_has_most_files,
-        Edit(f"{PAGE}._files_of_pass", "if last is None or file <= last", "if True"),
+        Edit(f"{PAGE}._scanned_files", "if last is None or file <= last", "if True"),
     ),
     _without(
         "feed-pass-hides-deletes",
@@ -135,7 +135,7 @@ MUTANTS = (
         "feed-silent-when-cut-off",
         "A node that reaches nobody says that nothing has changed.",
         tests.test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed,
-        Edit(f"{READER}._fetch_news", "if 2 * len(hosts_of(news))", "if 9 * len(hosts_of(news))"),
+        Edit(f"{READER}._read_logs", "if 2 * len(hosts_of(news))", "if 9 * len(hosts_of(news))"),
     ),
     # Repeats and orders.
     _without(
@@ -167,7 +167,7 @@ MUTANTS = (
         "feed-orders-by-own-clock",
         "The members do not learn the orders that a reader gets.",
         tests.test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag,
-        Edit(f"{RESPONDER}._look", "op.order", "0"),
+        Edit(f"{RESPONDER}._look_up", "op.order", "0"),
     ),
     _without(
         "feed-orders-by-the-fastest-clock",

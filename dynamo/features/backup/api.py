@@ -31,7 +31,7 @@ _ANSWERS = {200: Returned(_BYTES, "A binary response for `dynamo backup`.")}
 _CHANGES = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
 """Requests that change configuration, and are audited as changes."""
 
-_OF_PROXIES = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
+_PROXY_HEADERS = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
 """Headers showing that a local connection comes from a proxy, whose client may be remote."""
 
 
@@ -54,7 +54,7 @@ class BackupApi:
         read_query(request, NO_PARAMETERS)
         request.audit_note = AuditNote(is_change=True)
         catalog = await self.catalog.read()
-        is_here = request.is_local() and _OF_PROXIES.isdisjoint(request.head.fields)
+        is_here = request.is_local() and _PROXY_HEADERS.isdisjoint(request.head.fields)
         if catalog.sealing_keys and request.access.kind != "admin" and not is_here:
             raise AccessDenied(
                 "access_denied",

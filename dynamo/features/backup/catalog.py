@@ -161,11 +161,11 @@ class ClusterCatalog:
         if known.is_there and known.properties.entry == content:
             return "same"
         # A webhook or remote restricted to a deleted bucket is unusable, so replace it.
-        gives_way = target is not None and bucket is not None and not self._has_bucket(known)
-        if known.generation and not gives_way:
+        is_replaceable = target is not None and bucket is not None and not self._has_bucket(known)
+        if known.generation and not is_replaceable:
             return "differs"
         with suppress(BucketExists):
-            await buckets.make(name, BucketProperties(entry=content), change=gives_way)
+            await buckets.make(name, BucketProperties(entry=content), change=is_replaceable)
             return "restored"
         return "differs"
 
@@ -247,8 +247,8 @@ def _bucket_id_of(entry: Bucket) -> bytes:
 
 def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
     """Decode a webhook or remote entry. Return None for other entries."""
-    for mark, kind in _TARGETS.items():
-        if name.startswith(mark):
+    for prefix, kind in _TARGETS.items():
+        if name.startswith(prefix):
             try:
                 return msgspec.msgpack.decode(content, type=kind)
             except msgspec.MsgspecError as error:

@@ -39,11 +39,11 @@ CONTENT_MISSING = "Some of the file's content is not on any reachable node."
 def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
     """Return strict quorum options with the bucket's R and W, raised to at least a majority."""
     quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
-    most = majority(quorum.n)
+    needed = majority(quorum.n)
     return RequestOptions(
         quorum="strict",
-        r=None if quorum.r >= most else "quorum",
-        w=None if quorum.w >= most else "quorum",
+        r=None if quorum.r >= needed else "quorum",
+        w=None if quorum.w >= needed else "quorum",
     )
 
 

@@ -86,25 +86,25 @@ class RestoreTarget:
     def __attrs_post_init__(self) -> None:
         self._options = safe_options(self.coordinator, self.bucket)
 
-    async def restore(self, asked: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
+    async def restore(self, request: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
         """Restore records, reading large content from `body`. Raises `StorageFull`."""
-        records = asked.records
+        records = request.records
         is_streamed = any(_is_large(version) for each in records for version in each.versions)
-        work = (self._try(record, body, asked) for record in records)
+        work = (self._restore_or_report(record, body, request) for record in records)
         outcomes = (
             await results_in_batches(work, 1) if is_streamed else await results_in_batches(work)
         )
         await self.coordinator.closing.require_open(self.bucket)
         return outcomes
 
-    async def _try(
-        self, saved: SavedRecord, body: ByteSource, asked: RecordsToRestore
+    async def _restore_or_report(
+        self, saved: SavedRecord, body: ByteSource, request: RecordsToRestore
     ) -> RecordOutcome:
         sections = [BodySection(body, _streamed_bytes(version)) for version in saved.versions]
         try:
             # Prevent tombstone purging between the read and the write.
             with self.coordinator.replicas.in_flight.work():
-                outcome = await self._restore(saved, sections, asked)
+                outcome = await self._restore(saved, sections, request)
             for version in saved.versions:
                 if version.upload_id:
                     name = self.bucket.name
@@ -118,7 +118,7 @@ class RestoreTarget:
         return outcome
 
     async def _restore(
-        self, saved: SavedRecord, sections: list[BodySection], asked: RecordsToRestore
+        self, saved: SavedRecord, sections: list[BodySection], request: RecordsToRestore
     ) -> RecordOutcome:
         coordinator, properties = self.coordinator, self.bucket.properties
         keeps_latest = properties.conflicts == "latest"
@@ -135,13 +135,13 @@ class RestoreTarget:
         context: Context = {}
         wanted = missing_versions(saved.versions, [describe_version(v) for v in held.siblings()])
         if wanted is None:
-            if not asked.overwrites:
+            if not request.overwrites:
                 return RecordOutcome("differs")
             for present in held.siblings():
                 if why := why_locked(present, coordinator.wall_ms(), bypass=False):
                     return RecordOutcome("locked", why)
             wanted, context = list(range(len(saved.versions))), held.context
-        elif unreadable := asked.repairs.get(saved.name):
+        elif unreadable := request.repairs.get(saved.name):
             damaged, context = _plan_repair(saved, held, unreadable)
             wanted += damaged
         # Under last-write-wins, the restored version must be newer than the delete it undoes.
@@ -193,8 +193,8 @@ class RestoreTarget:
             body = rest if is_large else BufferedBody(saved.body)
             draft = await target.receive(Upload(body=body, in_chunks=is_large, is_plain=True))
             if part_list:
-                told = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
-                saved = replace(saved, meta={**saved.meta, PARTS_META: told})
+                summary = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
+                saved = replace(saved, meta={**saved.meta, PARTS_META: summary})
             if part_list or saved.upload_id:
                 count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
                 segments = await parts.read(saved.upload_id, count)

@@ -107,14 +107,14 @@ class Acceptor:
     async def _get_ready(self, record_id: RecordId, ballot: int) -> None:
         """Wait until this node can vote on a ballot. Raise `NotReady` if it must not vote."""
         await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
-        await self._cover(ballot)
+        await self._raise_bound(ballot)
         await self.records.wait_until_loaded(*record_id)
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
         if self.has_forgotten or self.read_dependencies.lacks_data(*record_id):
             raise NotReady("This node must first copy data from the other owners of the file.")
 
-    async def _cover(self, ballot: int) -> None:
+    async def _raise_bound(self, ballot: int) -> None:
         """Raise the stored bound if a promise of `ballot` would exceed it."""
         if ballot <= self._bound:
             return
@@ -154,7 +154,7 @@ class Acceptor:
 
     async def promise_all(self, ballot: int) -> None:
         """Promise a ballot for all files, and wait for in-flight votes to commit."""
-        await self._cover(ballot)
+        await self._raise_bound(ballot)
         self.promises.promise_all(ballot)
         await self._locks.wait_for_all()
 

@@ -151,9 +151,9 @@ class Round:
         await self._ask(accept)
         acks = []
         for key, record in proposal.decision():
-            spread = self._store(key, record)
-            await spread.answered
-            acks.append(spread.acks)
+            fan_out = self._store(key, record)
+            await fan_out.answered
+            acks.append(fan_out.acks)
         return acks[0]
 
     async def _ask(self, ask: Callable[[str], Deferred[PeerReply]]) -> None:
@@ -171,9 +171,9 @@ class Round:
         """Write a record to its current owners, requiring a majority."""
         record_id, quorum = (self.blank.bucket_id, key), self.quorum
         preference = self._preferences.preference_list(*record_id, quorum.copies, True)
-        most = max(needed for _, needed in preference.majorities.groups)
-        if quorum.w < most:  # The ring has grown since the request began.
-            quorum = attrs.evolve(quorum, w=most)
-        spread = ReplicaFanOut(self._replication, record_id, quorum, preference, self.since)
-        spread.start(record)
-        return spread
+        required = max(needed for _, needed in preference.majorities.groups)
+        if quorum.w < required:  # The ring has grown since the request began.
+            quorum = attrs.evolve(quorum, w=required)
+        fan_out = ReplicaFanOut(self._replication, record_id, quorum, preference, self.since)
+        fan_out.start(record)
+        return fan_out

@@ -53,7 +53,7 @@ from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
 PAUSE_S = (0.002, 0.1)
 """Bounds of the randomized exponential backoff after a lost round."""
 
-EARLIER_TRY_MS = 60_000
+RETRY_WINDOW_MS = 60_000
 """Assumed maximum time between a client's first attempt and its retry."""
 
 T = TypeVar("T")
@@ -122,16 +122,18 @@ class ConditionalWriter:
         other errors the outcome is unknown.
         """
         replicas, (bucket, quorum) = self.replicas, self._settings(order)
-        earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
+        earlier = RETRY_WINDOW_MS << LOGICAL_BITS if order.attempt.is_retry else 0
         request = _Request(order, draft, replicas.stamp() - earlier)
         record_id = (bucket.bucket_id, order.key.encode())
         until = replicas.clock.seconds() + quorum.timeout
         await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         async with self._locks.of(record_id):
             require_client(order.client_left)
-            if replicas.clock.seconds() < until and self._fails_here(order, bucket):
+            if replicas.clock.seconds() < until and self._fails_locally(order, bucket):
                 await self._refuse_by_read(order, bucket, quorum)
-            return await self._run(record_id, quorum, until, lambda one: self._go_on(request, one))
+            return await self._run(
+                record_id, quorum, until, lambda round_: self._evaluate(request, round_)
+            )
 
     async def close(self, proposal: Proposal) -> int:
         """Complete or supersede an abandoned proposal. Return the ballot that resolves it."""
@@ -145,10 +147,10 @@ class ConditionalWriter:
             return proposal.ballot
         quorum = replicas.quorum_for(bucket, STRICT, "write")
 
-        async def decide_nothing(one: Round) -> int:
-            await self._confirm(one)
-            await one.decide(one.blank)
-            return one.blank.ballot
+        async def decide_nothing(round_: Round) -> int:
+            await self._confirm(round_)
+            await round_.decide(round_.blank)
+            return round_.blank.ballot
 
         record_id = (proposal.bucket_id, proposal.key)
         self._ballots.observe(replicas.wall_ms(), proposal.ballot)
@@ -161,7 +163,7 @@ class ConditionalWriter:
         record_id: RecordId,
         quorum: QuorumOptions,
         until: float,
-        go_on: Callable[[Round], Awaitable[T]],
+        on_prepared: Callable[[Round], Awaitable[T]],
     ) -> T:
         """Run Paxos rounds until the callback succeeds, completing unfinished proposals first."""
         replicas, in_flight, losses = self.replicas, self.replicas.in_flight, 0
@@ -169,11 +171,11 @@ class ConditionalWriter:
             blank = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
             since = in_flight.enter()
             try:
-                one = Round(replicas, blank, quorum, since, until)
-                unfinished = await one.prepare()
+                round_ = Round(replicas, blank, quorum, since, until)
+                unfinished = await round_.prepare()
                 if unfinished is None:
-                    return await go_on(one)
-                await one.decide(unfinished)
+                    return await on_prepared(round_)
+                await round_.decide(unfinished)
                 continue
             except RoundLost as lost:
                 self._ballots.observe(replicas.wall_ms(), lost.ballot)
@@ -194,17 +196,17 @@ class ConditionalWriter:
         is_new = self.replicas.view.protocol.all_speak(HOSTS_AND_FEEDS)
         return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
 
-    async def _go_on(self, request: _Request, one: Round) -> WriteResult:
+    async def _evaluate(self, request: _Request, round_: Round) -> WriteResult:
         """Evaluate the condition and finish the request, after a successful prepare phase."""
-        order, known = request.order, one.known
+        order, known = request.order, round_.known
         bucket, quorum = self._settings(order)
-        if not quorum.is_exact or quorum.copies != one.quorum.copies:
+        if not quorum.is_exact or quorum.copies != round_.quorum.copies:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
         if known.has_write(request.write):
-            return await self._earlier_answer(request, bucket, one)
+            return await self._earlier_result(request, bucket, round_)
         refusal = proposals.earlier_refusal(known, request.write)
         if refusal is not None:
-            await self._confirm(one)
+            await self._confirm(round_)
             raise _error(refusal, bucket, order)
         may_have_proposal = request.may_have_proposal
         if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
@@ -215,26 +217,28 @@ class ConditionalWriter:
         newest = None
         if versioning_of(bucket.properties):
             # The new version gets a separate record, so the main record needs its own write-back.
-            await self._confirm(one)
+            await self._confirm(round_)
             newest = await self._newest(bucket, order.key, quorum)
             current = _current(newest)
         else:
             current = next(iter(known.siblings()), None)
         refusal = order.condition(current)
         if refusal is None:
-            return await self._propose(request, bucket, one, newest)
-        await self._confirm(one)
+            return await self._propose(request, bucket, round_, newest)
+        await self._confirm(round_)
         if may_have_proposal:
             stamp = self.replicas.stamp(after=known.newest_stamp())
-            await one.decide(proposals.propose_refusal(one.blank, request.write, refusal, stamp))
+            await round_.decide(
+                proposals.propose_refusal(round_.blank, request.write, refusal, stamp)
+            )
         raise _error(refusal, bucket, order)
 
     async def _propose(
-        self, request: _Request, bucket: Bucket, one: Round, newest: FileVersion | None
+        self, request: _Request, bucket: Bucket, round_: Round, newest: FileVersion | None
     ) -> WriteResult:
         """Propose the version of a request whose condition holds."""
-        replicas, known, versioning = self.replicas, one.known, versioning_of(bucket.properties)
-        if versioning != "Enabled" and not proposals.has_place(known):
+        replicas, known, versioning = self.replicas, round_.known, versioning_of(bucket.properties)
+        if versioning != "Enabled" and not proposals.has_position(known):
             raise NotReady(
                 "The file was deleted while its bucket kept siblings. Conditional writes work "
                 "once its tombstone is purged, which requires all members to be up. Try again "
@@ -252,25 +256,27 @@ class ConditionalWriter:
         if newest is not None:
             after = max(after, newest.stamp, newest.version.stamp)
         stamp = replicas.stamp(after=after)
-        proposal = proposals.propose_version(one.blank, draft, stamp, known, versioning, newest)
+        proposal = proposals.propose_version(round_.blank, draft, stamp, known, versioning, newest)
         require_client(request.order.client_left)
         if not request.may_have_proposal:
             request.began = stamp - 1
         request.has_proposed = True
-        acks = await one.decide(proposal)
+        acks = await round_.decide(proposal)
         return self._result(request, proposal.record, acks, proposal.version_id)
 
-    async def _earlier_answer(self, request: _Request, bucket: Bucket, one: Round) -> WriteResult:
+    async def _earlier_result(
+        self, request: _Request, bucket: Bucket, round_: Round
+    ) -> WriteResult:
         """Return the result of a request that an earlier round has committed."""
-        await self._confirm(one)
-        record, version_id = one.known, ""
+        await self._confirm(round_)
+        record, version_id = round_.known, ""
         if versioning_of(bucket.properties):
-            quorum = self._for_reads(one.quorum)
-            _, tries = await find_tries(
+            quorum = self._for_reads(round_.quorum)
+            _, attempts = await find_tries(
                 self.replicas, bucket.bucket_id, quorum, request.order.key, request.write
             )
-            version_id, record = tries[0] if tries else ("", record)
-        acks = {name: copy.context for name, copy in one.copies.items()}
+            version_id, record = attempts[0] if attempts else ("", record)
+        acks = {name: copy.context for name, copy in round_.copies.items()}
         return replace(self._result(request, record, acks, version_id), is_repeated=True)
 
     def _result(
@@ -292,15 +298,15 @@ class ConditionalWriter:
             version_id=version_id,
         )
 
-    async def _confirm(self, one: Round) -> None:
+    async def _confirm(self, round_: Round) -> None:
         """Ensure that a majority stores the record that the round has read."""
         await self.replicas.write_back.confirm(
-            one.record_id, one.known, one.copies, one.quorum, one.since
+            round_.record_id, round_.known, round_.copies, round_.quorum, round_.since
         )
 
     # Rejection by a quorum read, which does not preempt other nodes' rounds.
 
-    def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
+    def _fails_locally(self, order: ConditionalOrder, bucket: Bucket) -> bool:
         """Return True if the local replica suggests that the condition will fail."""
         if versioning_of(bucket.properties):
             return True  # Only a quorum read can find the current version.

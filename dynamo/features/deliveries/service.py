@@ -95,9 +95,9 @@ class DeliveryService:
         self._senders: dict[_BucketDelivery, str] = {}
         """The member that runs each delivery, "" if none can."""
         self._workers: dict[_BucketDelivery, DeliveryWorker] = {}
-        self._relied_on: list[str] = []
+        self._polled_members: list[str] = []
         """The members to poll: those that run a delivery, or rank above the one that does."""
-        self._heard: dict[str, DeliveriesReply] = {}
+        self._last_replies: dict[str, DeliveriesReply] = {}
         self._missed_polls: Counter[str] = Counter()
         self._assigned_at: object = None
         """The membership revision of the last assignment, or None to force a new one."""
@@ -113,7 +113,7 @@ class DeliveryService:
         self._is_running = True
         self._buckets.watchers.append(self._bucket_changed)
         for bucket in self._buckets.live.values():
-            self._read_orders(bucket)
+            self._load_deliveries(bucket)
 
     async def stop(self) -> None:
         """Stop all workers, and wait briefly for their checkpoints."""
@@ -135,11 +135,11 @@ class DeliveryService:
         orders = [order for order in self._senders if bucket in ("", order.bucket)]
         members = sorted({self._senders[order] for order in orders} - {""})
         replies = await self._ask(members, DeliveriesRead(False, bucket))
-        told = _by_sender(replies.values())
+        statuses = _by_sender(replies.values())
         found = []
         for order in sorted(orders, key=lambda order: (order.bucket, order.target)):
             member = self._senders.get(order, "")
-            found.append(told.get((member, *order.key)) or _describe_unheard(order, member))
+            found.append(statuses.get((member, *order.key)) or _placeholder_status(order, member))
         return found
 
     def problems(self) -> list[Problem]:
@@ -150,9 +150,9 @@ class DeliveryService:
 
     def troubled(self) -> list[DeliveryStatus]:
         """Return the cluster's failing or lagging deliveries, as of the last poll."""
-        told = _by_sender([*self._heard.values(), self._answer(DeliveriesRead(True))])
+        statuses = _by_sender([*self._last_replies.values(), self._answer(DeliveriesRead(True))])
         found = (
-            told.get((member, *order.key)) if member else _describe_unheard(order, "")
+            statuses.get((member, *order.key)) if member else _placeholder_status(order, "")
             for order, member in self._senders.items()
         )
         return [status for status in found if status is not None]
@@ -180,33 +180,37 @@ class DeliveryService:
 
     async def _poll_members(self) -> None:
         """Poll the members that rank above this one for some delivery."""
-        members = self._relied_on
+        members = self._polled_members
         replies = await self._ask(members, DeliveriesRead(True))
         before = self._blockers()
         self._missed_polls = Counter(
             {n: self._missed_polls[n] + 1 for n in members if n not in replies}
         )
-        heard = {**self._heard, **replies}
-        self._heard = {name: heard[name] for name in members if name in heard}
+        merged = {**self._last_replies, **replies}
+        self._last_replies = {name: merged[name] for name in members if name in merged}
         if self._blockers() != before:
             self._assigned_at = None
 
     def _blockers(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
         """Return the targets that each member cannot serve, or None if it is unresponsive."""
-        lacking = {name: reply.lacking for name, reply in self._heard.items() if reply.lacking}
-        silent = [name for name, count in self._missed_polls.items() if count >= MISSED_POLLS_MAX]
-        return {**lacking, **dict.fromkeys(silent)}
+        lacking = {
+            name: reply.lacking for name, reply in self._last_replies.items() if reply.lacking
+        }
+        unresponsive = [
+            name for name, count in self._missed_polls.items() if count >= MISSED_POLLS_MAX
+        ]
+        return {**lacking, **dict.fromkeys(unresponsive)}
 
     # Assignment.
 
     def _bucket_changed(self, changed: Bucket) -> None:
         # A bucket table entry may define a target or its encryption key.
         for name in list(self._orders) if changed.is_entry else [changed.name]:
-            self._read_orders(self._buckets.get(name))
+            self._load_deliveries(self._buckets.get(name))
         if changed.is_entry and self._orders:
             self._assigned_at = None
 
-    def _read_orders(self, bucket: Bucket) -> None:
+    def _load_deliveries(self, bucket: Bucket) -> None:
         kinds = self.kinds.values() if bucket.is_there else ()
         deliveries = (each for kind in kinds for each in kind.list_deliveries(bucket))
         orders = tuple(_BucketDelivery(bucket.name, bucket.bucket_id, each) for each in deliveries)
@@ -221,8 +225,8 @@ class DeliveryService:
 
     async def _tick(self) -> float | None:
         self._assign()
-        if self._relied_on and self._clock.seconds() >= self._ask_at:
-            self._ask_at = self._clock.seconds() + POLL_S * max(1, len(self._relied_on) / 8)
+        if self._polled_members and self._clock.seconds() >= self._ask_at:
+            self._ask_at = self._clock.seconds() + POLL_S * max(1, len(self._polled_members) / 8)
             self._work.begin(self._poll_members())
         return TICK_S if self._orders else None
 
@@ -246,7 +250,7 @@ class DeliveryService:
                 if lacking is not None and order.target not in lacking:
                     self._senders[order] = name
                     break
-        self._relied_on = sorted(relied_on - {view.name})
+        self._polled_members = sorted(relied_on - {view.name})
         for order in [each for each in self._workers if self._senders.get(each) != view.name]:
             self._end(order)
         own = [order for order, member in self._senders.items() if member == view.name]
@@ -276,11 +280,11 @@ class DeliveryService:
 
 def _by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...], DeliveryStatus]:
     """Index delivery statuses by (member, bucket, kind, id)."""
-    told = (each for reply in replies for each in reply.deliveries)
-    return {(each.member, each.bucket, each.kind, each.id): each for each in told}
+    statuses = (each for reply in replies for each in reply.deliveries)
+    return {(each.member, each.bucket, each.kind, each.id): each for each in statuses}
 
 
-def _describe_unheard(order: _BucketDelivery, member: str) -> DeliveryStatus:
+def _placeholder_status(order: _BucketDelivery, member: str) -> DeliveryStatus:
     """Return the status of a delivery that is unassigned or whose member did not respond."""
     named = name_delivery(order.bucket, order.delivery)
     return DeliveryStatus(**named, state="unknown" if member else "unserved", member=member)

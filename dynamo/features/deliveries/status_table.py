@@ -28,7 +28,7 @@ _STATES = {
 
 def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool = False) -> None:
     """Print the delivery table, followed by any errors. `now` is the node's time."""
-    ordered = sorted(deliveries, key=_need)
+    ordered = sorted(deliveries, key=_urgency)
     shown = ordered if everything else ordered[:ROWS_MAX]
     if shown:
         print_table(HEAD, [_row(each, now) for each in shown], right="WAITING BEHIND SENT")
@@ -38,7 +38,7 @@ def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool
         print_text(sentence)
 
 
-def _need(delivery: Json) -> tuple[int, bool, str, str]:
+def _urgency(delivery: Json) -> tuple[int, bool, str, str]:
     states = list(_STATES)
     rank = states.index(delivery["state"]) if delivery["state"] in states else 0
     return rank, not delivery["refused"], delivery["bucket"], delivery["target"]

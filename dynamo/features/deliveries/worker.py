@@ -51,7 +51,7 @@ RECORDS_AT_ONCE, CHECKS_AT_ONCE = 16, 4
 LATE_MS = 600_000
 """Tolerance for change timestamps that are out of order in the feed."""
 
-REFUSED_SHARES = 50
+RETRY_LIST_PAGES = 50
 """Capacity of a mirror's retry list, in feed pages. The audit finds files that do not fit."""
 
 AUDIT_POLL_S, AUDIT_DUE_POLL_S = 1.0, 0.25
@@ -135,7 +135,7 @@ class DeliveryWorker:
         self._unaudited = (0, "")
         """Start time and last error of the current audit failure."""
         self._auditor = sender if isinstance(sender, AuditingSender) else None
-        self._has_forgotten = False
+        self._has_dropped = False
         """True if a rejected file was dropped from the backlog during this audit round."""
         self._work = CoroutineGroup()
         self._has_capacity: Deferred[None] | None = None
@@ -174,19 +174,19 @@ class DeliveryWorker:
 
     def describe(self) -> DeliveryStatus:
         backlog, delivery, refused = self._backlog, self.delivery, self._backlog.refused
-        told = msgspec.structs.asdict(self._progress)
-        del told["position"], told["since_ms"], told["skips_before_ms"], told["refused"]
+        fields = msgspec.structs.asdict(self._progress)
+        del fields["position"], fields["since_ms"], fields["skips_before_ms"], fields["refused"]
         now_ms = self._wall_ms()
         is_unreadable = bool(self._unreadable[0])
         if (blocker := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[0]:
-            told["failing_since_ms"], told["last_error"] = blocker
-            told["last_error_ms"] = now_ms
+            fields["failing_since_ms"], fields["last_error"] = blocker
+            fields["last_error_ms"] = now_ms
         times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
         oldest_ms = max(min(times, default=now_ms), delivery.created_ms)
         is_busy = bool(times) or not backlog.position or self._progress.has_more_refused
         status = DeliveryStatus(
             **name_delivery(self.record.bucket, delivery),
-            state="failing" if told["failing_since_ms"] else "sending" if is_busy else "current",
+            state="failing" if fields["failing_since_ms"] else "sending" if is_busy else "current",
             address=self._sender.address,
             member=self.record.coordinator.name,
             waiting=len(backlog),
@@ -195,7 +195,7 @@ class DeliveryWorker:
             is_unreadable=is_unreadable,
             refused=len(refused),
             refused_keys=tuple(refused[:KEYS_SHOWN]),
-            **told,
+            **fields,
         )
         return status if self._auditor is None else self._auditor.amend(status)
 
@@ -305,9 +305,9 @@ class DeliveryWorker:
             self._has_capacity is not None
             and self._backlog.blocking_checkpoint < self._context.share
         ):
-            room, self._has_capacity = self._has_capacity, None
-            if not room.called:
-                room.callback(None)
+            capacity, self._has_capacity = self._has_capacity, None
+            if not capacity.called:
+                capacity.callback(None)
 
     def _count_sent(self, count: int) -> None:
         progress = self._progress
@@ -329,7 +329,7 @@ class DeliveryWorker:
         if len(sizes) < len(changes):
             self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._retry_capacity()):
-            progress.has_more_refused = self._has_forgotten = True
+            progress.has_more_refused = self._has_dropped = True
         self._count_failure(why)
         since_ms = progress.failing_since_ms or progress.last_error_ms
         progress.failing_since_ms = since_ms if backlog.unrefused else 0
@@ -337,15 +337,15 @@ class DeliveryWorker:
             self._schedule_save()
 
     def _retry_capacity(self) -> int:
-        return self._context.share * (1 if self._auditor is None else REFUSED_SHARES)
+        return self._context.share * (1 if self._auditor is None else RETRY_LIST_PAGES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
         progress, backlog, why = self._progress, self._backlog, self._explain(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
         before = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
-        now, room = self._clock.seconds(), self._retry_capacity()
+        now, capacity = self._clock.seconds(), self._retry_capacity()
         self._count_failure(why)
-        if backlog.fail(changes, now, is_down=is_down, room=room) or is_down:
+        if backlog.fail(changes, now, is_down=is_down, room=capacity) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
         if before != (backlog.blocking_checkpoint, progress.failing_since_ms, why):
             self._schedule_save()
@@ -391,12 +391,12 @@ class DeliveryWorker:
         async with self._holding(self._scheduler.checks):
             audited = await sender.audit(lambda key: is_full or key in backlog)
         backlog.add_missed(audited.missed)
-        self._has_forgotten |= is_full
+        self._has_dropped |= is_full
         if audited.ends_round:
-            if progress.has_more_refused and not self._has_forgotten:
+            if progress.has_more_refused and not self._has_dropped:
                 progress.has_more_refused = False
                 self._schedule_save()
-            self._has_forgotten = False
+            self._has_dropped = False
         self._scheduler.wake(self)
         return audited.trouble
 

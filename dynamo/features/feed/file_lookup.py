@@ -32,7 +32,7 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.ring.preference_list import PreferenceList
 
-PATIENCE_S = 1.0
+REPLY_TIMEOUT_S = 1.0
 """Timeout after which a page continues without an unresponsive member."""
 
 MAJORITY = RequestOptions(r="quorum", w="quorum", quorum="strict", timeout=3.0)
@@ -56,7 +56,7 @@ class FileLookup:
     is_late: bool
     """True if the consumer's position is so old that tombstones may have been purged."""
 
-    why_held: str = ""
+    why_blocked: str = ""
     """Why a file's state could not be read, or ""."""
 
     async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
@@ -98,7 +98,7 @@ class FileLookup:
             after = log.last if log is not None and log.is_at_end else 0
             op = FeedLook(self.bucket.bucket_id, self.scope, tuple(wanted[name]), after, self.order)
             calls[name] = view.replica(name).call(op)
-        replies, _ = await gather_replies(self.coordinator.clock, calls, PATIENCE_S)
+        replies, _ = await gather_replies(self.coordinator.clock, calls, REPLY_TIMEOUT_S)
         self.members -= calls.keys() - replies.keys()
         copies: dict[bytes, dict[str, FileCopy]] = {file: {} for file in owners}
         for name, reply in replies.items():
@@ -110,25 +110,25 @@ class FileLookup:
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
     ) -> FileFinding | None:
         """Derive a file's state from its replicas. Return None if a read repair is needed first."""
-        sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
-        merged = next(iter(sound.values()), FileRecords())
-        equal = [name for name, records in sound.items() if records == merged]
-        if len(equal) < len(sound):
-            merged = merge_records([*sound.values()], latest=latest)
-            equal = [name for name, records in sound.items() if records.has_same_versions(merged)]
+        intact = {name: copy.records for name, copy in copies.items() if copy.records is not None}
+        merged = next(iter(intact.values()), FileRecords())
+        equal = [name for name, records in intact.items() if records == merged]
+        if len(equal) < len(intact):
+            merged = merge_records([*intact.values()], latest=latest)
+            equal = [name for name, records in intact.items() if records.has_same_versions(merged)]
         version_id, version = merged.current(latest=latest) or ("", None)
         state = merged.state(version_id, version)
         witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
         quiet = {name for name in equal if copies[name].is_unchanged and copies[name].counts}
         is_void = quiet >= set(owners.all_owners) and self.page.is_void(file, quiet)
-        if is_void or (equal and self._is_no_news(file, state, witnesses, owners)):
+        if is_void or (equal and self._is_already_known(file, state, witnesses, owners)):
             return FileFinding(None, copies)
         is_majority = owners.majorities.is_met
         if not is_majority({name for name in equal if copies[name].counts}):
             return None
         return FileFinding(state, copies)
 
-    def _is_no_news(
+    def _is_already_known(
         self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
     ) -> bool:
         """Return True if this file state was already reported, or predates the consumer's start."""
@@ -151,11 +151,11 @@ class FileLookup:
     ) -> FileFinding | None:
         """Repair the file on a majority of owners, and read it. Return None on failure."""
         if not owners.majorities.is_met(copies.keys()):
-            self.why_held = _explain_hold(copies, owners)
+            self.why_blocked = _explain_blockage(copies, owners)
             return None
-        sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
-        merged = merge_records([*sound.values()], latest=quorum.keeps_latest)
-        coordinator, by_key = self.coordinator, {n: r.by_key(file) for n, r in sound.items()}
+        intact = {name: copy.records for name, copy in copies.items() if copy.records is not None}
+        merged = merge_records([*intact.values()], latest=quorum.keeps_latest)
+        coordinator, by_key = self.coordinator, {n: r.by_key(file) for n, r in intact.items()}
         try:
             for key, record in merged.by_key(file).items():
                 held = {name: records.get(key, EMPTY) for name, records in by_key.items()}
@@ -165,23 +165,23 @@ class FileLookup:
                 )
             newest, _ = await find_newest(coordinator.replicas, self.bucket, quorum, file.decode())
         except DynamoError as error:
-            corrupt = copies.keys() - sound.keys()
+            corrupt = copies.keys() - intact.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt):
                 return FileFinding(None, copies)  # A repair or later write logs the file again.
-            self.why_held = _explain_hold(copies, owners) or str(error)
+            self.why_blocked = _explain_blockage(copies, owners) or str(error)
             return None
         if newest is None:
             return FileFinding(merged.state("", None), copies)
         return FileFinding(merged.state(newest.id, newest.version.strip()), copies)
 
 
-def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:
+def _explain_blockage(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:
     """Describe the owners that are missing for a majority, or return ""."""
     counting = {name for name, copy in copies.items() if copy.counts}
     if owners.majorities.is_met(counting):
         return ""
-    said = (
+    reasons = (
         f"{name} {'is catching up' if name in copies else 'did not respond'}"
         for name in sorted(set(owners.all_owners) - counting)
     )
-    return f"It needs a majority of a changed file's owners, but {' and '.join(said)}."
+    return f"It needs a majority of a changed file's owners, but {' and '.join(reasons)}."

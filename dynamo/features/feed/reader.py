@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import NotOffered, NotReady
-from dynamo.features.feed.file_lookup import PATIENCE_S, FileLookup
+from dynamo.features.feed.file_lookup import REPLY_TIMEOUT_S, FileLookup
 from dynamo.features.feed.long_polling import Waiters
 from dynamo.features.feed.messages import FeedRead
 from dynamo.features.feed.rules.changes import (
@@ -50,7 +50,7 @@ SETTLE_S = 0.1
 BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
 """If more than BUSY_FILES files have changed, a long poll waits BUSY_SETTLE_S to fill its page."""
 
-LOOKED_MAX = 128
+LOOKUP_FILES_MAX = 128
 """Maximum files per lookup request, so that members can serve clients in between."""
 
 LOOKUPS_MAX = 16
@@ -59,7 +59,7 @@ LOOKUPS_MAX = 16
 WORK_S = 5.0
 """Time limit for building one page, including time spent skipping already reported changes."""
 
-ASK_AGAIN_S = 10.0
+POLL_S = 10.0
 """Fallback polling interval during a long poll, in case a wake-up is lost."""
 
 RETRY_S = 1.0
@@ -149,7 +149,7 @@ class FeedReader:
     async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
         """Return a position at the end of all logs. `with_all` adds a scan of existing files."""
         position = Position(bucket.bucket_id, 0, self.coordinator.wall_ms())
-        news = await self._fetch_news(position, scope, 1, is_waiting=False)
+        news = await self._read_logs(position, scope, 1, is_waiting=False)
         read = {tag_of(name): each.log.last for name, each in news.items()}
         return Position(
             bucket.bucket_id,
@@ -167,13 +167,13 @@ class FeedReader:
         rings = [view.ring] if view.second_ring is None else [view.ring, view.second_ring]
         return sorted({member.name for ring in rings for member in ring.members})
 
-    async def _fetch_news(
+    async def _read_logs(
         self, position: Position, scope: Scope, limit: int, *, is_waiting: bool
     ) -> dict[str, MemberNews]:
         """Read all live members' logs. Raise `NotReady` if fewer than half the nodes respond."""
         view, members = self.coordinator.view, self._members()
         # Only a few members log each file, so larger clusters need fewer entries from each.
-        share = min(limit, max(LOOKED_MAX, 4 * limit // len(members)))
+        share = min(limit, max(LOOKUP_FILES_MAX, 4 * limit // len(members)))
         calls = {}
         for name in members:
             if name == view.name or is_there(view, name):
@@ -183,12 +183,12 @@ class FeedReader:
                 after = position.read.get(tag, 0)
                 op = FeedRead(position.bucket_id, scope, after, share, passed, waiter)
                 calls[name] = view.replica(name).call(op)
-        replies, _ = await gather_replies(self._clock, calls, PATIENCE_S)
+        replies, _ = await gather_replies(self._clock, calls, REPLY_TIMEOUT_S)
         news = {name: replies[name].news for name in sorted(replies)}
         if 2 * len(hosts_of(news)) < len(hosts_of(members)):
-            silent = ", ".join(hosts_of(name for name in members if name not in news))
+            missing = ", ".join(hosts_of(name for name in members if name not in news))
             raise NotReady(
-                f"The change feed needs at least half of the nodes, but {silent} did not respond."
+                f"The change feed needs at least half of the nodes, but {missing} did not respond."
             )
         return news
 
@@ -198,7 +198,7 @@ class FeedReader:
         if position.bucket_id != bucket.bucket_id:
             raise PositionExpired("This feed cursor belongs to a different or deleted bucket.")
         coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
-        news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
+        news = await self._read_logs(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
         page = PageBuilder(position, news, set(members), limit, with_minor=scope.with_minor)
         is_late = position.since_ms < asked_ms - self.keep_ms
@@ -211,33 +211,36 @@ class FeedReader:
         await self._look_up_files(lookup)
         behind, has_more = page.finish(first + limit, asked_ms)
         # A member that returned entries sends no wake-up, so poll it again soon.
-        pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
-        if page.is_held_up or any(n not in news and is_there(coordinator.view, n) for n in members):
+        pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else POLL_S
+        if page.is_blocked or any(n not in news and is_there(coordinator.view, n) for n in members):
             pause_s = RETRY_S
         changes = _changes_of(page, bucket, first, asked_ms)
         outcome = _Outcome(changes, behind, has_more, pause_s, page.is_complete)
-        if lookup.why_held and len(outcome.changes) < limit:
+        if lookup.why_blocked and len(outcome.changes) < limit:
             outcome = await self._read_ahead(lookup, outcome, limit - len(outcome.changes))
-        if page.is_held_up and not (page.has_moved or outcome.has_more):
+        if page.is_blocked and not (page.has_moved or outcome.has_more):
             raise NotReady(
                 "The change feed is temporarily unavailable. "
-                f"{lookup.why_held or 'A node is unresponsive.'}"
+                f"{lookup.why_blocked or 'A node is unresponsive.'}"
             )
         return outcome
 
     async def _look_up_files(self, lookup: FileLookup) -> None:
         """Look up a page's files until the page is complete or its time budget is spent."""
         page, until = lookup.page, self._clock.seconds() + WORK_S
-        while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
+        while (
+            self._clock.seconds() < until
+            and (files := page.next_files(LOOKUP_FILES_MAX)) is not None
+        ):
             page.take(await self._lookup_slots.run(lookup.look, files))
             await self._sleep(0)  # Yield to the reactor, since local lookups may be synchronous.
 
     async def _read_ahead(self, held: FileLookup, before: _Outcome, limit: int) -> _Outcome:
         """Extend a page with the changes logged after an unreadable file that blocks the cursor."""
-        start, scope = held.page.place_ahead(before.position), held.scope
+        start, scope = held.page.read_ahead_position(before.position), held.scope
         if not start.read:
             return before
-        news = await self._fetch_news(start, scope, limit, is_waiting=False)
+        news = await self._read_logs(start, scope, limit, is_waiting=False)
         waiting = {name: each for name, each in news.items() if tag_of(name) in start.read}
         page = PageBuilder(
             start, waiting, set(waiting), limit, with_minor=scope.with_minor, is_ahead=True

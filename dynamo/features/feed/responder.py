@@ -50,7 +50,10 @@ class FeedResponder:
     """The members that wait for the next entry, by bucket id."""
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
+        return {
+            FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)),
+            FeedLook: self._look_up,
+        }
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
         logs.append_changes(txn, changes, self.clock.peek_ms())
@@ -70,7 +73,7 @@ class FeedResponder:
         log = logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
         files: list[bytes] = []
         if log is None:
-            last = logs.sound_end(view, op.bucket_id)
+            last = logs.intact_end(view, op.bucket_id)
             del view
             log = LogExcerpt(False, last or await self._begin_log(op.bucket_id))
         elif op.passed is not None:
@@ -103,10 +106,10 @@ class FeedResponder:
         """Notify long-polling members. This is best effort, since they also poll."""
         for name in self._waiters.pop(bucket_id, ()):
             if self.view.is_healthy(name):
-                told = self.view.replica(name).call(FeedWake(bucket_id))
-                told.addErrback(lambda failure: failure.trap(DynamoError))
+                notified = self.view.replica(name).call(FeedWake(bucket_id))
+                notified.addErrback(lambda failure: failure.trap(DynamoError))
 
-    def _look(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
+    def _look_up(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
         self._order = max(self._order, op.order)
         wanted = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
         if not wanted:

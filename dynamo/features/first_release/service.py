@@ -78,11 +78,11 @@ class FirstRelease:
         older = first_release_members(self.view.protocol)
         if not older or not any(name in older for name in names):
             return await reserve(order, names)
-        patience = min(FORWARD_S, order.quorum.timeout)
+        timeout_s = min(FORWARD_S, order.quorum.timeout)
         refusal: DynamoError | None = None
         for is_older, group in groupby(names, older.__contains__):
             if not is_older:
-                hurried = replace(order, quorum=attrs.evolve(order.quorum, timeout=patience))
+                hurried = replace(order, quorum=attrs.evolve(order.quorum, timeout=timeout_s))
                 try:
                     return await reserve(hurried, list(group))
                 except (QuorumNotMet, StorageFull, Overloaded) as error:
@@ -92,9 +92,9 @@ class FirstRelease:
                 require_client(order.client_left)
                 try:
                     asked = self.view.replica(name).call(_coordinate(order, stamp))
-                    return _result(order, await asked.addTimeout(patience, self.clock))
+                    return _result(order, await asked.addTimeout(timeout_s, self.clock))
                 except TimeoutError:
-                    refusal = PeerUnreachable(name, f"did not respond within {patience:g} s")
+                    refusal = PeerUnreachable(name, f"did not respond within {timeout_s:g} s")
                 except (PeerFault, StorageFault, Overloaded, NotReady) as error:
                     refusal = error
         if isinstance(refusal, QuorumNotMet | StorageFull | Overloaded):

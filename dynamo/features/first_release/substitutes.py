@@ -26,11 +26,11 @@ def _read_stamp(peer: Replica, op: StampRead) -> Deferred[StampReply]:
     return peer.call(Read(op.bucket_id, op.key, False)).addCallback(highest_stamp)
 
 
-def _look_for_chunks(peer: Replica, op: ChunksKeep) -> Deferred[ChunksReply]:
+def _find_missing_chunks(peer: Replica, op: ChunksKeep) -> Deferred[ChunksReply]:
     return peer.call(ChunksMissing(op.digests))
 
 
 SUBSTITUTES: dict[type[AnyRequest], Substitute] = {
     StampRead: _read_stamp,
-    ChunksKeep: _look_for_chunks,
+    ChunksKeep: _find_missing_chunks,
 }

@@ -177,23 +177,23 @@ class MirrorsApi:
         """Create or update a mirror, and rescan all files."""
         wanted, mirrors = await read_json(request, _NewMirror, BODY_BYTES_MAX), self.mirrors
         source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
-        there = check_target_bucket(wanted.bucket or source.name)
+        target_bucket = check_target_bucket(wanted.bucket or source.name)
         name, remote = wanted.remote, mirrors.remotes.all().get(wanted.remote)
-        if remote is None or not remote.is_for(source, there):
+        if remote is None or not remote.is_for(source, target_bucket):
             raise bad_mirror(
                 f"There is no remote {name!r} that this bucket may use. Specify an http:// or "
                 "https:// URL, or ask an operator to run `dynamo remote add`."
             )
-        route = (name, there, check_prefix(wanted.prefix))
+        route = (name, target_bucket, check_prefix(wanted.prefix))
         _require_permission(request, "GetObject", source, wanted.prefix)
         request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
-        capabilities = await mirrors.try_route(source, route, remote)
+        capabilities = await mirrors.probe_route(source, route, remote)
 
         def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
             new = MirrorRule(
                 id=make_mirror_id(route),
                 remote=name,
-                bucket=there,
+                bucket=target_bucket,
                 prefix=wanted.prefix,
                 site=capabilities.site,
             )
@@ -201,12 +201,12 @@ class MirrorsApi:
             new = new if known is None else replace(known.resumed(now_ms), is_enabled=True)
             return new if wanted.deletes is UNSET else new.with_deletes(_DELETES[wanted.deletes])
 
-        told = await self._change(source, route, edit)
+        fields = await self._change(source, route, edit)
         loses, limits = bool(versioning_of(source.properties)) and not capabilities.has_versions, []
         if capabilities.greeting is None:
-            target = mirrors.open_bucket(remote, there, wanted.prefix)
+            target = mirrors.open_bucket(remote, target_bucket, wanted.prefix)
             limits = await list_limits(target, source, has_versions=capabilities.has_versions)
-        return json_answer(_AddedMirror(**told, loses_versions=loses, limits=limits))
+        return json_answer(_AddedMirror(**fields, loses_versions=loses, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
     @describe(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.read_copies import read_copy, size_in
-from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Copy, OverwriteGuard
+from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, Copy, OverwriteGuard
 from dynamo.features.mirrors.s3_client.header_encoding import META
 from dynamo.features.mirrors.s3_client.labels import decoded_headers
 from dynamo.features.mirrors.s3_client.remote_bucket import etag_in
@@ -54,7 +54,7 @@ class Fetcher:
             stamp = copy.stamp or max(stamp + 1, copy.arrived_ms << LOGICAL_BITS)
             version_id = copy.id if has_versions else NULL
             if has_versions and copy.id == NULL and not copy.is_ours:
-                salt = blake2b(copy.id_there.encode(), digest_size=4).digest()
+                salt = blake2b(copy.target_version.encode(), digest_size=4).digest()
                 version_id = make_id(stamp, int.from_bytes(salt))
             planned.append((stamp, version_id, copy))
         # Import newest first, so that an older version never becomes current.
@@ -64,9 +64,9 @@ class Fetcher:
     async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
         held = await self.source.read_one(WantedFile(key), version_id)
         # Clock skew between sites makes the order of near-simultaneous writes uncertain.
-        doubt = 0 if copy.is_ours else (ROUGH_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
+        margin = 0 if copy.is_ours else (TIME_MARGIN_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
         is_same = not held.version.deleted and held.version.etag == copy.etag
-        if version_id == NULL and _is_taken(held, stamp - doubt) and not is_same:
+        if version_id == NULL and _is_taken(held, stamp - margin) and not is_same:
             # Both sides have changed the file, so both contents are kept.
             written = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
             name = check_key(
@@ -80,12 +80,12 @@ class Fetcher:
             await self._store(held, marker, stamp, "")
             return
         target = self.uploader.target
-        head = await target.head(key, copy.id_there)
+        head = await target.head(key, copy.target_version)
         if copy.etag and etag_in(head) != copy.etag:
             raise DeliveryFailed("The target copy changed while it was being read.")
-        query = {"versionId": copy.id_there} if copy.id_there else {}
+        query = {"versionId": copy.target_version} if copy.target_version else {}
         tags = await self.uploader.read_tags(key, query)
-        async with aclosing(read_copy(target, key, copy.id_there, head)) as pieces:
+        async with aclosing(read_copy(target, key, copy.target_version, head)) as pieces:
             upload = Upload(
                 body=StreamedBody(pieces, size_in(head)),
                 content_type=decoded_headers(head).get("content-type", ""),

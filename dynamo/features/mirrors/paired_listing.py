@@ -10,7 +10,7 @@ import attrs
 from dynamo.errors import BadRequest
 from dynamo.features.mirrors.read_copies import modified_ms
 from dynamo.features.mirrors.replicator import Replicator
-from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, OverwriteGuard
+from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, OverwriteGuard
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
 from dynamo.features.mirrors.s3_client.listing import PAGE, Listed
 from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, WantedFile
@@ -33,9 +33,9 @@ class ListedPair:
 
     def wanted(self, key: str, *, is_missed: bool = False) -> WantedFile:
         ids = frozenset(each.id or NULL for each in self.there)
-        return WantedFile(key, ids_there=ids, is_missed=is_missed)
+        return WantedFile(key, target_versions=ids, is_missed=is_missed)
 
-    def is_doubtful(self, guard: OverwriteGuard, now_ms: int) -> bool:
+    def may_differ(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if the listings suggest a difference that the audit must examine."""
         own = [each.version for each in self.here if not each.is_delete_marker]
         current = own[0] if own and not self.here[0].is_delete_marker else None
@@ -55,8 +55,8 @@ class ListedPair:
         if not modified_ms(top):
             return False
         time_ms = modified_ms(top) - guard.offset_ms
-        is_in_spot = any(spot.after_ms < time_ms + ROUGH_MS for spot in guard.spots)
-        is_older = time_ms + ROUGH_MS < wall_ms_of(current.stamp)
+        is_in_spot = any(spot.after_ms < time_ms + TIME_MARGIN_MS for spot in guard.spots)
+        is_older = time_ms + TIME_MARGIN_MS < wall_ms_of(current.stamp)
         return is_older or (is_in_spot and top.etag != current.etag)
 
     def _lacks_versions(self, guard: OverwriteGuard, now_ms: int) -> bool:
@@ -84,14 +84,14 @@ class PairedPage(NamedTuple):
 async def read_page(replicator: Replicator, after: str) -> PairedPage:
     capabilities, prefix = await replicator.find_capabilities(), replicator.mirror.prefix
     with_versions, target = replicator.copies_versions(capabilities), replicator.target
-    there, has_more = await target.list_page(prefix, (after, ""), with_versions=with_versions)
-    while has_more and with_versions and there[0].key == there[-1].key:
-        mark = there[-1].key, there[-1].id
-        more, has_more = await target.list_page(prefix, mark, with_versions=True)
-        there += more
-        if len(there) > VERSIONS_MAX:
+    copies, has_more = await target.list_page(prefix, (after, ""), with_versions=with_versions)
+    while has_more and with_versions and copies[0].key == copies[-1].key:
+        cursor = copies[-1].key, copies[-1].id
+        more, has_more = await target.list_page(prefix, cursor, with_versions=True)
+        copies += more
+        if len(copies) > VERSIONS_MAX:
             break
-    here = await list_file_versions(
+    originals = await list_file_versions(
         replicator.coordinator,
         replicator.bucket.name,
         prefix=prefix,
@@ -101,23 +101,23 @@ async def read_page(replicator: Replicator, after: str) -> PairedPage:
         options=STRICT,
     )
     # Both listings are complete only up to the lower of their ends.
-    ends = [here.next[0]] if here.next else []
-    names = sorted({each.key for each in there if each.key > after})
+    ends = [originals.next[0]] if originals.next else []
+    names = sorted({each.key for each in copies if each.key > after})
     if has_more and names:
         ends.append(names[-2] if with_versions and len(names) > 1 else names[-1])
     last = min(ends, default=None)
     files: dict[str, ListedPair] = defaultdict(ListedPair)
-    for version in here.versions:
+    for version in originals.versions:
         files[version.key].here.append(version)
-    for copy in there:
+    for copy in copies:
         if copy.key > after and copy.key.startswith(prefix):
             files[copy.key].there.append(copy)
     keys = sorted(key for key in files if last is None or key <= last)
-    named = {key: files[key] for key in keys if _is_name(key)}
+    named = {key: files[key] for key in keys if _is_valid_key(key)}
     return PairedPage(named, [key for key in keys if key not in named], last)
 
 
-def _is_name(key: str) -> bool:
+def _is_valid_key(key: str) -> bool:
     try:
         return bool(check_key(key))
     except BadRequest:

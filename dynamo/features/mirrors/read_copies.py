@@ -72,10 +72,10 @@ def size_in(head: TargetResponse) -> int:
 
 
 async def read_copy(
-    target: RemoteBucket, key: str, id_there: str, head: TargetResponse
+    target: RemoteBucket, key: str, target_version: str, head: TargetResponse
 ) -> AsyncGenerator[bytes, None]:
     """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
-    query, size = {"versionId": id_there} if id_there else {}, size_in(head)
+    query, size = {"versionId": target_version} if target_version else {}, size_in(head)
     for start in range(0, size, PIECE_BYTES):
         stop = min(start + PIECE_BYTES, size)
         headers = {b"range": b"bytes=%d-%d" % (start, stop - 1)} if size > PIECE_BYTES else {}
@@ -97,7 +97,7 @@ class ContentCheck:
     unread: int = 0
     """Number of versions skipped because they use SSE-C."""
 
-    async def explain(self, original: Original, id_there: str) -> str:
+    async def explain(self, original: Original, target_version: str) -> str:
         """Describe how the target's content differs from the source's, or return ""."""
         if key_kind(original.version) == "customer":
             self.unread += 1
@@ -105,15 +105,15 @@ class ContentCheck:
         loaded = await self.source.load(original)
         if loaded.version.deleted or loaded.version.place != original.version.place:
             raise DeliveryFailed("The file changed during the comparison.")
-        head, size = await self.target.head(original.key, id_there), loaded.version.size
+        head, size = await self.target.head(original.key, target_version), loaded.version.size
         if size_in(head) != size:
             return "The size differs."
         async with (
             aclosing(self.source.stream(loaded, 0, size)) as own,
-            aclosing(read_copy(self.target, original.key, id_there, head)) as pieces,
+            aclosing(read_copy(self.target, original.key, target_version, head)) as pieces,
         ):
-            here = StreamedBody(own, size)
+            local = StreamedBody(own, size)
             async for piece in pieces:
-                if piece != await here.read(len(piece)):
+                if piece != await local.read(len(piece)):
                     return "The content differs."
         return ""

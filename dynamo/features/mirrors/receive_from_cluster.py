@@ -19,10 +19,10 @@ from dynamo.features.mirrors.rules.offers import (
     Offer,
     Offers,
     Reply,
+    attributes_for,
     describe_held,
     judge,
     needs_confirmation,
-    notes_for,
     stamp_for,
 )
 from dynamo.features.object_lock.rules import (
@@ -61,7 +61,7 @@ def site_of(coordinator: Coordinator, bucket: Bucket) -> str:
     return _digest(f"{coordinator.view.layout.birth} {bucket.created_ms}", bucket.bucket_id.hex())
 
 
-def make_greeting(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeting:
+def make_handshake(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeting:
     """Return the bucket's capabilities for the replication handshake."""
     properties = bucket.properties
     return Greeting(
@@ -145,7 +145,7 @@ class OfferReceiver:
                 self.access.require("DeleteObjectVersion", self.bucket.name, offer.key)
         if step == "join notes":
             assert held is not None
-            await self._join_notes(held, offer, found)
+            await self._merge_attributes(held, offer, found)
         elif offer.content_id:
             upload_id, lacking = await self._find_upload(offer)
             if lacking:
@@ -171,8 +171,8 @@ class OfferReceiver:
         elif why := why_locked(held, now_ms, bypass=False):
             raise bad_offer(f"The target copy cannot be replaced. {why}")
 
-    async def _join_notes(self, held: Version, offer: Offer, found: ReadResult) -> None:
-        notes = notes_for(offer, self.request.site, held.stamp, self._now())
+    async def _merge_attributes(self, held: Version, offer: Offer, found: ReadResult) -> None:
+        notes = attributes_for(offer, self.request.site, held.stamp, self._now())
         has_copies = held.chunks and not held.coded
         body = self.coordinator.contents.stored(found, held) if has_copies else BufferedBody(b"")
         await self._write(offer, body, lambda draft: held.change(draft.write, notes))
@@ -184,7 +184,7 @@ class OfferReceiver:
         meta[AUTHOR_META] = encode_author(
             MIRROR, sender.key, sender.name
         )  # Ignore the claimed author.
-        notes = notes_for(offer, self.request.site, stamp, self._now())
+        notes = attributes_for(offer, self.request.site, stamp, self._now())
         if not offer.is_deleted:
             await self._require_quota(offer)
             notes = join_documents(self._default_lock(offer), notes)

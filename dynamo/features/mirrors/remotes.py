@@ -17,7 +17,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
 from dynamo.text.keys import StoreKey
 
-_BEFORE_TOKEN = "\0"
+_TOKEN_SEPARATOR = "\0"
 """Separates a temporary key's secret from its session token. Both are encrypted together."""
 
 _remote = msgspec.msgpack.Decoder(Remote)
@@ -51,7 +51,7 @@ class Remotes:
             return remote
         if session_token:
             self.buckets.require_version(TWIN_TRIES, "Temporary keys need release 0.4")
-            secret += _BEFORE_TOKEN + session_token
+            secret += _TOKEN_SEPARATOR + session_token
         sealed = await self.sealing.seal(remote.url, secret)
         return msgspec.structs.replace(remote, secret=sealed)
 
@@ -60,7 +60,7 @@ class Remotes:
         if not remote.secret:
             return StoreKey(remote.key_id, "")
         if (text := self.sealing.unseal(remote.url, remote.secret)) is not None:
-            secret, _, session_token = text.partition(_BEFORE_TOKEN)
+            secret, _, session_token = text.partition(_TOKEN_SEPARATOR)
             return StoreKey(remote.key_id, secret, session_token)
         raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
 

@@ -130,11 +130,11 @@ class RemotesApi:
         known = mirrors.remotes.all().get(name)
         remote = await self._make_remote(wanted, known)
         if wanted.only_for is not None:
-            bucket, _, there = wanted.only_for.partition("/")
+            bucket, _, target_bucket = wanted.only_for.partition("/")
             source = await mirrors.coordinator.find_bucket(check_bucket(bucket))
             remote = replace(remote, only_for=wanted.only_for, bucket_id=source.bucket_id)
-            route = name, check_target_bucket(there), check_prefix(wanted.prefix)
-            await mirrors.try_route(source, route, remote)
+            route = name, check_target_bucket(target_bucket), check_prefix(wanted.prefix)
+            await mirrors.probe_route(source, route, remote)
         await mirrors.remotes.store(name, remote)
         return json_answer(_describe(name, remote))
 

@@ -31,7 +31,7 @@ from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, xml_in
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask, WantedFile
 from dynamo.features.mirrors.stored_state import StoredState
-from dynamo.features.mirrors.sync_to_cluster import ClusterSync, GreetingOutdated
+from dynamo.features.mirrors.sync_to_cluster import ClusterSync, HandshakeOutdated
 from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, Labels, S3Sync
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -75,15 +75,15 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
     answer = await greet(target, RESOURCE)
     if answer is None:
         return None
-    here_ms = target.wall_ms()
-    now_ms = time_in(answer, b"date") or here_ms
+    local_ms = target.wall_ms()
+    now_ms = time_in(answer, b"date") or local_ms
     try:
         greeting = _greeting.decode(answer.body)
     except (msgspec.MsgspecError, ValueError):
         xml_in(answer)
         has_versions = await offers_versions(target, source)
         return Capabilities(
-            site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - here_ms
+            site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - local_ms
         )
     wants_versions = bool(versioning_of(source.properties))
     can_merge = greeting.keeps_latest and greeting.is_owner
@@ -101,7 +101,7 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
     return Capabilities(
         site=greeting.site[:32],
         now_ms=now_ms,
-        offset_ms=now_ms - here_ms,
+        offset_ms=now_ms - local_ms,
         has_versions=has_versions,
         greeting=greeting if takes_offers else None,
     )
@@ -200,13 +200,13 @@ class Replicator:
         task: SyncTask,
         guard: OverwriteGuard,
         contents: ContentCheck | None = None,
-        note_sent: Callable[[str], Awaitable[None]] | None = None,
+        on_uploaded: Callable[[str], Awaitable[None]] | None = None,
     ) -> dict[str, Mismatch]:
         """Replicate or compare files, depending on `task`. Return the mismatches by key."""
         try:
-            return await self._copy(files, task, guard, contents, note_sent)
-        except GreetingOutdated:
-            return await self._copy(files, task, guard, contents, note_sent)
+            return await self._copy(files, task, guard, contents, on_uploaded)
+        except HandshakeOutdated:
+            return await self._copy(files, task, guard, contents, on_uploaded)
 
     async def _copy(
         self,
@@ -214,7 +214,7 @@ class Replicator:
         task: SyncTask,
         guard: OverwriteGuard,
         contents: ContentCheck | None,
-        note_sent: Callable[[str], Awaitable[None]] | None,
+        on_uploaded: Callable[[str], Awaitable[None]] | None,
     ) -> dict[str, Mismatch]:
         capabilities, rules = await self.find_capabilities(), mirrors_of(self.bucket.properties)
         by_rule: dict[MirrorRule, list[WantedFile]] = {}
@@ -235,7 +235,7 @@ class Replicator:
             sync: ClusterSync | S3Sync
             if capabilities.greeting is None:
                 tools = source, self._uploader, self._labels, self.copies_versions(capabilities)
-                sync = S3Sync(*tools, own, task, contents, note_sent)
+                sync = S3Sync(*tools, own, task, contents, on_uploaded)
             else:
                 site = site_of(self.coordinator, self.bucket)
                 sync = ClusterSync(

@@ -13,7 +13,7 @@ from xml.etree.ElementTree import Element
 import msgspec
 
 from dynamo.features.feed.rules.subscriptions import REPLICATION
-from dynamo.features.mirrors.receive_from_cluster import OfferReceiver, make_greeting
+from dynamo.features.mirrors.receive_from_cluster import OfferReceiver, make_handshake
 from dynamo.features.mirrors.remotes import read_remotes
 from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
@@ -107,12 +107,12 @@ def _read_rule(
     priority, rule_id = child_text(rule, "Priority"), child_text(rule, "ID") or ""
     if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
         raise invalid_argument("The ID is too long, or the Priority is not a number.")
-    remote, there, arn = _read_destination(rule.find("Destination"), bucket, remotes)
+    remote, dest, arn = _read_destination(rule.find("Destination"), bucket, remotes)
     prefix = check_prefix(_read_prefix(rule))
     return MirrorRule(
-        id=rule_id or make_mirror_id((remote, there, prefix)),
+        id=rule_id or make_mirror_id((remote, dest, prefix)),
         remote=remote,
-        bucket=there,
+        bucket=dest,
         prefix=prefix,
         is_enabled=_is_enabled(rule),
         priority=int(priority) if priority else None,
@@ -162,13 +162,16 @@ def _read_destination(
     found = _ARN.fullmatch(arn)
     if found is None:
         raise invalid_argument("Specify the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
-    there, named = check_target_bucket(found[2]), found[1] or child_text(destination, "Account")
-    usable = [name for name, remote in remotes.items() if remote.is_for(bucket, there)]
+    dest, named = (
+        check_target_bucket(found[2]),
+        found[1] or child_text(destination, "Account"),
+    )
+    usable = [name for name, remote in remotes.items() if remote.is_for(bucket, dest)]
     if named in usable:
-        return str(named), there, arn if found[1] else ""
+        return str(named), dest, arn if found[1] else ""
     if len(usable) == 1 and not named:
-        return usable[0], there, arn
-    advice = f"Use arn:dynamo:s3::REMOTE:{there}, with one of these remotes: {', '.join(usable)}."
+        return usable[0], dest, arn
+    advice = f"Use arn:dynamo:s3::REMOTE:{dest}, with one of these remotes: {', '.join(usable)}."
     if not usable:
         advice = "An operator can add one with: dynamo remote add NAME URL"
     raise invalid_request(f"{arn} names no remote that this bucket may use. {advice}")
@@ -206,7 +209,7 @@ async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
     access = call.access
     access.require("see", call.bucket)
     is_owner = access.is_allowed(_OWNER, call.bucket)
-    greeting = make_greeting(store.coordinator, call.known_bucket, is_owner=is_owner)
+    greeting = make_handshake(store.coordinator, call.known_bucket, is_owner=is_owner)
     return Answer(200, [(b"Content-Type", b"application/json")], msgspec.json.encode(greeting))
 
 

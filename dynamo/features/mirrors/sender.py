@@ -19,7 +19,7 @@ from dynamo.features.mirrors.paired_listing import PairedPage, read_page
 from dynamo.features.mirrors.replicator import Capabilities, Replicator
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.last_copies import (
-    ROUGH_MS,
+    TIME_MARGIN_MS,
     BlindSpot,
     OverwriteGuard,
     Risk,
@@ -34,13 +34,13 @@ from dynamo.kernel.wire.protocol import TWIN_TRIES
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import results_in_batches
 
-PAUSE_S, HURRIED_PAUSE_S = 60.0, 1.0
+PAUSE_S, FAST_PAUSE_S = 60.0, 1.0
 """Delay between audit pages, in a normal round and in a fast round (as after startup)."""
 
-AWAITED_PAGES = 8
+STARTUP_PAGES = 8
 """Audit pages checked without delay at startup, before the mirror reports being up to date."""
 
-HURRY_AGAIN_S = 3600.0
+FAST_ROUND_INTERVAL_S = 3600.0
 """Minimum interval between fast audit rounds triggered by a mismatch."""
 
 IN_FLIGHT_MS = 5000
@@ -65,17 +65,17 @@ class MirrorSender:
     _is_open: bool = False
     _opening: DeferredLock = attrs.field(factory=DeferredLock)
 
-    _awaited: float = AWAITED_PAGES
+    _urgent_pages: float = STARTUP_PAGES
     """Remaining audit pages to check without delay."""
 
-    _hurried_ms: int | None = None
+    _fast_round_ms: int | None = None
     """Start time of the current fast audit round, or None in a normal round."""
 
     _wants_round: bool = False
     _is_clean: bool = True
     """True while this audit round has found no target copy unknown to the source."""
 
-    _hurry_again_at: float = -inf
+    _next_fast_round_at: float = -inf
 
     @property
     def address(self) -> str:
@@ -106,14 +106,14 @@ class MirrorSender:
             omissions=findings.omissions,
         )
         if not findings.held:
-            is_auditing = status.state == "current" and (self._awaited or self._wants_round)
+            is_auditing = status.state == "current" and (self._urgent_pages or self._wants_round)
             return replace(status, state="sending") if is_auditing else status
         status = replace(
             status,
             state="failing",
             held=len(findings.held),
             held_keys=tuple(sorted(findings.held)[:KEYS_SHOWN]),
-            has_more_held=findings.has_more_held or bool(self._awaited or self._wants_round),
+            has_more_held=findings.has_more_held or bool(self._urgent_pages or self._wants_round),
             is_stopped=findings.is_stopped,
         )
         if status.failing_since_ms:
@@ -155,7 +155,7 @@ class MirrorSender:
             findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, capabilities.now_ms))
         self._begin_round()
         if findings.resumed_ms != mirror.resumed_ms:
-            findings.resumed_ms, self._awaited = mirror.resumed_ms, inf
+            findings.resumed_ms, self._urgent_pages = mirror.resumed_ms, inf
             findings.missed_ms = 0
             if mirror.verified_ms == mirror.resumed_ms:
                 findings.omissions = ()
@@ -199,7 +199,7 @@ class MirrorSender:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
         replicator, findings = self.replicator, self._findings
         guard = await replicator.make_guard(findings)
-        found = await replicator.copy(files, task, guard, note_sent=self._read_back)
+        found = await replicator.copy(files, task, guard, on_uploaded=self._read_back)
         decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
         decisions = (self._resolve_conflict(w, found[w.key], guard) for w in decided)
         for wanted, left in zip(decided, await results_in_batches(decisions, AT_ONCE), strict=True):
@@ -220,9 +220,9 @@ class MirrorSender:
                 address=self.address,
             )
         # After a stop or resume, the audit finds further lost files or deferred changes.
-        is_counting = findings.is_stopped and task == "audit" and self._hurried_ms is not None
+        is_counting = findings.is_stopped and task == "audit" and self._fast_round_ms is not None
         if is_counting:
-            self._awaited = self._awaited if was_stopped else inf
+            self._urgent_pages = self._urgent_pages if was_stopped else inf
         elif findings.is_stopped != was_stopped or (had_held and not findings.held):
             self._wants_round, self.audit_at = True, -inf
         elif findings.held and not had_held:
@@ -266,12 +266,12 @@ class MirrorSender:
     # The audit.
 
     def hurry(self) -> None:
-        if self._hurried_ms is None:
+        if self._fast_round_ms is None:
             self._wants_round, self.audit_at = True, -inf
 
     def _begin_round(self) -> None:
         self._findings.cursor, self._is_clean, self._wants_round = "", True, False
-        self._hurried_ms = self.replicator.coordinator.wall_ms()
+        self._fast_round_ms = self.replicator.coordinator.wall_ms()
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
         """Compare the next page of both listings, and return the files to replicate."""
@@ -280,13 +280,13 @@ class MirrorSender:
         now_ms, self.audit_at = replicator.coordinator.wall_ms(), inf
         if self._wants_round:
             self._begin_round()
-            self._awaited = inf
+            self._urgent_pages = inf
         if findings.caught_up_ms < replicator.mirror.deletes_since_ms:
             findings.caught_up_ms = now_ms
         try:
             page = await read_page(replicator, findings.cursor)
             guard = await replicator.make_guard(findings)
-            found = await self._copy(self._list_doubtful(page, guard, is_waiting), "audit")
+            found = await self._copy(self._list_candidates(page, guard, is_waiting), "audit")
         except BaseException:
             self.audit_at = -inf
             raise
@@ -304,7 +304,7 @@ class MirrorSender:
         changes = [Change(key, "stored", None, "", now_ms, _MISSED) for key in sorted(due)]
         return Audited(changes, ends_round=page.next is None, trouble=next(unfetched, ""))
 
-    def _list_doubtful(
+    def _list_candidates(
         self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
     ) -> list[WantedFile]:
         """Return the files on a listing page that need a full comparison."""
@@ -312,7 +312,7 @@ class MirrorSender:
         files = [
             pair.wanted(key, is_missed=True)
             for key, pair in page.files.items()
-            if key in held or pair.is_doubtful(guard, self.replicator.target.wall_ms())
+            if key in held or pair.may_differ(guard, self.replicator.target.wall_ms())
             if key in held or not is_waiting(key) or (pair.there and guard.spots)
         ]
         gone = (key for key in held if key not in page.files and key > after)
@@ -332,19 +332,21 @@ class MirrorSender:
 
     def _plan_next(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
         findings, now = self._findings, self.replicator.target.clock.seconds()
-        self._awaited = max(0, self._awaited - 1)
-        if has_missed and self._hurried_ms is not None:
-            self._awaited = inf
-        elif has_missed and now >= self._hurry_again_at:
-            self._wants_round, self._hurry_again_at = True, now + HURRY_AGAIN_S
+        self._urgent_pages = max(0, self._urgent_pages - 1)
+        if has_missed and self._fast_round_ms is not None:
+            self._urgent_pages = inf
+        elif has_missed and now >= self._next_fast_round_at:
+            self._wants_round, self._next_fast_round_at = True, now + FAST_ROUND_INTERVAL_S
         if page.next is None:
             since_ms = findings.foreign_after_ms
-            if self._hurried_ms is not None and self._is_clean and since_ms is not None:
+            if self._fast_round_ms is not None and self._is_clean and since_ms is not None:
                 # The source has everything that others wrote to the target before this round.
-                began_ms = self._hurried_ms + guard.offset_ms
-                began_ms -= 0 if findings.makes_offers else ROUGH_MS
+                began_ms = self._fast_round_ms + guard.offset_ms
+                began_ms -= 0 if findings.makes_offers else TIME_MARGIN_MS
                 findings.foreign_after_ms = max(since_ms, began_ms)
-            self._hurried_ms, self._awaited = None, 0
-        pause_s = PAUSE_S if self._hurried_ms is None else HURRIED_PAUSE_S
-        is_urgent = self._awaited or self._wants_round or (has_missed and page.next is not None)
+            self._fast_round_ms, self._urgent_pages = None, 0
+        pause_s = PAUSE_S if self._fast_round_ms is None else FAST_PAUSE_S
+        is_urgent = (
+            self._urgent_pages or self._wants_round or (has_missed and page.next is not None)
+        )
         self.audit_at = min(self.audit_at, now + (0 if is_urgent else pause_s))

@@ -113,12 +113,12 @@ class Mirrors:
         self._replicators[name].target.remote = remote
         return self._replicators[name]
 
-    async def try_route(
+    async def probe_route(
         self, source: Bucket, route: tuple[str, str, str], remote: Remote
     ) -> Capabilities:
         """Probe a mirror's target bucket, creating it if necessary, and return its capabilities."""
-        name, there, prefix = route
-        target = self.open_bucket(remote, there, prefix)
+        name, target_bucket, prefix = route
+        target = self.open_bucket(remote, target_bucket, prefix)
         try:
             return await prepare(self.coordinator, source, name, target)
         except DeliveryFailed as error:

@@ -47,7 +47,7 @@ class WantedFile:
     reported: Version | None = None
     """The version that the change feed reported at `changed_ms`."""
 
-    ids_there: frozenset[str] = frozenset()
+    target_versions: frozenset[str] = frozenset()
     """Version ids found in the target's listing."""
 
     is_missed: bool = False
@@ -111,7 +111,7 @@ class SourceBucket:
         if found:
             await self.announce(max(each.known.stamp or 0 for each in found))
         found.reverse()  # Ids sort newest first, and timestamps can tie.
-        return sorted(found, key=_place)
+        return sorted(found, key=_order_stamp)
 
     async def read_one(self, wanted: WantedFile, version_id: str) -> Original:
         """Read one version of a file, with access to its content."""
@@ -120,9 +120,9 @@ class SourceBucket:
         )
         if found.bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")
-        record, told = found.record, wanted.reported
-        is_known = told is None or record.context.get(told.actor, 0) >= told.counter
-        if not is_known and record.newest_stamp() < _stamp(told):
+        record, reported = found.record, wanted.reported
+        is_known = reported is None or record.context.get(reported.actor, 0) >= reported.counter
+        if not is_known and record.newest_stamp() < _stamp(reported):
             self._wait_for_owners(wanted)
         original = attrs.evolve(self._describe(wanted, version_id, record), found=found)
         await self.announce(original.known.stamp or 0)
@@ -193,7 +193,7 @@ def _state_of(record: Record) -> Version:
     return shown[0] if shown else ABSENT
 
 
-def _place(original: Original) -> int:
+def _order_stamp(original: Original) -> int:
     return original.version.stamp if original.id == NULL else stamp_of(original.id)
 
 

@@ -73,7 +73,7 @@ _replies = msgspec.msgpack.Decoder(list[Reply])
 T = TypeVar("T")
 
 
-class GreetingOutdated(DeliveryFailed):
+class HandshakeOutdated(DeliveryFailed):
     """The target's mirror configuration has changed, so the handshake must be repeated."""
 
 
@@ -117,7 +117,7 @@ class ClusterSync:
             some = states[at : at + OFFERS_MAX]
             replies = await self._offer([self._first_offer(state) for _, state in some])
             if any(each.has_mirrors not in (None, self.greeting.has_mirrors) for each in replies):
-                raise GreetingOutdated(
+                raise HandshakeOutdated(
                     "The mirror configuration of the target bucket has changed.", is_down=True
                 )
             pairs = zip(some, replies, strict=True)
@@ -143,7 +143,7 @@ class ClusterSync:
         except DynamoError as error:
             self._record_mismatch(wanted.key, explain_failure(error, 0))
             return []
-        unknown = sorted(filter(is_id, wanted.ids_there - {state.id for state in states}))
+        unknown = sorted(filter(is_id, wanted.target_versions - {state.id for state in states}))
         states += [Original(wanted.key, version_id, ABSENT) for version_id in unknown]
         return [state for state in states if self._is_offered(wanted, state)]
 
@@ -226,8 +226,8 @@ class ClusterSync:
         if reply.has_other_notes:
             reason = "The tags or object locks differ."
         elif self.contents is not None and reply.has_file and not is_delete_marker(version):
-            id_there = state.id if self.greeting.has_versions else ""
-            reason = await self.contents.explain(state, id_there)
+            target_version = state.id if self.greeting.has_versions else ""
+            reason = await self.contents.explain(state, target_version)
         if not reason:
             return None
         may_come_back = reply.has_other_notes and self.greeting.has_mirrors

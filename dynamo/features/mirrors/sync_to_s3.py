@@ -100,7 +100,7 @@ class S3Sync:
     task: SyncTask
     contents: ContentCheck | None = None
 
-    note_sent: Callable[[str], Awaitable[None]] | None = None
+    on_uploaded: Callable[[str], Awaitable[None]] | None = None
     """Called with the key after each upload."""
 
     _sizes: dict[str, int] = attrs.field(factory=dict)
@@ -126,9 +126,9 @@ class S3Sync:
                 if await self._exists_on_source(wanted):
                     raise DeliveryFailed(why)
                 return None
-            for tries in range(ROUNDS_MAX):
+            for attempt in range(ROUNDS_MAX):
                 match = self._sync_versions if self.copies_versions else self._sync_current
-                found, is_done = await match(wanted, tries)
+                found, is_done = await match(wanted, attempt)
                 if self._is_dry_run:
                     return found
                 if is_done and found is not None and not found.is_due:
@@ -148,8 +148,8 @@ class S3Sync:
     async def _exists_on_source(self, wanted: WantedFile) -> bool:
         return _current_of(await self.source.read(wanted)) is not None
 
-    async def _sync_current(self, wanted: WantedFile, tries: int) -> Outcome:
-        """Synchronize a file's current version. `tries` counts earlier attempts."""
+    async def _sync_current(self, wanted: WantedFile, attempt: int) -> Outcome:
+        """Synchronize a file's current version. `attempt` counts earlier attempts."""
         key = wanted.key
         head = await self._target.head(key)
         has_copy, is_folder = head.status != 404, key.endswith("/")
@@ -161,12 +161,12 @@ class S3Sync:
         original = _current_of(states)
         found: Mismatch | None = Mismatch("missing", is_due=True)
         if original is None and not self._is_dry_run:
-            await self.uploader.give_up(key)
+            await self.uploader.abort_upload_of(key)
         if original is None and not has_copy:
             return None, True
         if original is not None and has_copy and self._is_current(original, head):
             found = await self._verify_copy(original, "", head)
-            if found is None or self._is_dry_run or tries:
+            if found is None or self._is_dry_run or attempt:
                 return found or await self._sync_tags(original, {}), True
         elif has_copy:
             copy = describe_head(head, self.source.sender)
@@ -192,7 +192,7 @@ class S3Sync:
             raise
         is_same = _summary(_current_of(await self.source.read(wanted))) == _summary(original)
         # A repair verifies its upload in another round.
-        return found, is_same and not (self.task == "repair" and original and not tries)
+        return found, is_same and not (self.task == "repair" and original and not attempt)
 
     def _is_current(self, original: Original, head: TargetResponse) -> bool:
         """Return True if the target has this version or an identical one."""
@@ -208,19 +208,21 @@ class S3Sync:
     async def _put(self, original: Original, condition: Headers) -> TargetResponse:
         self._sizes[original.key] = original.version.size
         answer = await self.uploader.put(self.source, original, condition)
-        if self.note_sent is not None:
-            await self.note_sent(original.key)
+        if self.on_uploaded is not None:
+            await self.on_uploaded(original.key)
         return answer
 
     async def _verify_copy(
-        self, original: Original, id_there: str, head: TargetResponse | None = None
+        self, original: Original, target_version: str, head: TargetResponse | None = None
     ) -> Mismatch | None:
         """During verification, compare a copy's size, ETag, headers and optionally content."""
         if self.task not in ("compare", "repair"):
             return None
-        if self.contents is not None and (why := await self.contents.explain(original, id_there)):
+        if self.contents is not None and (
+            why := await self.contents.explain(original, target_version)
+        ):
             return Mismatch("different", reason=why)
-        head = head or await self._target.head(original.key, id_there)
+        head = head or await self._target.head(original.key, target_version)
         if not is_copy_of(original, head):
             return Mismatch("different", reason="The size differs.")
         etags = {original.version.etag, etag_in(head).lower()}
@@ -232,16 +234,16 @@ class S3Sync:
             return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
         return None
 
-    async def _sync_versions(self, wanted: WantedFile, tries: int) -> Outcome:
-        """Synchronize a file's version history. `tries` counts earlier attempts."""
-        key, there = wanted.key, await self._list_versions(wanted.key)
-        if await self._shows_no_history(wanted, there):
-            return await self._sync_current(wanted, tries)  # Avoids duplicate versions on retry.
-        copies = [await self._describe(each) for each in there]
+    async def _sync_versions(self, wanted: WantedFile, attempt: int) -> Outcome:
+        """Synchronize a file's version history. `attempt` counts earlier attempts."""
+        key, listing = wanted.key, await self._list_versions(wanted.key)
+        if await self._shows_no_history(wanted, listing):
+            return await self._sync_current(wanted, attempt)  # Avoids duplicate versions on retry.
+        copies = [await self._describe(each) for each in listing]
         states = await self.source.read(wanted)
         live = [state for state in states if not state.version.deleted]
-        here = [state for state in live if key_kind(state.version) != "customer"]
-        by_label = {_label(state): state for state in here}
+        local = [state for state in live if key_kind(state.version) != "customer"]
+        by_label = {_label(state): state for state in local}
         labels, left = self._classify_versions(key, copies, states)
         is_unknown = left is not None and not states and not self.guard.is_repair
         if left is not None and (left.is_held or (is_unknown and FOREIGN in labels)):
@@ -249,33 +251,33 @@ class S3Sync:
         flaw: Mismatch | None = None
         for at, label in enumerate(labels):
             if label != MARKER and label in by_label:
-                found = await self._verify_copy(by_label[label], there[at].id)
+                found = await self._verify_copy(by_label[label], listing[at].id)
                 flaw = flaw or found
-                if found is not None and not (tries or self._is_dry_run):
+                if found is not None and not (attempt or self._is_dry_run):
                     labels[at] = _FLAWED
         plan = plan_versions(
-            fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_dry_run),
+            fit_markers([*map(_label, local)], labels, has_tried=bool(attempt) or self._is_dry_run),
             labels,
             copies_deletes=self.guard.deletes != "none",
-            fills_past=self._fills_past(here),
+            fills_past=self._fills_past(local),
         )
         if plan.added or plan.removed:
             if not self._is_dry_run:
-                await self._apply_plan(key, plan, by_label, there)
-            difference: Difference = "different" if there else "missing"
-            found = flaw or Mismatch(difference if here else "extra", is_due=True)
+                await self._apply_plan(key, plan, by_label, listing)
+            difference: Difference = "different" if listing else "missing"
+            found = flaw or Mismatch(difference if local else "extra", is_due=True)
             return join_mismatches(left, found) if self._is_dry_run else found, False
-        for each, label in zip(there, labels, strict=True):
+        for each, label in zip(listing, labels, strict=True):
             if label in by_label and label != MARKER:
                 changed = await self._sync_tags(by_label[label], {"versionId": each.id})
                 flaw = flaw or changed
-        if len(here) < len(live):
+        if len(local) < len(live):
             raise DeliveryFailed(CUSTOMER_KEY)
         return join_mismatches(left, flaw) if flaw else left, True
 
-    def _fills_past(self, here: Sequence[Original]) -> bool:
+    def _fills_past(self, local: Sequence[Original]) -> bool:
         """Return True to backfill versions older than the target's oldest one."""
-        oldest_ms = wall_ms_of(here[0].version.stamp) if here else 0
+        oldest_ms = wall_ms_of(local[0].version.stamp) if local else 0
         may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
         is_asked = self.task in ("compare", "repair") or self.guard.released_ms > 0
         return is_asked or not may_have_expired
@@ -298,9 +300,9 @@ class S3Sync:
             if label == MARKER or label in alive:
                 labels.append(label)
                 continue
-            here = known.get(copy.id, NO_RECORD) if label else NO_RECORD
+            local = known.get(copy.id, NO_RECORD) if label else NO_RECORD
             # Removing a target version is a delete, even if the source's `null` was overwritten.
-            ruling, risk = guard.rule(key, copy, here._replace(etag=None))
+            ruling, risk = guard.rule(key, copy, local._replace(etag=None))
             if ruling == "go" and label:
                 labels.append(label)
                 continue
@@ -318,7 +320,7 @@ class S3Sync:
         return labels, left
 
     async def _apply_plan(
-        self, key: str, plan: VersionPlan, by_label: dict[str, Original], there: Sequence[Listed]
+        self, key: str, plan: VersionPlan, by_label: dict[str, Original], listing: Sequence[Listed]
     ) -> None:
         for label in plan.added:
             if label == MARKER:
@@ -326,19 +328,19 @@ class S3Sync:
             elif not await self._add_version(by_label[label]):
                 return  # The plan is outdated, and might delete what it has not added again.
         for at in plan.removed:
-            await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
+            await self._target.ask("DELETE", key, {"versionId": listing[at].id}, accept=(404,))
 
-    async def _shows_no_history(self, wanted: WantedFile, there: Sequence[Listed]) -> bool:
+    async def _shows_no_history(self, wanted: WantedFile, listing: Sequence[Listed]) -> bool:
         """Return True if the target cannot list this file's versions.
 
         Some providers do not version directory keys. MinIO omits `a/b` if an object `a` exists.
         """
         key = wanted.key
         if key.endswith("/"):
-            if not there:
+            if not listing:
                 return not await self._exists_on_source(wanted)
-            return [each.id for each in there] == [NULL]
-        if there:
+            return [each.id for each in listing] == [NULL]
+        if listing:
             return False
         head = await self._target.head(key)
         has_any = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"

@@ -42,7 +42,7 @@ async def verify_page(
     files = [
         pair.wanted(key, is_missed=True)
         for key, pair in page.files.items()
-        if depth != "listing" or pair.is_doubtful(guard, replicator.target.wall_ms())
+        if depth != "listing" or pair.may_differ(guard, replicator.target.wall_ms())
     ]
     contents = ContentCheck(
         SourceBucket(replicator.coordinator, replicator.bucket), replicator.target

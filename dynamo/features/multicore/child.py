@@ -65,7 +65,7 @@ class Child(ProcessProtocol):
         environment.pop("NOTIFY_SOCKET", None)
         # Omitting column information from bytecode saves memory in each worker.
         python = [sys.executable, "-P", "-X", "no_debug_ranges"]
-        words = [*python, "-m", "dynamo.process", str(os.getpid()), f"{self.index + 1}"]
+        argv = [*python, "-m", "dynamo.process", str(os.getpid()), f"{self.index + 1}"]
         pipes: dict[int, int | str] = {
             **{handle: handle for handle in handles},
             supervisor_messages.ORDERS: "w",
@@ -73,7 +73,7 @@ class Child(ProcessProtocol):
             supervisor_messages.LOG: "r",
             supervisor_messages.REPORTS: "r",
         }
-        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=pipes)
+        self._process = reactor.spawnProcess(self, argv[0], argv, environment, childFDs=pipes)
 
     @property
     def is_still(self) -> bool:

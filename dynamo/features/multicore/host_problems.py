@@ -51,7 +51,7 @@ OF_ANY_PROCESS = frozenset(
 )
 """Problem codes that are reported once per host, whichever process detects them."""
 
-ASK_S = 2.0
+REFRESH_S = 2.0
 """Age at which the other processes' cached problems are refreshed."""
 
 STALE_S = 10.0
@@ -67,11 +67,11 @@ class HostProblems:
     processes: OwnProcesses
     check: SelfCheck
 
-    _heard: dict[str, list[Found]] = attrs.field(factory=dict)
+    _peer_problems: dict[str, list[Found]] = attrs.field(factory=dict)
     _asked_at: float = -inf
 
     def __attrs_post_init__(self) -> None:
-        self.processes.topics["problems"] = self._tell
+        self.processes.topics["problems"] = self._encode_local_problems
 
     async def refresh(self, *, is_local: bool = False) -> None:
         """Fetch the other processes' problems and, unless `is_local`, survey cluster redundancy."""
@@ -81,23 +81,25 @@ class HostProblems:
     async def _ask_processes(self) -> None:
         self._asked_at = self.processes.clock.seconds()
         answers = await self.processes.ask_others("problems")
-        self._heard = {n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()}
+        self._peer_problems = {
+            n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()
+        }
 
     def latest(self) -> list[Found]:
         """Return the cached problems, and refresh them in the background if they are stale."""
         age = self.processes.clock.seconds() - self._asked_at
         if age >= STALE_S:
-            self._heard = {}
-        if age >= ASK_S:
+            self._peer_problems = {}
+        if age >= REFRESH_S:
             self.check.redundancy.refresh_soon()
             Deferred.fromCoroutine(self._ask_processes()).addErrback(
                 lambda failure: log.failure(
                     "Failed to collect problems from the other processes", failure
                 )
             )
-        if not self._heard:
+        if not self._peer_problems:
             return self.check.problems()
-        found = {**self._heard, self.processes.me: self.check.problems()}
+        found = {**self._peer_problems, self.processes.me: self.check.problems()}
         merged = merge_problems(found[name] for name in sorted(found, key=index_of))
         return sorted(merged, key=lambda each: urgency(each[0]))
 
@@ -105,7 +107,7 @@ class HostProblems:
         """Return the numbers of healthy, degraded and unavailable partitions."""
         return self.check.redundancy.partitions()
 
-    async def _tell(self, _: str) -> bytes:
+    async def _encode_local_problems(self, _: str) -> bytes:
         own = [each for each in self.check.problems() if is_unknown_to_others(each[0])]
         return msgspec.json.encode(own)
 

@@ -40,7 +40,7 @@ class LogRelay:
     def __init__(self, publish: Callable[[Any], object], wall_clock: Callable[[], float]) -> None:
         self._publish, self._wall_clock = publish, wall_clock
         self._unfinished: dict[int, bytes] = {}
-        self._told = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
+        self._recent = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
         """The process index and time of each recent message."""
         self.least = LogLevel.debug
         """The minimum log level to relay."""
@@ -63,14 +63,14 @@ class LogRelay:
 
     def _read(self, line: bytes) -> dict[str, Any]:
         try:
-            told = json.loads(line)
+            parsed = json.loads(line)
             event = {
-                **told.get("fields", {}),
-                "log_time": datetime.fromisoformat(told["time"]).timestamp(),
-                "log_level": LogLevel.lookupByName(told["level"]),
-                "log_namespace": told["logger"],
-                "log_message": told["message"],
-                "commands": told.get("commands", ()),
+                **parsed.get("fields", {}),
+                "log_time": datetime.fromisoformat(parsed["time"]).timestamp(),
+                "log_level": LogLevel.lookupByName(parsed["level"]),
+                "log_namespace": parsed["logger"],
+                "log_message": parsed["message"],
+                "commands": parsed.get("commands", ()),
             }
         except (ValueError, KeyError, AttributeError):
             # Raw output from Python or a library, for example just before a crash.
@@ -80,8 +80,8 @@ class LogRelay:
                 "log_namespace": "stderr",
                 "log_message": line.decode(errors="backslashreplace"),
             }
-        if "traceback" in told:
-            event["log_failure"] = _Traceback(told["traceback"])
+        if "traceback" in parsed:
+            event["log_failure"] = _Traceback(parsed["traceback"])
         return event
 
     def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
@@ -89,8 +89,8 @@ class LogRelay:
         # Ignore the cause, such as the reporting peer, which differs between processes.
         message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
         now = event["log_time"]
-        first, at = self._told.get(message, (index, now))
+        first, at = self._recent.get(message, (index, now))
         if first != index and abs(now - at) < REPEATED_S:
             return True
-        self._told[message] = index, now
+        self._recent[message] = index, now
         return False

@@ -26,7 +26,7 @@ from dynamo.ops.processes import HostProcesses
 OF_CLUSTER = (b"dynamo_bucket_", b"dynamo_redundancy_")
 """Prefixes of cluster-wide metrics, which only one process reports."""
 
-PATIENCE_S = 1.5
+TIMEOUT_S = 1.5
 """Timeout for requests to the other processes of this host."""
 
 ORDER_TRIES, ORDER_PAUSE_S = 3, 0.25
@@ -42,14 +42,14 @@ class OwnProcesses(HostProcesses):
         self._view, self._identity, self.clock = view, identity, clock
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        return {HostQuestion: lambda question: Deferred.fromCoroutine(self._reply(question))}
+        return {HostQuestion: lambda request: Deferred.fromCoroutine(self._reply(request))}
 
-    async def _reply(self, question: HostQuestion) -> PeerReply:
-        if question.topic not in self.topics:
+    async def _reply(self, request: HostQuestion) -> PeerReply:
+        if request.topic not in self.topics:
             raise BadRequest(
-                "bad_topic", f"{self.me} does not support the topic {question.topic!r}."
+                "bad_topic", f"{self.me} does not support the topic {request.topic!r}."
             )
-        return HostAnswer(await self.topics[question.topic](question.argument))
+        return HostAnswer(await self.topics[request.topic](request.argument))
 
     async def ask_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
         return await self._ask(self._others().values(), topic, argument)
@@ -66,8 +66,8 @@ class OwnProcesses(HostProcesses):
                 break
             await deferLater(self.clock, ORDER_PAUSE_S)
             asked |= self._others()
-            silent = [other for name, other in asked.items() if name not in answers]
-            answers |= await self._ask(silent, topic, argument)
+            unresponsive = [other for name, other in asked.items() if name not in answers]
+            answers |= await self._ask(unresponsive, topic, argument)
         return _in_order(answers), asked.keys() - answers.keys()
 
     async def ask_eldest(self, topic: str, argument: str = "") -> bytes:
@@ -93,7 +93,7 @@ class OwnProcesses(HostProcesses):
 
     async def _ask(self, others: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
         calls = {other.name: other.call(HostQuestion(topic, argument)) for other in others}
-        replies, _ = await gather_replies(self.clock, calls, PATIENCE_S)
+        replies, _ = await gather_replies(self.clock, calls, TIMEOUT_S)
         return {name: reply.body for name, reply in replies.items()}
 
 

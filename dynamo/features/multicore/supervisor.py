@@ -36,10 +36,10 @@ RESTART_BACKOFF_S = (0.5, 30.0)
 STABLE_S = 20.0
 """Uptime after which a process's restart backoff is reset."""
 
-START_TRIES = 3
+START_ATTEMPTS = 3
 """Unexplained exits of one process after which host startup fails."""
 
-TOGETHER_S = 3.0
+STARTUP_WAIT_S = 3.0
 """How long startup waits for all workers before opening the client ports. Otherwise the first
 clients would all connect to one worker, and find the others' files unavailable."""
 
@@ -78,7 +78,7 @@ class HostSupervisor(Service):
         self._heartbeats = self._last_served = 0
         """The heartbeat count, and its value when a started worker was last seen."""
         self._token = secrets.token_hex(8)
-        self._has_started = self._is_patience_over = False
+        self._has_started = self._is_startup_wait_over = False
         self._stopped: Deferred[None] | None = None
         self._heartbeat = Repeater(reactor, self._send_heartbeats)
         self._timers: dict[int | str, IDelayedCall] = {}
@@ -117,11 +117,11 @@ class HostSupervisor(Service):
 
     def why_not_ready(self) -> Problem | None:
         """Return why no process serves clients, or None if one does."""
-        told = [child.status for child in self._entries() if child.status is not None]
-        whys = [status.why_not_ready for status in told]
-        if not whys:
+        statuses = [child.status for child in self._entries() if child.status is not None]
+        problems = [status.why_not_ready for status in statuses]
+        if not problems:
             return Problem("starting", "bad", self._node.name, "The processes are restarting.", "")
-        return None if None in whys else whys[0]
+        return None if None in problems else problems[0]
 
     def _entries(self) -> list[Child]:
         """Return the running processes that may accept client connections."""
@@ -134,7 +134,7 @@ class HostSupervisor(Service):
             self._spawn(index)
             return
 
-        def looked(is_handed_over: bool) -> None:
+        def checked(is_handed_over: bool) -> None:
             if not self.running:
                 return
             if index not in self._roster.wanted() or self._roster.directory(index) != folder:
@@ -147,7 +147,7 @@ class HostSupervisor(Service):
 
         folder = self._roster.directory(index)
         self._held.add(index)
-        self._in_thread(partial(directories.is_handed_over, folder)).addCallback(looked)
+        self._in_thread(partial(directories.is_handed_over, folder)).addCallback(checked)
 
     def _release(self, index: int) -> None:
         self._held.discard(index)
@@ -206,43 +206,43 @@ class HostSupervisor(Service):
         for index in sorted(wanted):
             if self.running and index not in self._children and index not in self._held:
                 self._begin(index)
-        self._note_start()
+        self._check_started()
 
     def _share_clients(self) -> None:
         """Distribute the listening sockets among ready workers. If none is ready, one serves
         errors."""
         entries = self._entries()
-        if not self._is_patience_over:
+        if not self._is_startup_wait_over:
             if entries and "together" not in self._timers:
-                self._later("together", TOGETHER_S, self._end_patience)
+                self._later("together", STARTUP_WAIT_S, self._end_startup_wait)
             if sum(child.is_ready for child in entries) < len(self._roster.entries()):
                 return
-            self._is_patience_over = True
+            self._is_startup_wait_over = True
         listening = [child for child in entries if child.has_lanes]
         ready, spare = [child for child in entries if child.is_ready], self._roster.spare_entries()
         wanted = [c for c in ready if c.index not in spare] or ready or listening or entries[:1]
-        for place, child in enumerate(wanted):
-            lanes = range(place, self._lanes.count, len(wanted))
+        for position, child in enumerate(wanted):
+            lanes = range(position, self._lanes.count, len(wanted))
             child.order(supervisor_messages.Listen(tuple(lanes)))
         for child in self._children.values() if wanted else ():
             if child.has_lanes and child not in wanted:
                 child.order(supervisor_messages.Listen(()))
 
-    def _end_patience(self) -> None:
-        self._is_patience_over = True
+    def _end_startup_wait(self) -> None:
+        self._is_startup_wait_over = True
         self._reconcile()
 
-    def _note_start(self) -> None:
+    def _check_started(self) -> None:
         entries = self._entries()
-        told = [child.status for child in entries if child.status is not None]
+        statuses = [child.status for child in entries if child.status is not None]
         if self._has_started or not self._roster.required <= {child.index for child in entries}:
             return
-        if any(status.is_listening for status in told):
+        if any(status.is_listening for status in statuses):
             self._has_started = True
-            self._greet([status.cluster_port for status in told])
+            self._log_startup([status.cluster_port for status in statuses])
             self.on_started()
 
-    def _greet(self, cluster_ports: list[int]) -> None:
+    def _log_startup(self, cluster_ports: list[int]) -> None:
         count = len(cluster_ports)
         if count > 1:
             log.info(
@@ -269,7 +269,7 @@ class HostSupervisor(Service):
         if self._reactor.seconds() - self._began[index] > STABLE_S:
             self._ends.pop(index, None)
         ends = self._ends[index] = self._ends.get(index, 0) + 1
-        if child.refusal or ends >= START_TRIES:
+        if child.refusal or ends >= START_ATTEMPTS:
             why = child.refusal or f"{process} exited {child.end}."
             if not self._has_started and self._roster.is_vital(index):
                 self._refuse(why)
@@ -352,9 +352,9 @@ class HostSupervisor(Service):
                 "Process {number} did not stop in time, so it is killed.", number=child.index + 1
             )
             child.signal(signal.SIGKILL)
-        self._later("killed", KILLED_S, self._give_up)
+        self._later("killed", KILLED_S, self._abandon_children)
 
-    def _give_up(self) -> None:
+    def _abandon_children(self) -> None:
         self._children.clear()
         self._end_if_stopped()
 

@@ -105,7 +105,7 @@ class _Report:
     _gone: int = 0
     """Deleted files with no retained versions."""
 
-    _said: Counter[str] = attrs.field(factory=Counter)
+    _warning_counts: Counter[str] = attrs.field(factory=Counter)
     """File count per warning code."""
 
     _last: dict[str, Any] = attrs.field(factory=dict)
@@ -124,14 +124,14 @@ class _Report:
             self._gone += outcome == "unchanged" and "code" in file
             is_gap = outcome == "failed" and file["code"] in _GAPS
             for remark in [file] if is_gap else file.get("remarks", ()):
-                self._said[remark["code"]] += 1
-                if self._said[remark["code"]] <= NAMED_MAX and not self.is_quiet:
+                self._warning_counts[remark["code"]] += 1
+                if self._warning_counts[remark["code"]] <= NAMED_MAX and not self.is_quiet:
                     click.echo(f"{name}: {printable(remark['detail'])}", err=True)
 
     def sum_up(self) -> Iterator[str]:
         """Yield the summary lines."""
         outcomes, last = self.outcomes, self._last
-        if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._said.values()):
+        if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._warning_counts.values()):
             yield f"{unnamed:,} more lines were omitted. --dry-run --json shows all of them."
         done = [
             f"{f'Would {does.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "

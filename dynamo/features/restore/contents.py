@@ -29,7 +29,7 @@ async def read_histories(
     coordinator: Coordinator, bucket: str, prefix: str, start_after: str, as_of_ms: int | None
 ) -> AsyncGenerator[FileHistory, None]:
     """Yield the version history of each file under `prefix`, after `start_after`."""
-    past: FileHistory | None = None
+    history: FileHistory | None = None
     after: tuple[str, str] | None = (start_after, "")
     while after is not None:
         page = await list_file_versions(
@@ -42,16 +42,16 @@ async def read_histories(
             options=STRICT,
         )
         for found in page.versions:
-            if past is not None and past.newest.key != found.key:
-                yield past
-                past = None
-            past = past or FileHistory(found, as_of_ms)
-            past.consider(found)
+            if history is not None and history.newest.key != found.key:
+                yield history
+                history = None
+            history = history or FileHistory(found, as_of_ms)
+            history.consider(found)
         after = page.next
-        if after is not None and past is not None and past.wanted is not None:
+        if after is not None and history is not None and history.wanted is not None:
             after = (after[0], "")  # The older versions of this file do not matter.
-    if past is not None:
-        yield past
+    if history is not None:
+        yield history
 
 
 async def check_content(coordinator: Coordinator, found: ReadResult, version: Version) -> bool:

@@ -97,7 +97,7 @@ class FileHistory:
         """The version to restore, or None if it is missing or a delete marker."""
         return None if self.wanted is None or self.wanted.is_delete_marker else self.wanted
 
-    def find(self, keeping: VersionRetention) -> Finding:
+    def find(self, retention: VersionRetention) -> Finding:
         """Classify the file's state at the restore point, after all calls to `consider`."""
         has_content = self.content is not None
         sure: Finding = "kept" if has_content else "absent"
@@ -113,8 +113,8 @@ class FileHistory:
                 return unsure if has_gap else sure
             return "not_kept" if has_gap else unsure if history is None else sure
         if history is None:
-            has_expired = following_ms <= keeping.whole_since_ms(key, keeping.now_ms)
-            is_whole = moment >= keeping.whole_since_ms(key, following_ms)
+            has_expired = following_ms <= retention.whole_since_ms(key, retention.now_ms)
+            is_whole = moment >= retention.whole_since_ms(key, following_ms)
             return unsure if has_expired or following.id == NULL or not is_whole else sure
         if has_gap and history.previous_ms <= moment:
             return "absent" if history.was_deleted else "not_kept"
@@ -122,7 +122,7 @@ class FileHistory:
             return unsure if has_gap else sure
         # An earlier file with this name may have expired along with its delete marker.
         first_ms = history.first_ms if has_gap else following_ms
-        return sure if keeping.whole_since_ms(key, first_ms) <= moment < first_ms else unsure
+        return sure if retention.whole_since_ms(key, first_ms) <= moment < first_ms else unsure
 
     @property
     def is_as_wanted(self) -> bool:
@@ -134,14 +134,16 @@ class FileHistory:
         if wanted is None or newest.is_delete_marker:
             return False
         now, then = newest.version, wanted.version
-        if not (now.is_readable and then.is_readable and _as_seen(now) == _as_seen(then)):
+        if not (
+            now.is_readable and then.is_readable and _visible_fields(now) == _visible_fields(then)
+        ):
             return False
         # An earlier restore may have been unable to copy the ACL, locks or parts.
         is_restored = now.meta.get(RESTORED) == origin_of(wanted.id, then)
         return is_restored or _describe_rest(now) == _describe_rest(then)
 
 
-def _as_seen(version: Version) -> tuple[object, ...]:
+def _visible_fields(version: Version) -> tuple[object, ...]:
     headers = version.content_type, shown_meta(version.meta), text_of(version.notes, TAGS)
     return version.etag, version.size, *headers
 

@@ -95,26 +95,26 @@ class Restorer:
         return None if self.moment is None else self.moment[1]
 
     async def restore_version(self, key: str, version_id: str) -> RestoredFile:
-        told = RestoredFile(key, "restored", source=version_id)
-        await self._write_again(told, version_id)
-        return told
+        result = RestoredFile(key, "restored", source=version_id)
+        await self._copy_version(result, version_id)
+        return result
 
     async def restore_file(self, key: str) -> RestoredFile:
         """Restore one file. Raise `NoSuchVersion` if no version can be restored."""
         async with aclosing(
             read_histories(self.coordinator, self.bucket.name, key, "", self.as_of_ms)
-        ) as pasts:
-            past = await anext(pasts, None)
-        if past is None or past.newest.key != key:
+        ) as histories:
+            history = await anext(histories, None)
+        if history is None or history.newest.key != key:
             raise NoSuchFile(self.bucket.name, key)
-        told = self._plan(past)
-        if told.detail is not UNSET:
-            raise NoSuchVersion(told.detail)
-        if past.find(self.keeping) == "absent" and not self.deletes_newer:
+        result = self._plan(history)
+        if result.detail is not UNSET:
+            raise NoSuchVersion(result.detail)
+        if history.find(self.keeping) == "absent" and not self.deletes_newer:
             when = "before it was deleted" if self.moment is None else "at that time"
             raise NoSuchVersion(f"The file did not exist {when}.")
-        await self._carry_out(past, told)
-        return told
+        await self._execute(history, result)
+        return result
 
     async def restore_folder(
         self, prefix: str, start_after: str
@@ -122,19 +122,19 @@ class Restorer:
         """Restore one page of files under a prefix. Return the outcomes and the next cursor."""
         planned, following = await self._plan_next(prefix, start_after)
         if not start_after:
-            self._require_bucket_then([past for past, _ in planned])
+            self._require_bucket_then([history for history, _ in planned])
         waiting = iter(planned)
 
         async def work() -> None:
-            for past, told in waiting:
+            for history, result in waiting:
                 try:
-                    await self._carry_out(past, told)
+                    await self._execute(history, result)
                 except DynamoError as error:
-                    told.outcome, told.code, told.detail = "failed", error.code, str(error)
-                    told.source, told.remarks = UNSET, []
+                    result.outcome, result.code, result.detail = "failed", error.code, str(error)
+                    result.source, result.remarks = UNSET, []
 
         await all_results(work() for _ in range(CONCURRENCY))
-        return [told for _, told in planned], following
+        return [result for _, result in planned], following
 
     async def _plan_next(
         self, prefix: str, after: str
@@ -142,19 +142,24 @@ class Restorer:
         planned, changed, size = list[tuple[FileHistory, RestoredFile]](), 0, 0
         every = read_histories(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
         async with aclosing(every):
-            async for past in every:
+            async for history in every:
                 if len(planned) >= EXAMINED_MAX or changed >= CHANGED_MAX or size >= BYTES_MAX:
                     return planned, planned[-1][1].key
-                planned.append((past, told := self._plan(past)))
-                if not self.is_dry_run and told.outcome in ("restored", "deleted"):
+                planned.append((history, result := self._plan(history)))
+                if not self.is_dry_run and result.outcome in ("restored", "deleted"):
                     changed += 1
-                    size += 0 if past.content is None else past.content.version.size
+                    size += 0 if history.content is None else history.content.version.size
         return planned, None
 
-    def _require_bucket_then(self, pasts: list[FileHistory]) -> None:
+    def _require_bucket_then(self, histories: list[FileHistory]) -> None:
         """Reject a time before the bucket's creation, unless it holds older mirrored files."""
         made_ms = self.bucket.created_ms
-        known = (each for past in pasts for each in (past.wanted, past.newest) if each is not None)
+        known = (
+            each
+            for history in histories
+            for each in (history.wanted, history.newest)
+            if each is not None
+        )
         is_early = self.as_of_ms is not None and self.as_of_ms < made_ms
         if is_early and all(written_ms(each) >= made_ms for each in known):
             raise BadRequest(
@@ -163,23 +168,23 @@ class Restorer:
                 f"{timestamp(self.as_of_ms or 0)}. Choose a later time.",
             )
 
-    def _plan(self, past: FileHistory) -> RestoredFile:
-        finding, newest, content = past.find(self.keeping), past.newest, past.content
-        told = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
+    def _plan(self, history: FileHistory) -> RestoredFile:
+        finding, newest, content = history.find(self.keeping), history.newest, history.content
+        result = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
         if finding in _GAPS and self.moment is None:
-            told.code, told.detail = "not_kept", _NO_CONTENT
+            result.code, result.detail = "not_kept", _NO_CONTENT
         elif finding in _GAPS:
-            told.outcome, told.code, told.detail = "failed", finding, _GAPS[finding]
+            result.outcome, result.code, result.detail = "failed", finding, _GAPS[finding]
             if content is not None:
-                told.detail += f" An older version is available: {content.id}."
+                result.detail += f" An older version is available: {content.id}."
         elif finding == "absent" or content is None:
             if not newest.is_delete_marker:
-                told.outcome = "deleted" if self.deletes_newer else "newer"
+                result.outcome = "deleted" if self.deletes_newer else "newer"
         else:
-            told.remarks = [*self._remark_on_time(content, finding)]
-            if not past.is_as_wanted:
-                told.outcome, told.source = "restored", content.id
-        return told
+            result.remarks = [*self._remark_on_time(content, finding)]
+            if not history.is_as_wanted:
+                result.outcome, result.source = "restored", content.id
+        return result
 
     def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
         """Yield warnings that a version may differ from the file at the restore point."""
@@ -197,23 +202,23 @@ class Restorer:
                 why = f"The {what} changed since, and the earlier state is not kept."
                 yield Remark("changed_since", why)
 
-    async def _carry_out(self, past: FileHistory, told: RestoredFile) -> None:
-        if told.outcome not in ("restored", "deleted"):
+    async def _execute(self, history: FileHistory, result: RestoredFile) -> None:
+        if result.outcome not in ("restored", "deleted"):
             return
-        access, name, key = access_of(self.request), self.bucket.name, told.key
-        is_delete = told.outcome == "deleted"
+        access, name, key = access_of(self.request), self.bucket.name, result.key
+        is_delete = result.outcome == "deleted"
         await require_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
         if self.is_dry_run:
-            if not is_delete and past.content is not None:
-                self._choose_metadata(self.bucket, told, past.content.version)
+            if not is_delete and history.content is not None:
+                self._choose_metadata(self.bucket, result, history.content.version)
             return
         now = await self.coordinator.get(name, key, options=STRICT)
-        if now.version_id != past.newest.id:
-            if not _is_done(past, now):
+        if now.version_id != history.newest.id:
+            if not _is_done(history, now):
                 raise NotReady("The file was skipped, because it changed during the restore.")
-            told.outcome, told.source = "unchanged", UNSET
-        elif told.source is not UNSET:
-            await self._write_again(told, told.source)
+            result.outcome, result.source = "unchanged", UNSET
+        elif result.source is not UNSET:
+            await self._copy_version(result, result.source)
         else:
             require_versioning(now.bucket)
             client_left, guard = self.request.has_client_left, access.guard_of(name, key)
@@ -227,17 +232,17 @@ class Restorer:
                     author=access.author(),
                 )
 
-    async def _write_again(self, told: RestoredFile, version_id: str) -> None:
-        access, name, key = access_of(self.request), self.bucket.name, told.key
+    async def _copy_version(self, result: RestoredFile, version_id: str) -> None:
+        access, name, key = access_of(self.request), self.bucket.name, result.key
         found = await self.coordinator.get(name, key, options=STRICT, version_id=version_id)
         version = next(iter(found.record.siblings()), None)
         if version is None:
             access.require("GetObjectVersion", name, key)
             raise NoSuchVersion(f"The file has no version {version_id!r}. It may have expired.")
-        notes = self._choose_metadata(found.bucket, told, version)
+        notes = self._choose_metadata(found.bucket, result, version)
         require_versioning(found.bucket)
         if not self.is_dry_run:
-            await self._check_content(told, found, version)
+            await self._check_content(result, found, version)
             upload = upload_again(self.coordinator, found, version, notes)
             client_left, guard = self.request.has_client_left, access.guard_of(name, key)
             written = await self.coordinator.put(
@@ -249,48 +254,50 @@ class Restorer:
                 client_left=client_left,
                 author=access.author(),
             )
-            told.id = written.version_id
+            result.id = written.version_id
 
-    async def _check_content(self, told: RestoredFile, found: ReadResult, old: Version) -> None:
+    async def _check_content(self, result: RestoredFile, found: ReadResult, old: Version) -> None:
         """Prevent a corrupt version from replacing a readable file."""
         try:
             if old.chunks and not await check_content(self.coordinator, found, old):
                 why = "Only the beginning of this large file was checked for corruption."
-                told.remarks.append(Remark("unchecked", why))
+                result.remarks.append(Remark("unchecked", why))
         except StorageFault:
             raise NoSuchVersion(
                 "No reachable node has an intact replica of this version, so it was not "
                 "restored. `dynamo status` lists nodes that are down and corrupt files."
             ) from None
 
-    def _choose_metadata(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
+    def _choose_metadata(
+        self, bucket: Bucket, result: RestoredFile, old: Version
+    ) -> dict[str, str]:
         """Authorize a restore, add warnings, and return the new version's mutable metadata."""
         access, keeping = access_of(self.request), self.keeping
-        access.require("GetObjectVersion", bucket.name, told.key, object_permissions(old))
+        access.require("GetObjectVersion", bucket.name, result.key, object_permissions(old))
         if is_delete_marker(old):
             raise NoSuchVersion("This version is a delete marker. Choose another version.")
         if key_kind(old) == "customer":
             require_allowed(bucket, old.meta[KEY_META].encode())
-        chosen = RestoredMetadata(access, bucket, told.key, old)
+        chosen = RestoredMetadata(access, bucket, result.key, old)
         chosen.choose(keeping.now_ms)
-        told.remarks += chosen.remarks
+        result.remarks += chosen.remarks
         if PARTS_META in old.meta and needs_encryption(bucket, old):
             why = "The bucket now encrypts files, so this multipart file is restored as one part."
-            told.remarks.append(Remark("no_parts", why))
+            result.remarks.append(Remark("no_parts", why))
         new = msgspec.structs.replace(old, stamp=keeping.now_ms << LOGICAL_BITS)
-        expiry = expiry_of(keeping.rules, told.key, new, keeping.day_ms)
+        expiry = expiry_of(keeping.rules, result.key, new, keeping.day_ms)
         if expiry is not None and expiry[0] <= keeping.now_ms:
             why = f"The lifecycle rule {expiry[1]!r} will delete the file again. Disable the rule."
-            told.remarks.append(Remark("expires", why))
+            result.remarks.append(Remark("expires", why))
         return chosen.notes
 
 
-def _is_done(past: FileHistory, now: ReadResult) -> bool:
+def _is_done(history: FileHistory, now: ReadResult) -> bool:
     """Return True if a concurrent request has already restored the file."""
     current = next((v for v in now.record.siblings() if not is_delete_marker(v)), None)
-    if current is None or past.content is None:
-        return current is None and past.content is None
-    return current.meta.get(RESTORED) == origin_of(past.content.id, past.content.version)
+    if current is None or history.content is None:
+        return current is None and history.content is None
+    return current.meta.get(RESTORED) == origin_of(history.content.id, history.content.version)
 
 
 async def require_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:

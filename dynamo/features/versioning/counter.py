@@ -14,7 +14,7 @@ from dynamo.kernel.storage.records.bucket_sizes import NO_FILES
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 
-REST_STEPS = 10
+IDLE_STEPS = 10
 """Idle steps between checks for buckets that need counting."""
 
 
@@ -26,7 +26,7 @@ class VersionCounter:
     _waiting: list[tuple[bytes, bool]] = attrs.field(factory=list)
     """Buckets to scan, as (bucket ID, whether to restart the scan)."""
 
-    _doubted: set[bytes] = attrs.field(factory=set)
+    _rescanned: set[bytes] = attrs.field(factory=set)
     """Buckets already rescanned after a count mismatch, so that a lasting one causes no loop."""
 
     _rest: int = 0
@@ -60,7 +60,7 @@ class VersionCounter:
         if not self._waiting:
             self._rest -= 1
             if self._rest < 0:
-                self._rest, self._waiting = REST_STEPS, self._find_uncounted()
+                self._rest, self._waiting = IDLE_STEPS, self._find_uncounted()
             return bool(self._waiting)
         bucket_id, must_restart = self._waiting.pop()
 
@@ -87,8 +87,8 @@ class VersionCounter:
             )
             if files if count is None else count.passed is not None:
                 found.append((bucket_id, False))
-            elif count and count.passed_records != files and bucket_id not in self._doubted:
+            elif count and count.passed_records != files and bucket_id not in self._rescanned:
                 # An earlier release has used the store, or records were lost.
-                self._doubted.add(bucket_id)
+                self._rescanned.add(bucket_id)
                 found.append((bucket_id, True))
         return found

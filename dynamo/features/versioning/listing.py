@@ -92,7 +92,7 @@ async def _resume(
 ) -> _Resumed:
     """Compute the state needed to resume a listing after the given key and version ID."""
 
-    async def look(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
+    async def find(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
         """Return the version `null` and the newest version."""
         order, null = VersionOrder(latest_null=latest), None
         ready = list[FileVersion]()
@@ -101,7 +101,7 @@ async def _resume(
             null = null or order.null
         return null, next(iter(ready or order.finish()), None)
 
-    null, newest = await replicas.scan_file(bucket_id, quorum, key, NEWEST, look)
+    null, newest = await replicas.scan_file(bucket_id, quorum, key, NEWEST, find)
     if version_id == NULL:
         if null is None:
             # The null version was deleted since the last page. Restart at the file's newest

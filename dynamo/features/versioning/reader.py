@@ -97,7 +97,7 @@ async def find_newest(
     """
     latest = latest_null(bucket.properties)
 
-    async def look(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
+    async def find(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
         merge.copies = [] if quorum.is_exact else None
         newest = await VersionScan(merge, VersionOrder(latest_null=latest)).next()
         if newest is not None and not newest.version.is_readable:
@@ -110,7 +110,7 @@ async def find_newest(
 
     is_changing = replicas.view.second_ring is not None
     with replicas.in_flight.work() as since:
-        return await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST, look, full=full)
+        return await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST, find, full=full)
 
 
 async def find_tries(

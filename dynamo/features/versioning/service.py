@@ -50,17 +50,19 @@ class VersionedFiles:
         draft = order.draft or with_author(
             make_delete_marker(replicas.write_id(attempt)), order.author
         )
-        is_enabled, tries = versioning_of(bucket.properties) == "Enabled", list[Try]()
+        is_enabled, attempts = versioning_of(bucket.properties) == "Enabled", list[Try]()
         if attempt is not None and is_enabled:
-            newest, tries = await find_tries(replicas, bucket.bucket_id, quorum, key, attempt.write)
+            newest, attempts = await find_tries(
+                replicas, bucket.bucket_id, quorum, key, attempt.write
+            )
         else:
             newest = await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST, _first_version)
         after = 0 if newest is None else max(newest.stamp, newest.version.stamp)
-        if is_enabled and not tries:
+        if is_enabled and not attempts:
             version_id = make_id(replicas.stamp(after), replicas.rng.getrandbits(32))
             order = replace(order, context={}, attempt=None, is_new_key=True)
         else:
-            version_id = tries[0][0] if tries else NULL
+            version_id = attempts[0][0] if attempts else NULL
             order = replace(order, attempt=attempt and replace(attempt, first=False))
         raw = record_key(key, version_id).encode()
         order = replace(order, key=raw, draft=with_history(draft, newest), after=after)

@@ -97,7 +97,7 @@ async def _read_change(
         raise NoSuchFile(bucket, key)
     if len(live) > 1:
         raise ConcurrentVersions(bucket, key, len(live))
-    notes = _new_states(live[0], edit(live[0]), coordinator.replicas.stamp())
+    notes = _updated_attributes(live[0], edit(live[0]), coordinator.replicas.stamp())
     return found, live[0].change(write, notes)
 
 
@@ -113,7 +113,7 @@ async def _keep_chunks(
     return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
 
 
-def _new_states(version: Version, texts: Mapping[str, str], now: int) -> Documents:
+def _updated_attributes(version: Version, texts: Mapping[str, str], now: int) -> Documents:
     """Return updated attributes, each with a higher timestamp than the value it replaces."""
     held = {note.name: note.stamp for note in version.notes}
     return join_documents(

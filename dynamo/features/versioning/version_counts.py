@@ -19,7 +19,7 @@ from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
 
-PASSED_MAX = 200
+SCANNED_MAX = 200
 """Records per scan step. A step always finishes its current file."""
 
 DELETED_MAX = 1000
@@ -108,8 +108,8 @@ def update_counts(
 
 def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
     """Run one step of the full scan, and store the count."""
-    looked = 0
-    while count.passed is not None and looked < PASSED_MAX:
+    scanned = 0
+    while count.passed is not None and scanned < SCANNED_MAX:
         key, _ = next(row_keys.walk(txn, RECORDS, bucket_id, count.passed + b"\1"), (None, None))
         if key is None:
             count.passed, count.hidden = None, count.passed_hidden
@@ -119,11 +119,11 @@ def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
         newest = [(NULL, file.read(NULL))]
         records = len(newest[0][1].siblings()[:1])
         for version_id, record in file.walk():
-            looked += 1
+            scanned += 1
             if record.siblings():
                 records += 1
                 newest[1:] = newest[1:] or [(version_id, record)]
-        looked += 1
+        scanned += 1
         count.passed_records += records
         count.passed_hidden += records - _exists(newest)
     _store(txn, bucket_id, count)

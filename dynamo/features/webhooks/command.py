@@ -105,8 +105,8 @@ def listed(session: Session, bucket: str) -> None:
     ]
     known = [] if bucket else client.ask("GET", "/v1/webhooks").json()["webhooks"]
     if session.as_json:
-        told = {"rules": rules, "deliveries": states, "webhooks": known}
-        click.echo(json.dumps(told, ensure_ascii=False))
+        output = {"rules": rules, "deliveries": states, "webhooks": known}
+        click.echo(json.dumps(output, ensure_ascii=False))
         return
     used = {rule["webhook"] for rule in rules}
     rows = [_describe_rule(rule) for rule in rules]

@@ -53,9 +53,9 @@ class WebhookRegistry:
     _all: dict[str, AllowedWebhook] | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.buckets.table.watch_entries(self._note_entry)
+        self.buckets.table.watch_entries(self._on_entry_changed)
 
-    def _note_entry(self, entry: Bucket) -> None:
+    def _on_entry_changed(self, entry: Bucket) -> None:
         self._all = None  # Another entry may be the key that decrypts a webhook.
         if entry.name.startswith(WEBHOOK_MARK):
             name = entry.name.removeprefix(WEBHOOK_MARK)

@@ -30,7 +30,7 @@ from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem
 
-_OF_ALL_FILES = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
+_RECEIVER_ERRORS = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
 """HTTP statuses that indicate a problem with the receiver rather than with one event."""
 
 _OVERLOADED = frozenset((429, 503, 504))
@@ -109,12 +109,12 @@ class WebhookClient:
         try:
             answer = await self.client.request(b"POST", path, headers, body, ahead=limit.most - 1)
             if answer.status in _OVERLOADED:
-                limit.note_overload(self._clock.seconds(), self._read_pause(answer))
+                limit.on_overload(self._clock.seconds(), self._read_pause(answer))
             else:
                 limit.note_answer(ticket, self._clock.seconds())
             return answer.status
         except NoAnswer as error:
-            limit.note_silence(ticket)
+            limit.on_timeout(ticket)
             advice = "If the receiver needs longer, raise the webhook's `timeout`."
             raise DeliveryFailed(f"{error} {advice}") from None
         finally:
@@ -124,7 +124,7 @@ class WebhookClient:
             if limit.is_idle and self._watch is not None and self._watch.active():
                 self._watch.cancel()
                 self._watch = None
-            self._give_tickets_later()
+            self._schedule_admission()
 
     def _close_idle_if_stuck(self) -> None:
         """Close idle connections while a request stalls: they may block a single-threaded
@@ -143,28 +143,28 @@ class WebhookClient:
     def _wait_for_ticket(self) -> Deferred[Ticket]:
         waiter = Deferred[Ticket](self._stop_waiting)
         self._waiting.append(waiter)
-        self._give_tickets()
+        self._admit_waiting()
         return waiter
 
     def _stop_waiting(self, waiter: Deferred[Ticket]) -> None:
         self._waiting.remove(waiter)
-        self._give_tickets_later()
+        self._schedule_admission()
 
-    def _give_tickets(self) -> None:
+    def _admit_waiting(self) -> None:
         now = self._clock.seconds()
         while self._waiting and self._limit.can_begin(now):
             self._waiting.popleft().callback(self._limit.begin(now))
         if now < self._limit.not_before:
-            self._give_tickets_later()
+            self._schedule_admission()
 
-    def _give_tickets_later(self) -> None:
+    def _schedule_admission(self) -> None:
         """Schedule the admission of waiting requests, so a stopping worker can still cancel
         them."""
         if self._pause is not None and self._pause.active():
             self._pause.cancel()
         if self._waiting:
             pause_s = max(0.0, self._limit.not_before - self._clock.seconds())
-            self._pause = self._clock.callLater(pause_s, self._give_tickets)
+            self._pause = self._clock.callLater(pause_s, self._admit_waiting)
 
 
 class WebhookSender:
@@ -194,5 +194,5 @@ class WebhookSender:
             )
         if status >= 400:
             why = f"The receiver returned status {status}."
-            raise DeliveryFailed(why, is_down=status in _OF_ALL_FILES)
-        self._writer.note_sent(changes)
+            raise DeliveryFailed(why, is_down=status in _RECEIVER_ERRORS)
+        self._writer.record_sent(changes)

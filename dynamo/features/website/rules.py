@@ -19,7 +19,7 @@ RULES_MAX = 50
 MOVED, FOUND = 301, 302
 REDIRECT_STATUSES = (MOVED, FOUND, 303, 307, 308)
 
-_OF_ADDRESSES = "/:?#[]@!$&'()*+,;=%"
+_URL_RESERVED = "/:?#[]@!$&'()*+,;=%"
 """Reserved URL characters: preserved in configured redirects, but escaped in requested keys."""
 
 
@@ -130,4 +130,4 @@ def folder_location(asked: VisitedUrl) -> str:
 
 def quote_address(text: str) -> str:
     """Percent-encode a URL for a header, preserving reserved characters."""
-    return quote(text, safe=_OF_ADDRESSES)
+    return quote(text, safe=_URL_RESERVED)

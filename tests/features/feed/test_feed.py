@@ -8,7 +8,7 @@ import pytest
 from dynamo.config.schema import KEEP_S
 from dynamo.errors import BadRequest, NotOffered, NotReady
 from dynamo.features.feed.messages import FeedLook, FeedRead
-from dynamo.features.feed.reader import LOOKED_MAX, SETTLE_S
+from dynamo.features.feed.reader import LOOKUP_FILES_MAX, SETTLE_S
 from dynamo.features.feed.rules.changes import PositionExpired
 from dynamo.features.feed.rules.position import Scope, decode_position
 from dynamo.features.feed.storage import logs
@@ -119,11 +119,11 @@ def test_a_pass_keeps_step_with_the_member_that_has_most_files():
     cluster = TestCluster(5, n=1)
     busy = [key for key in (f"a{n:04}" for n in range(900)) if cluster.ranking(key)[0] == "n1"]
     last = next(key for key in (f"z{n}" for n in range(99)) if cluster.ranking(key)[0] == "n2")
-    keys = [*busy[: LOOKED_MAX + 2], last]
+    keys = [*busy[: LOOKUP_FILES_MAX + 2], last]
     for writing in [cluster.begin(cluster.put_later("n1", key)) for key in keys]:
         cluster.wait(writing)
     reader = Reader(cluster, everything=True)
-    assert [key for key, _ in reader.news(limit=LOOKED_MAX + 10)] == keys
+    assert [key for key, _ in reader.news(limit=LOOKUP_FILES_MAX + 10)] == keys
 
 
 def test_a_page_keeps_its_limit_also_inside_of_a_commit():

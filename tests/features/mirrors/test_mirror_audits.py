@@ -140,7 +140,7 @@ def refusing(habit):
 @pytest.mark.long
 def test_more_refused_files_than_are_counted_hold_up_nothing(other_sites, refusing, monkeypatch):
     monkeypatch.setattr(service, "PAGE_MAX", 4)
-    monkeypatch.setattr(worker, "REFUSED_SHARES", 3)
+    monkeypatch.setattr(worker, "RETRY_LIST_PAGES", 3)
     (here, there), (refused, _) = other_sites, refusing
     refused |= {f"bad{number:02}" for number in range(20)}
     for key in (*sorted(refused), "good"):

@@ -11,11 +11,11 @@ from dynamo.errors import CallersFault
 from dynamo.features.mirrors.rules.offer_checks import check_offer
 from dynamo.features.mirrors.rules.offers import (
     Offer,
+    attributes_for,
     is_echo,
     is_from,
     judge,
     make_offer,
-    notes_for,
     stamp_for,
 )
 from dynamo.features.mirrors.rules.version_plan import FOREIGN, MARKER, plan_versions
@@ -27,11 +27,11 @@ def take(held, offer, sender, now):
     """Return what a site holds after an offer."""
     step = judge(held, offer, sender)
     if step == "join notes":
-        return held.change(b"", notes_for(offer, sender, held.stamp, now))
+        return held.change(b"", attributes_for(offer, sender, held.stamp, now))
     if step != "replace":
         return held
     stamp = stamp_for(held, offer)
-    notes = notes_for(offer, sender, stamp, now)
+    notes = attributes_for(offer, sender, stamp, now)
     fields = {"etag": offer.etag, "stamp": stamp, "deleted": offer.is_deleted, "notes": notes}
     return make_draft(write=b"", size=0, **fields)
 

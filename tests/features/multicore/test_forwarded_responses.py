@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from dynamo.features.multicore.forwarding import connection as links
-from dynamo.features.multicore.forwarding.client_socket import PATIENCE_S
+from dynamo.features.multicore.forwarding.client_socket import TIMEOUT_S
 from dynamo.features.multicore.forwarding.receiver import ForwardedChannel
 from dynamo.runtime.memory_budget import MemoryBudget
 
@@ -84,7 +84,7 @@ def test_the_answer_arrives_whole_and_in_order(ends: Any, client: str, seed: int
     while not download.handler.called or download.messages:
         download.relay()
         if client == "with pauses" and rng.random() < 0.3:
-            download.reactor.advance(PATIENCE_S)
+            download.reactor.advance(TIMEOUT_S)
         else:
             download.read()
             download.report_room()
@@ -124,7 +124,9 @@ def test_hurried_answers_leave_early_and_stay_in_order(ends: Any, size: int) -> 
     owner, other = (
         links.WorkerConnection(e, reactor, budget, got.extend, pytest.fail) for e in ends
     )
-    answers = [links.AnswerPiece(n, bytes(size), True, "") for n in range(links.HURRIED_MIN + 1)]
+    answers = [
+        links.AnswerPiece(n, bytes(size), True, "") for n in range(links.EARLY_FLUSH_MIN + 1)
+    ]
     for answer in answers:
         owner.send(answer)
         owner.hurry()

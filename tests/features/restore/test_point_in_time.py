@@ -256,7 +256,7 @@ def test_the_count_is_that_of_the_files_whatever_happens_to_their_versions():
 
 @pytest.mark.parametrize("stale", [None, version_counts.VersionCount(1, None, 2, 1)])
 def test_versions_that_an_earlier_release_has_stored_are_counted(stale, monkeypatch):
-    monkeypatch.setattr(version_counts, "PASSED_MAX", 2)
+    monkeypatch.setattr(version_counts, "SCANNED_MAX", 2)
     box = Box()
     for body in (b"1", b"2"):
         box.write(**{f"k{number}": body for number in range(8)})

@@ -76,7 +76,7 @@ def restore(
         now = session.timing.wall()
         snapshots = Snapshots(folder, _choose_snapshot(folder, as_of, options, now), now)
         run = RestoreRun(link, snapshots, link.read_catalog(), options)
-        replaced = run.list_empty_namesakes()
+        replaced = run.list_empty_conflicts()
         _confirm_risks(run, replaced, yes or options.is_dry_run)
         counts = run.run(replaced)
         if session.as_json:
@@ -119,7 +119,7 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
             "These keys are not from the snapshot, but their policies or cluster-wide "
             f"permissions also apply to the restored buckets: {names(others, len(others))}."
         )
-    if heirs := run.list_heirs():
+    if heirs := run.list_id_collisions():
         ask(
             f"The cluster has other keys with the ids of saved ones: {names(heirs, len(heirs))}. "
             "They get the access that ownership, bucket policies and ACLs give to these ids."

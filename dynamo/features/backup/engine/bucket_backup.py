@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dynamo.client.failure import Failure
 from dynamo.client.threads import work_on
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, BackupClient
+from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, name_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules import snapshots
@@ -105,16 +105,16 @@ class BucketSaver:
             assert found is not None
             after, page = found
             until = None if following is None else page.last
-            if self._can_stay(page, after, until):
+            if self._is_reusable(page, after, until):
                 yield page
             else:
                 yield from self._list(after, until, self._read_earlier(page))
 
-    def _can_stay(self, page: PageEntry, after: str, until: str | None) -> bool:
+    def _is_reusable(self, page: PageEntry, after: str, until: str | None) -> bool:
         if self.changed is None or page.gaps or has_file_in(self.changed, after, until):
             return False
         try:
-            return all(map(self.folder.has, pages.read_needs(self.folder, page)))
+            return all(map(self.folder.has, pages.read_references(self.folder, page)))
         except BackupFileDamaged:
             return False
 
@@ -138,16 +138,16 @@ class BucketSaver:
         thin = snapshots.thin_bundles(kept)
         done = {r.name: r for r in kept if not thin or thin.isdisjoint(blobs_of([r]))}
         self.progress.advance(sum(record.size for record in done.values()))
-        for tries in range(1, TRIES + 1):
+        for attempt in range(1, ATTEMPTS + 1):
             read = self._read([record for record in records if record.name not in done])
             done |= {record.name: record for record in read if record.versions}
             problems = {record.name: record.problem for record in read if record.problem}
             # If a version was deleted, a newer one may have been written since the listing.
             is_stale = any(not r.versions and r.version_id != NULL for r in read)
-            if tries == TRIES or not (problems or is_stale):
+            if attempt == ATTEMPTS or not (problems or is_stale):
                 break
             if problems:
-                self.link.pause(tries)
+                self.link.pause(attempt)
             records = list(self.link.list_records(self.bucket, listed.after, last))
         for record in records:
             if why := problems.get(record.name):
@@ -195,12 +195,12 @@ class BucketSaver:
             chunks = list(row)
             stop = start + sum(chunk.size for chunk in chunks)
             if is_wanted:
-                self._save_row(record, version, chunks, start, stop)
+                self._download_run(record, version, chunks, start, stop)
             else:
                 self.progress.advance(stop - start)
             start = stop
 
-    def _save_row(
+    def _download_run(
         self, record: SavedRecord, version: SavedVersion, row: list[StoredPiece], at: int, stop: int
     ) -> None:
         """Download consecutive chunks from byte offset `at`, resuming truncated responses."""

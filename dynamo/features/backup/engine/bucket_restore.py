@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.client.threads import work_on
 from dynamo.features.backup.engine import check, pages
-from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, BackupClient
+from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
 from dynamo.features.backup.engine.progress import NAMED_MAX, BackupProgress, name_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged
 from dynamo.features.backup.engine.restore_verification import find_unreadable
@@ -179,7 +179,7 @@ class BucketRestorer:
 
     def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
         """Upload records, retrying failures. Raises `BackupFileDamaged`."""
-        for tries in range(1, TRIES + 1):
+        for attempt in range(1, ATTEMPTS + 1):
             try:
                 outcomes = self._ask(records, repairs)
                 is_stored = outcomes[0].outcome in ("restored", "same")
@@ -190,16 +190,16 @@ class BucketRestorer:
                     raise
                 outcomes = [RecordOutcome("failed", failure.message)] * len(records)
             failed = []
-            for record, told in zip(records, outcomes, strict=True):
-                if told.outcome == "failed" and tries < TRIES:
+            for record, result in zip(records, outcomes, strict=True):
+                if result.outcome == "failed" and attempt < ATTEMPTS:
                     failed.append(record)
                 else:
-                    reason = _DIFFERS if told.outcome == "differs" else told.reason
-                    self._count(record, told.outcome, reason)
+                    reason = _DIFFERS if result.outcome == "differs" else result.reason
+                    self._count(record, result.outcome, reason)
                     self.progress.advance(sum(v.size for v in record.versions if not v.chunks))
             if not (records := failed):
                 return
-            self.link.pause(tries)
+            self.link.pause(attempt)
 
     def _ask(
         self, records: list[SavedRecord], repairs: dict[str, list[int]]

@@ -52,11 +52,11 @@ def find_faults(folder: BackupRepository, times: list[int]) -> Iterator[tuple[in
 
     `is_damage` is False for data that could not be read from the cluster during the backup.
     """
-    with closing(pages.NameSet()) as sound:
+    with closing(pages.NameSet()) as verified:
         for time_ms in times:
             try:
                 for is_damage, text in _check_snapshot(
-                    folder, folder.read_snapshot(time_ms), sound
+                    folder, folder.read_snapshot(time_ms), verified
                 ):
                     yield time_ms, is_damage, text
             except BackupFileDamaged as error:
@@ -64,9 +64,9 @@ def find_faults(folder: BackupRepository, times: list[int]) -> Iterator[tuple[in
 
 
 def _check_snapshot(
-    folder: BackupRepository, state: BackupState, sound: pages.NameSet
+    folder: BackupRepository, state: BackupState, verified: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
-    """Yield one snapshot's faults. `sound` caches verified pages, which snapshots often share."""
+    """Yield one snapshot's faults. `verified` caches intact pages shared between snapshots."""
     for saved in state.buckets:
         name = saved.bucket.name
         if saved.problem:
@@ -75,18 +75,18 @@ def _check_snapshot(
         for file in damaged:
             yield True, describe_lost_index(name, file)
         for after, page in pages.list_pages(folder, indexes):
-            if (file := folder.file_of(page.piece)) not in sound:
+            if (file := folder.file_of(page.piece)) not in verified:
                 faults = list(_check_page(folder, name, after, page))
                 yield from faults
                 if not faults:
-                    sound.add(file)
+                    verified.add(file)
 
 
 def _check_page(
     folder: BackupRepository, bucket: str, after: str, page: PageEntry
 ) -> Iterator[tuple[bool, str]]:
     try:
-        lacking = {piece for piece in pages.read_needs(folder, page) if not folder.has(piece)}
+        lacking = {piece for piece in pages.read_references(folder, page) if not folder.has(piece)}
         records = pages.read_page(folder, page, after) if lacking or page.gaps else []
     except BackupFileDamaged:
         yield True, describe_lost_page(bucket, page)

@@ -24,7 +24,7 @@ THREADS = 4
 ANSWER_S = 60.0
 """Inactivity timeout. One request may wait for several quorums in sequence."""
 
-TRIES = 4
+ATTEMPTS = 4
 """Attempts per file before it counts as failed."""
 
 PAUSE_S = 0.25
@@ -55,9 +55,9 @@ class BackupClient:
         for client in self._idle:
             client.close()
 
-    def pause(self, tries: int) -> None:
-        """Back off after `tries` failed attempts."""
-        self.timing.sleep(backoff(tries - 1, PAUSE_S))
+    def pause(self, attempts: int) -> None:
+        """Back off after `attempts` failed attempts."""
+        self.timing.sleep(backoff(attempts - 1, PAUSE_S))
 
     def read_catalog(self) -> Catalog:
         """Fetch the cluster's buckets, access keys and permissions."""

@@ -130,7 +130,7 @@ class BackupRun:
                 raise
             else:
                 self.progress.count("buckets", line=f"{bucket.name}: {failure.message}")
-                self._set(bucket.name, replace(self._so_far(base), problem=failure.message))
+                self._set(bucket.name, replace(self._partial_state(base), problem=failure.message))
             return
         compared_ms = self._state.time_ms if changed is None else base.compared_ms
         saved = BucketState(bucket, self._saver.write_indexes(), position, compared_ms)
@@ -170,7 +170,7 @@ class BackupRun:
             return read("").position, None
         return "", None
 
-    def _so_far(self, base: BucketState) -> BucketState:
+    def _partial_state(self, base: BucketState) -> BucketState:
         """Combine the pages saved so far with the previous snapshot's pages for the other keys."""
         done = () if self._saver is None else self._saver.write_indexes()
         if not done or self._saver is None:
@@ -185,7 +185,7 @@ class BackupRun:
             buckets = dict(self._buckets)
             if self._saver is not None:
                 name = self._saver.bucket.name
-                buckets[name] = self._so_far(buckets[name])
+                buckets[name] = self._partial_state(buckets[name])
             state = replace(self._state, buckets=tuple(buckets.values()))
             self.folder.write_snapshot(state, is_finished=False)
             self._checkpointed_at = self.link.timing.now()

@@ -57,14 +57,14 @@ def split_indexes(
     folder: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> tuple[tuple[StoredPiece, ...], list[str]]:
     """Return the intact indexes, and the paths of the damaged ones."""
-    sound, damaged = [], []
+    intact, damaged = [], []
     for index in indexes:
         try:
             folder.get(index)
-            sound.append(index)
+            intact.append(index)
         except BackupFileDamaged as error:
             damaged.append(str(error))
-    return tuple(sound), damaged
+    return tuple(intact), damaged
 
 
 def add_up(folder: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
@@ -84,7 +84,7 @@ def is_complete(folder: BackupRepository, snapshot: BackupState) -> bool:
     )
 
 
-def read_needs(folder: BackupRepository, page: PageEntry) -> list[StoredPiece]:
+def read_references(folder: BackupRepository, page: PageEntry) -> list[StoredPiece]:
     """Return the content blobs that a page references."""
     return _page.decode(folder.get(page.piece)).needs
 

@@ -156,7 +156,7 @@ class _References:
 
     def _mark(self, time_ms: int, marked: pages.NameSet) -> SnapshotUsage:
         snapshot, size = self._folder.read_snapshot(time_ms), 0
-        for blob, is_content in self._walk(snapshot):
+        for blob, is_content in self._list_references(snapshot):
             name = self._folder.file_of(blob)
             if name not in self.kept and marked.add(name) and is_content:
                 size += blob.size
@@ -165,7 +165,7 @@ class _References:
         # The totals count duplicate content repeatedly.
         return SnapshotUsage(totals.versions, min(totals.size, self._content_size), size)
 
-    def _walk(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
+    def _list_references(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
         """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""
         folder = self._folder
         for index in (each for bucket in snapshot.buckets for each in bucket.indexes):
@@ -174,4 +174,4 @@ class _References:
                 for page in pages.read_index(folder, index):
                     if self._visited.add(folder.file_of(page.piece)):
                         yield page.piece, False
-                        yield from ((blob, True) for blob in pages.read_needs(folder, page))
+                        yield from ((blob, True) for blob in pages.read_references(folder, page))

@@ -39,7 +39,7 @@ DISK_FULL = "backup_disk_full"
 
 FSTAB, MOUNTS = Path("/etc/fstab"), Path("/proc/self/mounts")
 
-_OF_EMPTY = {
+_IGNORED_ENTRIES = {
     "lost+found",
     "@eaDir",
     "#recycle",
@@ -113,15 +113,15 @@ class BackupRepository:
         """Set or clear the marker that makes the next backup rewrite a blob."""
         if is_damaged == (name in self.damaged):
             return
-        mark = self.path / DAMAGED / name
+        marker = self.path / DAMAGED / name
         with suppress(OSError):  # The backup may be mounted read-only.
             if is_damaged:
                 self.damaged.add(name)
-                mark.parent.mkdir(exist_ok=True)
-                mark.touch()
+                marker.parent.mkdir(exist_ok=True)
+                marker.touch()
             else:
                 self.damaged.discard(name)
-                mark.unlink()
+                marker.unlink()
 
     def list_blobs(self) -> Iterator[tuple[str, int]]:
         """Yield the file name and size of every blob."""
@@ -306,7 +306,7 @@ def _require_new_directory(path: Path) -> None:
                 "disk."
             )
             raise Failure(text, NOT_THERE)
-    if others := set(_list(path)) - _OF_EMPTY:
+    if others := set(_list(path)) - _IGNORED_ENTRIES:
         if PIECES in others:
             raise _without_header(path)
         raise Failure(
@@ -326,14 +326,14 @@ def _list_mount_points(table: Path) -> set[str]:
 
 def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
     """Unlock or initialize a backup, creating any missing directories and header copies."""
-    sound = _read_headers(path)
+    intact = _read_headers(path)
     if _has_header(path):
-        keys, header = _unlock(path, ask), _read(path / min(sound, default=""))
+        keys, header = _unlock(path, ask), _read(path / min(intact, default=""))
     else:
         header, keys = cipher.make_header(ask(True), secrets.token_bytes)
     (path / TEMPORARY).mkdir(exist_ok=True)
     for name in HEADERS:
-        if name not in sound:
+        if name not in intact:
             _write(path, path / name, header)
     for name in (PIECES, STATES):
         (path / name).mkdir(exist_ok=True)

@@ -63,10 +63,10 @@ class RestoreRun:
     options: RestoreOptions
     access: AccessRestore = attrs.field(init=False)
     progress: BackupProgress = attrs.field(init=False)
-    _there: dict[str, SavedBucket] = attrs.field(init=False)
+    _existing: dict[str, SavedBucket] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._there = {bucket.name: bucket for bucket in self.cluster.buckets}
+        self._existing = {bucket.name: bucket for bucket in self.cluster.buckets}
         self.access = AccessRestore(
             self.link,
             self.snapshots.history,
@@ -79,19 +79,21 @@ class RestoreRun:
         """Return the buckets that the restore has to create."""
         return [wanted for _, wanted in self._choose() if self._find(wanted) is None]
 
-    def list_empty_namesakes(self) -> list[str]:
+    def list_empty_conflicts(self) -> list[str]:
         """Return the empty buckets that have the name of a saved one, and must be replaced."""
         return [
             wanted.name
             for wanted in self.list_new_buckets()
-            if (other := self._there.get(wanted.name))
+            if (other := self._existing.get(wanted.name))
             if next(self.link.list_records(other, "", None), None) is None
         ]
 
-    def list_heirs(self) -> list[str]:
+    def list_id_collisions(self) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
         new = (saved for saved, wanted in self._choose() if self._find(wanted) is None)
-        return sorted({key for saved in new for key in self.access.list_heirs(saved.bucket)})
+        return sorted(
+            {key for saved in new for key in self.access.list_id_collisions(saved.bucket)}
+        )
 
     def count_overwritten(self) -> int:
         """Print the files that `--overwrite` would replace, and return their number."""
@@ -100,7 +102,7 @@ class RestoreRun:
             for saved, wanted in self._choose():
                 if (target := self._find(wanted)) is not None:
                     with self._reporting(wanted.name):
-                        _require_fit(wanted, target)
+                        _require_compatible(wanted, target)
                         sender = self._make_sender(saved, target)
                         attrs.evolve(sender, is_dry_run=True, verifies=False).send()
         return self.progress.counts["overwritten"]
@@ -136,8 +138,10 @@ class RestoreRun:
 
     def _find(self, bucket: SavedBucket) -> SavedBucket | None:
         """Return the cluster's bucket with the same name and creation time, or None."""
-        there = self._there.get(bucket.name)
-        return there if there is not None and there.created_ms == bucket.created_ms else None
+        existing = self._existing.get(bucket.name)
+        return (
+            existing if existing is not None and existing.created_ms == bucket.created_ms else None
+        )
 
     def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
         """Return (saved state, destination bucket) for each bucket to restore."""
@@ -160,9 +164,9 @@ class RestoreRun:
 
     def _restore_bucket(self, saved: BucketState, wanted: SavedBucket, replaces: bool) -> None:
         options, counts = self.options, self.progress.counts
-        target = None if replaces else self._there.get(wanted.name)
+        target = None if replaces else self._existing.get(wanted.name)
         if target is not None:
-            _require_fit(wanted, target)
+            _require_compatible(wanted, target)
         settings, origin = self.access.plan_settings(saved.bucket, wanted.name, target)
         wanted = with_settings(wanted, settings)
         if target is None and not options.is_dry_run:
@@ -221,10 +225,10 @@ class RestoreRun:
             say(f"{wanted.name}: Its {what} {'are left out' if is_passive else 'are now active'}.")
 
 
-def _require_fit(wanted: SavedBucket, there: SavedBucket) -> None:
+def _require_compatible(wanted: SavedBucket, existing: SavedBucket) -> None:
     """Raise `Failure` unless a saved bucket can be restored into this existing bucket."""
     advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
-    if there.created_ms != wanted.created_ms:
+    if existing.created_ms != wanted.created_ms:
         raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
-    if lacking := restoring.lacking_settings(wanted, there):
+    if lacking := restoring.lacking_settings(wanted, existing):
         raise Failure(f"The saved files need {names(lacking)}, which the bucket lacks. {advice}")

@@ -103,7 +103,7 @@ class AccessRestore:
         time_ms = max((sources.get(birth, 0) for birth in self._history.births), default=0)
         return time_ms if time_ms > self._history.until_ms else None
 
-    def list_heirs(self, bucket: SavedBucket) -> list[str]:
+    def list_id_collisions(self, bucket: SavedBucket) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
         held = self._cluster.entries[b""]
         texts = "".join(settings.settings_of(bucket).values())

@@ -69,8 +69,8 @@ class Snapshots:
         self, indexes: Indexes, first: str, last: str
     ) -> Iterator[tuple[str, PageEntry]]:
         """Yield the pages that overlap the range from the key `first` through the prefix `last`."""
-        sound = pages.split_indexes(self.folder, indexes)[0]
-        for after, page in pages.list_pages(self.folder, sound):
+        intact = pages.split_indexes(self.folder, indexes)[0]
+        for after, page in pages.list_pages(self.folder, intact):
             if after[: len(last)] > last:
                 return
             if page.last >= first:

@@ -67,13 +67,13 @@ class GrantPlanner:
         # The bootstrap grant is created automatically, so it does not override a revocation.
         is_configured = key.is_adopted and (target.name, right.right) == ("", "owner")
         is_outdated = held is not None and (held.made <= revoked or is_configured)
-        is_news = revoked > self.cluster.revoked[target.name][name]
+        is_newly_revoked = revoked > self.cluster.revoked[target.name][name]
         if saved is not None and is_valid and key.status == "present":
-            if not is_held or is_configured or (is_outdated and is_news):
+            if not is_held or is_configured or (is_outdated and is_newly_revoked):
                 change = EntryChange(replace(saved, bucket_id=target.id, revoked=revoked), seen)
                 yield GrantPlan(right, "recorded" if is_held else "added", change)
             return
-        if is_news and not is_withdrawn and (not is_held or is_outdated):
+        if is_newly_revoked and not is_withdrawn and (not is_held or is_outdated):
             change = EntryChange(tombstone(EntryState(name, *target), revoked), seen)
             if not is_held:
                 yield GrantPlan(right, "recorded", change)

@@ -134,7 +134,7 @@ class PermissionTable:
         if known.stamp != change.seen:
             is_repeated = (known.stamp, known.deleted) == (wanted.stamp, wanted.is_deleted)
             return "restored" if is_repeated else "differs"
-        state = _follow(known, wanted)
+        state = _supersede(known, wanted)
         buckets.limits.require_room(buckets.table.live, buckets.table.sizes, known, state)
         await buckets.register.publish(state, self._deadline())
         return "restored"
@@ -182,7 +182,7 @@ class PermissionTable:
         return self.buckets.clock.seconds() + self.buckets.defaults.timeout
 
 
-def _follow(known: Bucket, wanted: EntryState) -> Bucket:
+def _supersede(known: Bucket, wanted: EntryState) -> Bucket:
     """Build a restored entry that supersedes the current one, even with a lower timestamp."""
     origin = msgspec.json.encode(EntryOrigin(wanted.births, wanted.made)).decode()
     content = BucketProperties(entry=wanted.content)

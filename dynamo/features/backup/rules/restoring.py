@@ -30,7 +30,7 @@ ACTIVE = (LIFECYCLE, NOTIFICATION, REPLICATION)
 """Configuration applied only after all files are restored. Otherwise lifecycle rules would act on
 partial version histories, and webhooks would fire for every file."""
 
-_OF_STORAGE = (VERSIONING, LOCK, ENCRYPTION, "blocked encryption")
+_STORAGE_SETTINGS = (VERSIONING, LOCK, ENCRYPTION, "blocked encryption")
 """Configuration kept when restoring under a new name, besides the access settings."""
 
 
@@ -78,9 +78,9 @@ def missing_versions(
 
     Return None if restoring them would replace different siblings.
     """
-    left, missing = [_as_seen(version) for version in held], []
+    left, missing = [_visible_fields(version) for version in held], []
     for number, version in enumerate(saved):
-        if left and (seen := _as_seen(version)) in left:
+        if left and (seen := _visible_fields(version)) in left:
             left.remove(seen)
         else:
             missing.append(number)
@@ -89,10 +89,10 @@ def missing_versions(
 
 def is_same_version(saved: SavedVersion, held: SavedVersion) -> bool:
     """Return True if a client cannot tell two versions apart, except by their time."""
-    return _as_seen(saved) == _as_seen(held)
+    return _visible_fields(saved) == _visible_fields(held)
 
 
-def _as_seen(version: SavedVersion) -> tuple[object, ...]:
+def _visible_fields(version: SavedVersion) -> tuple[object, ...]:
     """Return a version's client-visible fields, except the time, which a restore may raise."""
     meta = {name: text for name, text in version.meta.items() if name not in (PARTS_META, PLACE)}
     notes = {name: text for name, _, text in version.notes}
@@ -113,26 +113,26 @@ def renamed(bucket: SavedBucket, name: str) -> SavedBucket:
     return replace(
         with_settings(bucket, {}),
         name=name,
-        documents=tuple(each for each in bucket.documents if each[0] in _OF_STORAGE),
+        documents=tuple(each for each in bucket.documents if each[0] in _STORAGE_SETTINGS),
         entries=(),
     )
 
 
-def lacking_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
+def lacking_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the settings that the saved files require but the destination bucket lacks."""
-    lacking = [n for n in (VERSIONING, LOCK) if saved.document(n) and not there.document(n)]
-    if "conflicts" in there.properties and "conflicts" not in saved.properties:
+    lacking = [n for n in (VERSIONING, LOCK) if saved.document(n) and not existing.document(n)]
+    if "conflicts" in existing.properties and "conflicts" not in saved.properties:
         lacking.append("siblings")
     return lacking
 
 
-def other_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
+def other_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the names of the settings that differ between two buckets, except access settings."""
-    saved, there = both = with_settings(saved, {}), with_settings(there, {})
+    saved, existing = both = with_settings(saved, {}), with_settings(existing, {})
     names = {name for bucket in both for name in bucket.properties}
-    differing = [n for n in names if saved.properties.get(n) != there.properties.get(n)]
+    differing = [n for n in names if saved.properties.get(n) != existing.properties.get(n)]
     for name in {name for bucket in both for name, _, _ in bucket.documents}:
-        old, new = saved.document(name), there.document(name)
+        old, new = saved.document(name), existing.document(name)
         # Webhook and mirror configuration includes start times, so compare only its presence.
         if bool(old) != bool(new) if name in (NOTIFICATION, REPLICATION) else old != new:
             differing.append(name)

@@ -40,7 +40,7 @@ def open_proposal(known: Record, accepted: Iterable[Proposal]) -> Proposal | Non
     return last if last is not None and last.ballot > decided_ballot(known) else None
 
 
-def has_place(known: Record) -> bool:
+def has_position(known: Record) -> bool:
     """Return True if a conditional write can be ordered after this record.
 
     That is impossible for a tombstone written while the bucket kept siblings: it has no timestamp.

@@ -125,7 +125,7 @@ class TargetClient:
                     raise
                 self._pool.closeCachedConnections()
         for other in self._pool.running:
-            other.note_other_answer(connector.clock.seconds() - began)
+            other.extend_timeout(connector.clock.seconds() - began)
         if connector.forwarder is not None and answer.status == 407:
             raise explain_refusal(connector.forwarder, self.url, answer.status)
         return answer
@@ -212,7 +212,7 @@ class _Verbatim:
         return self.agent.request(method, uri, headers, bodyProducer).addCallback(self._hide)
 
     def _hide(self, response: IResponse) -> IResponse:
-        self.exchange.note_head(response)
+        self.exchange.on_headers(response)
         for name in (b"content-encoding", b"set-cookie", b"set-cookie2"):
             response.headers.removeHeader(name)
         return response

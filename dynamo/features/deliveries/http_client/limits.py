@@ -92,7 +92,7 @@ class GuardedTransport(ProtocolWrapper):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.is_closed = True
         if self.exchange is not None:
-            self.exchange.note_loss(reason)
+            self.exchange.on_connection_lost(reason)
         super().connectionLost(reason)
 
 
@@ -137,7 +137,7 @@ class LimitedRequest(Protocol):
         if seconds is not None and not self._is_over:
             self._timer = self._clock.callLater(seconds, self._end_late, seconds)
 
-    def note_other_answer(self, took_s: float) -> None:
+    def extend_timeout(self, took_s: float) -> None:
         """Extend the timeout by the duration of a request that this one may have queued behind."""
         timer = self._timer
         if self._ahead and not self._status and timer is not None and timer.active():
@@ -154,12 +154,12 @@ class LimitedRequest(Protocol):
         if not self._status and self._head_bytes > HEAD_BYTES_MAX:
             self.fail(DeliveryFailed("The response headers are too large.", is_down=True))
 
-    def note_head(self, response: IResponse) -> None:
+    def on_headers(self, response: IResponse) -> None:
         """Save the response status and the unmodified headers."""
         self._status = response.code
         self._headers = {name.lower(): v[-1] for name, v in response.headers.getAllRawHeaders()}
 
-    def note_loss(self, reason: Failure) -> None:
+    def on_connection_lost(self, reason: Failure) -> None:
         """Fail the request if the connection was lost before a response."""
         if not self._status:
             self.fail(explain_loss(reason))

@@ -28,7 +28,7 @@ from dynamo.text.urls import TargetUrl
 CONNECT_S = 5.0
 """Timeout for DNS resolution, and for connecting to each address."""
 
-NAME_S = 2.0
+DNS_CACHE_S = 2.0
 """How long DNS results are cached."""
 
 ADDRESSES_MAX = 4
@@ -40,7 +40,7 @@ class TcpConnector:
 
     def __init__(self, reactor: Any, own_ports: Iterable[tuple[str, int]]) -> None:
         self._reactor, self._own_ports = reactor, own_ports
-        self._look_ups: dict[str, _LookUp] = {}
+        self._look_ups: dict[str, _DnsLookup] = {}
 
     async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:
         """Connect to the first reachable address of a URL, and return the protocol."""
@@ -88,13 +88,13 @@ class TcpConnector:
             return [address]
         look_up = self._look_ups.get(host)
         if look_up is None or look_up.good_until < self._reactor.seconds():
-            look_up = self._look_ups[host] = _LookUp(self._reactor)
+            look_up = self._look_ups[host] = _DnsLookup(self._reactor)
             self._reactor.nameResolver.resolveHostName(look_up, host)
         return await look_up.wait()
 
 
 @implementer(IResolutionReceiver)
-class _LookUp:
+class _DnsLookup:
     """A DNS lookup shared by all connections to one hostname.
 
     Lookups occupy a thread and cannot be cancelled, so retries must not start new ones.
@@ -121,7 +121,7 @@ class _LookUp:
             self._addresses[found] = None
 
     def resolutionComplete(self) -> None:
-        self.good_until = self._clock.seconds() + NAME_S
+        self.good_until = self._clock.seconds() + DNS_CACHE_S
         while self._waiting:
             self._waiting.popitem()[0].callback(None)
 

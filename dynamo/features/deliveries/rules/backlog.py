@@ -30,29 +30,29 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 5.0
 PAUSE_REFUSED_S = 0.1
 """Maximum queue backoff while the target is up. It is short because other files may succeed."""
 
-TRIES_REFUSED = 8
+FAILURES_UNTIL_REJECTED = 8
 """Failures after which a file is reported as rejected."""
 
-QUICK_RESTS_S = (0.2, 1.0)
+QUICK_RETRIES_S = (0.2, 1.0)
 """Delays before a file's first retries. If they fail too, it is reported as rejected."""
 
 SMALL_BYTES = 64 * 1024
 """Up to this size, a transfer's cost is dominated by request overhead."""
 
-REST_SMALL_S, REST_MAX_S = 15.0, 7 * 86400.0
+BACKOFF_SMALL_S, BACKOFF_MAX_S = 15.0, 7 * 86400.0
 """Maximum backoff for a small file, and for any file."""
 
 RETRIES_BESIDE_NEW = 2
 """Maximum concurrent retries of rejected files while new changes are queued."""
 
 
-def rest_s(tries: int, size: int) -> float:
-    """Return the backoff for a file of this size after `tries` rejections."""
-    if tries <= len(QUICK_RESTS_S):
-        return QUICK_RESTS_S[tries - 1]
+def rest_s(attempts: int, size: int) -> float:
+    """Return the backoff for a file of this size after `attempts` rejections."""
+    if attempts <= len(QUICK_RETRIES_S):
+        return QUICK_RETRIES_S[attempts - 1]
     weight = size / SMALL_BYTES
-    max_s = min(REST_MAX_S, REST_SMALL_S * max(1, weight) ** 2)
-    doublings = 2 * (tries - len(QUICK_RESTS_S) - 1)
+    max_s = min(BACKOFF_MAX_S, BACKOFF_SMALL_S * max(1, weight) ** 2)
+    doublings = 2 * (attempts - len(QUICK_RETRIES_S) - 1)
     return backoff(doublings, PAUSE_MAX_S * min(max(weight, 1), 6), max_s)
 
 
@@ -104,7 +104,7 @@ class _File:
     has_changed: bool = False
     """True if the file has changed since it was last rejected."""
 
-    rests_until: float | None = None
+    retry_at: float | None = None
 
 
 class Backlog:
@@ -121,7 +121,7 @@ class Backlog:
         self._refused = _Queue(PAUSE_MAX_S)
         self._rested = _Queue(0.0)
         self._lanes = (self._again, self._refused, self._rested, self._new)
-        self._resting: list[tuple[float, str]] = []
+        self._backoff_heap: list[tuple[float, str]] = []
         """Heap of (retry time, key). It may contain stale entries."""
         self._pages: deque[_Page] = deque()
         self._successes = 0
@@ -129,8 +129,8 @@ class Backlog:
         self._set_aside, self._refused_count = len(self._files), 0
         for at, file in enumerate(self._files.values()):
             if at < refused:
-                file.lane, file.tries = self._rested, len(QUICK_RESTS_S)
-                self._mark(file, is_refused=True)
+                file.lane, file.tries = self._rested, len(QUICK_RETRIES_S)
+                self._set_rejected(file, is_refused=True)
             file.lane.waiting.append(file)
 
     def __len__(self) -> int:
@@ -168,7 +168,7 @@ class Backlog:
     @property
     def due(self) -> float:
         """When `take` will next return changes, or infinity if nothing is scheduled."""
-        resting = self._resting
+        resting = self._backoff_heap
         while resting and not self._is_backing_off(*resting[0]):
             heappop(resting)
         return min(*(lane.due for lane in self._lanes), resting[0][0] if resting else inf)
@@ -187,7 +187,7 @@ class Backlog:
                 self._add_new(change, page)
             elif not file.is_sending:
                 file.change = _join(file.change, change)
-                self._try_soon(file)
+                self._retry_soon(file)
             elif file.newer is None:
                 file.newer = change, page
                 page.open += 1
@@ -209,8 +209,8 @@ class Backlog:
         Retries are not batched, since one bad change can fail a batch. Neither are files above
         `bytes_max`, which would delay the others.
         """
-        while self._resting and self._resting[0][0] <= now:
-            until, key = heappop(self._resting)
+        while self._backoff_heap and self._backoff_heap[0][0] <= now:
+            until, key = heappop(self._backoff_heap)
             if self._is_backing_off(until, key):
                 self._end_backoff(self._files[key])
         is_new_first = self._rested.sending >= RETRIES_BESIDE_NEW and self._new.due <= now
@@ -247,7 +247,7 @@ class Backlog:
         A size of None marks a local failure. Return the number of rejected files that were dropped
         because the retry list has reached its capacity, `room`.
         """
-        lane, forgotten = self._files[changes[0].key].lane, 0
+        lane, dropped = self._files[changes[0].key].lane, 0
         for change in changes:
             file = self._files[change.key]
             if change.key not in sizes:
@@ -256,7 +256,7 @@ class Backlog:
             elif (size := sizes[change.key]) is not None:
                 if file.page is not None and self._set_aside >= room:
                     self._remove(file)
-                    forgotten += 1
+                    dropped += 1
                 else:
                     self._back_off(file, size, now)
         if others := [each for each in changes if sizes.get(each.key, 0) is None]:
@@ -267,7 +267,7 @@ class Backlog:
                 self._count_failure(lane, now, lane.pause_max_s)
             else:
                 lane.failures, lane.not_before = 0, -inf
-        return forgotten
+        return dropped
 
     def fail(self, changes: Sequence[Change], now: float, *, is_down: bool, room: int) -> bool:
         """Record a failed attempt. Return False if the file was already marked as rejected.
@@ -279,7 +279,7 @@ class Backlog:
         is_stuck = is_down
         for change in changes:
             file = self._files[change.key]
-            self._end_try(file)
+            self._end_attempt(file)
             # If the target seems down but accepts other files, this file is the cause.
             if not is_down or file.successes != self._successes:
                 is_stuck |= not self._queue_for_retry(file, room)
@@ -294,7 +294,7 @@ class Backlog:
             retries = min(lane.failures - FAILURES_FREE - 1, 10)
             lane.not_before = now + backoff(retries, PAUSE_MIN_S, pause_max_s)
 
-    def _end_try(self, file: _File) -> None:
+    def _end_attempt(self, file: _File) -> None:
         file.is_sending = file.has_changed = False
         if file.newer is not None:
             (newer, page), file.newer = file.newer, None
@@ -305,7 +305,7 @@ class Backlog:
         self._remove(file)
         if file.is_refused and not file.has_changed:
             # The target accepted a file that it had rejected, so retry the others now.
-            resting, self._resting = self._resting, []
+            resting, self._backoff_heap = self._backoff_heap, []
             for until, key in sorted(resting):
                 if self._is_backing_off(until, key):
                     self._end_backoff(self._files[key])
@@ -322,36 +322,36 @@ class Backlog:
             self._release(file.page)
 
     def _back_off(self, file: _File, size: int, now: float) -> None:
-        self._end_try(file)
+        self._end_attempt(file)
         self._put_aside(file)
         file.tries += 1
-        self._mark(file, is_refused=file.tries > len(QUICK_RESTS_S))
+        self._set_rejected(file, is_refused=file.tries > len(QUICK_RETRIES_S))
         file.lane = self._refused if file.is_refused and not file.has_changed else self._rested
         if file.is_refused:
             file.change = msgspec.structs.replace(file.change, version=None)  # Saves memory.
-        file.rests_until = now + rest_s(1 if file.has_changed else file.tries, size)
-        heappush(self._resting, (file.rests_until, file.change.key))
+        file.retry_at = now + rest_s(1 if file.has_changed else file.tries, size)
+        heappush(self._backoff_heap, (file.retry_at, file.change.key))
 
     def _is_backing_off(self, until: float, key: str) -> bool:
-        return key in self._files and self._files[key].rests_until == until
+        return key in self._files and self._files[key].retry_at == until
 
     def _end_backoff(self, file: _File) -> None:
-        file.rests_until = None
+        file.retry_at = None
         file.lane.waiting.append(file)
 
-    def _try_soon(self, file: _File) -> None:
+    def _retry_soon(self, file: _File) -> None:
         """Retry a changed file early, since the target may accept its new content."""
         file.has_changed = True
-        if file.rests_until is not None:
+        if file.retry_at is not None:
             file.lane = self._rested
             self._end_backoff(file)
         elif file.lane is self._refused:
             file.lane.waiting.remove(file)
             file.lane, file.tries = self._again, 1
-            self._mark(file, is_refused=False)
+            self._set_rejected(file, is_refused=False)
             file.lane.waiting.append(file)
 
-    def _mark(self, file: _File, *, is_refused: bool) -> None:
+    def _set_rejected(self, file: _File, *, is_refused: bool) -> None:
         self._refused_count += is_refused - file.is_refused
         file.is_refused = is_refused
 
@@ -367,7 +367,9 @@ class Backlog:
             return False
         self._put_aside(file)
         file.tries += 1
-        self._mark(file, is_refused=file.is_refused or file.tries >= TRIES_REFUSED)
+        self._set_rejected(
+            file, is_refused=file.is_refused or file.tries >= FAILURES_UNTIL_REJECTED
+        )
         file.lane = self._refused if file.is_refused else self._again
         return True
 

@@ -24,7 +24,7 @@ BEHIND_S = 300.0
 REFUSED_FEW = 3
 """A target that rejects more files than this, with no success since, counts as failing."""
 
-MATTERS = ("stopped", "holds", "fails", "waits", "unserved", "refuses", "behind", "gap")
+URGENCY_ORDER = ("stopped", "holds", "fails", "waits", "unserved", "refuses", "behind", "gap")
 """Problem code suffixes, most urgent first. Unlisted ones sort last."""
 
 Statuses = Sequence[DeliveryStatus]
@@ -81,7 +81,7 @@ def once_per_target(
 
 def by_matter(problems: Iterable[Problem]) -> list[Problem]:
     """Sort problems by urgency, regardless of target type."""
-    ranks = {matter: rank for rank, matter in enumerate(MATTERS)}
+    ranks = {matter: rank for rank, matter in enumerate(URGENCY_ORDER)}
     return sorted(problems, key=lambda each: ranks.get(each.code.partition("_")[2], len(ranks)))
 
 

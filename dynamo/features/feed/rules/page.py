@@ -66,7 +66,7 @@ class _Step(NamedTuple):
 ARRIVAL_MS = 60_000
 """Assumed maximum delay before a write is logged, used while the watermark lags."""
 
-_PASS = ""
+_FULL_SCAN = ""
 """Placeholder member name for keys that come from a full scan rather than a member's log."""
 
 
@@ -92,7 +92,7 @@ class PageBuilder:
         self._skips_deleted = not with_minor
         # Mirrors compare each change with their target, so duplicates are harmless.
         self._takes_repeats = with_minor
-        self._before, self._news, self._members, self._room = position, news, members, limit
+        self._before, self._news, self._members, self._remaining = position, news, members, limit
         self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
         """The logs that can be resumed at the consumer's position."""
         self._passing = [name for name in self.logs if tag_of(name) in position.passing]
@@ -108,7 +108,7 @@ class PageBuilder:
         """Files with a log entry that did not come from a partition transfer."""
         self._changed: set[bytes] = set()
         """Files with a log entry that is not a no-op delete."""
-        self._steps = deque(self._entries() + self._files_of_pass())
+        self._steps = deque(self._entries() + self._scanned_files())
         self._taken: list[_Step] = []
         self._findings: dict[bytes, FileFinding] = {}
         self._unread: dict[str, _Step] = {}
@@ -132,7 +132,7 @@ class PageBuilder:
                     self._changed.add(file)
         return sorted(steps)
 
-    def _files_of_pass(self) -> list[_Step]:
+    def _scanned_files(self) -> list[_Step]:
         """Return the next scanned keys, up to the point that all scanned members have reached."""
         lists = [(name, self._news[name]) for name in self._passing]
         ends = [news.files[-1] for _, news in lists if news.has_more_files]
@@ -143,7 +143,7 @@ class PageBuilder:
                 if last is None or file <= last:
                     self._passing_holders[file].add(name)
                     self.holders[file].add(name)
-        return [_Step(0, _PASS, file, False) for file in sorted(self._passing_holders)]
+        return [_Step(0, _FULL_SCAN, file, False) for file in sorted(self._passing_holders)]
 
     @property
     def strangers(self) -> list[str]:
@@ -164,10 +164,10 @@ class PageBuilder:
 
     def next_files(self, count: int) -> list[bytes] | None:
         """Return up to `count` files to look up, or None if the page is complete."""
-        if not self._steps or not self._room:
+        if not self._steps or not self._remaining:
             return None
         files: dict[bytes, None] = {}
-        count = min(count, self._room)
+        count = min(count, self._remaining)
         while self._steps:
             step = self._steps[0]
             if step.member not in self._unread and step.file not in self._findings:
@@ -187,28 +187,28 @@ class PageBuilder:
             finding = self._findings.get(step.file)
             if self._is_ahead and finding is None:
                 continue
-            if finding is None or not (self._is_ahead or self._is_heard(step, finding)):
+            if finding is None or not (self._is_ahead or self._was_queried(step, finding)):
                 self._unread[step.member] = step
             elif not self._report(step, finding.state):
                 self._steps.extendleft(reversed(taken[at:]))
                 return
 
-    def _is_heard(self, step: _Step, finding: FileFinding) -> bool:
-        if step.member != _PASS:
+    def _was_queried(self, step: _Step, finding: FileFinding) -> bool:
+        if step.member != _FULL_SCAN:
             return step.member in finding.heard
         return self._passing_holders[step.file].issubset(finding.heard)
 
     def _report(self, step: _Step, state: FileState | None) -> bool:
         """Consume an entry, and report its file if needed. Return False if the page is full."""
-        is_first = step.member == _PASS and self._before.is_first_pass
+        is_first = step.member == _FULL_SCAN and self._before.is_first_pass
         if state is not None and not (is_first and state.is_deleted and self._skips_deleted):
             known = self.reports.get(step.file)
-            if known is None and not self._room:
+            if known is None and not self._remaining:
                 return False
             if known is None or known[1]:
-                self._room -= known is None
+                self._remaining -= known is None
                 self.reports[step.file] = state, step.is_minor
-        if step.member == _PASS:
+        if step.member == _FULL_SCAN:
             self._passed = step.file
         self.has_moved = True
         return True
@@ -256,7 +256,7 @@ class PageBuilder:
         return max(before.skipped_ms, before.resolved_ms, before.since_ms - ARRIVAL_MS)
 
     @property
-    def is_held_up(self) -> bool:
+    def is_blocked(self) -> bool:
         """True if a log or the full scan is blocked by an unreadable file."""
         return bool(self._unread)
 
@@ -265,12 +265,12 @@ class PageBuilder:
         """True if the page has consumed all entries of all members."""
         return self._has_all_entries and not (self._unread or self._steps)
 
-    def place_ahead(self, behind: Position) -> Position:
+    def read_ahead_position(self, behind: Position) -> Position:
         """Return the position for reading past unreadable files, given the regular cursor."""
         read = {
             tag_of(name): behind.read.get(ahead_tag_of(name), behind.read[tag_of(name)])
             for name in self._unread
-            if name != _PASS
+            if name != _FULL_SCAN
         }
         return msgspec.structs.replace(behind, read=read, passing=frozenset())
 
@@ -294,7 +294,9 @@ class PageBuilder:
             if name in unread or not log.is_at_end:
                 times.append((unread[name].number if name in unread else log.last) // NUMBERS_A_MS)
         passing, passed, is_first = self._passing, self._passed, before.is_first_pass
-        if _PASS not in unread and not any(self._news[name].has_more_files for name in passing):
+        if _FULL_SCAN not in unread and not any(
+            self._news[name].has_more_files for name in passing
+        ):
             passing, passed, is_first = self.strangers, b"", False
             read.update({tag_of(name): self._news[name].log.last for name in passing})
         for name in sorted(self._members):
@@ -304,7 +306,7 @@ class PageBuilder:
         # Until its scan ends, a member may have unreported tombstones of any age.
         since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
         more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
-        more += [_PASS] if passing else []
+        more += [_FULL_SCAN] if passing else []
         if more:
             read |= {tag: n for tag, n in self._departed.items() if tag not in before.passing}
         position = Position(

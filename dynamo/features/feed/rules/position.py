@@ -13,7 +13,7 @@ from dynamo.errors import BadRequest
 
 TAG_BYTES = 6
 _NUMBER_BYTES = 7
-_MARK_BYTES = TAG_BYTES + _NUMBER_BYTES
+_ITEM_BYTES = TAG_BYTES + _NUMBER_BYTES
 _CHECK_BYTES = 4
 
 ORDER_MAX = 2**53
@@ -122,8 +122,8 @@ def decode_position(text: str, scope: Scope) -> Position:
 
 def _unpack(marks: bytes) -> dict[bytes, int]:
     return {
-        marks[at : at + TAG_BYTES]: int.from_bytes(marks[at + TAG_BYTES : at + _MARK_BYTES])
-        for at in range(0, len(marks), _MARK_BYTES)
+        marks[at : at + TAG_BYTES]: int.from_bytes(marks[at + TAG_BYTES : at + _ITEM_BYTES])
+        for at in range(0, len(marks), _ITEM_BYTES)
     }
 
 

@@ -99,7 +99,7 @@ def _is_old_version_deleted(
 def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
     """Create a bucket's log, or continue after a corrupt tail. Return the last row's number."""
     raise_format(txn, FORMAT)
-    return sound_end(txn, bucket_id) or _append(txn, bucket_id, now_ms, LogRow(0))
+    return intact_end(txn, bucket_id) or _append(txn, bucket_id, now_ms, LogRow(0))
 
 
 def _append(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
@@ -136,7 +136,7 @@ def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
     return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
 
 
-def sound_end(view: View, bucket_id: bytes) -> int:
+def intact_end(view: View, bucket_id: bytes) -> int:
     """Return the number of a log's last row. 0 if there is no log, or if its end is damaged."""
     last = _last_number(view, bucket_id)
     with suppress(Corrupt):

@@ -88,16 +88,16 @@ def add(
             "The target must be a URL or remote, optionally with /BUCKET. A target prefix is not "
             "supported."
         )
-    remote, there = found[1], found[3] or source.bucket
+    remote, target_bucket = found[1], found[3] or source.bucket
     if found[2]:
         client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
         wanted = {**read_remote(remote, **options), "prefix": source.key}
-        remote = _add_remote(client, wanted, f"{source.bucket}/{there}")
+        remote = _add_remote(client, wanted, f"{source.bucket}/{target_bucket}")
     elif any(value is not None for value in options.values()):
         raise click.UsageError(
             "--limit, --ca and --region require a URL. For a named remote, use `dynamo remote add`."
         )
-    body: dict[str, Any] = {"remote": remote, "bucket": there, "prefix": source.key}
+    body: dict[str, Any] = {"remote": remote, "bucket": target_bucket, "prefix": source.key}
     before = {each["id"]: each for each in _find_all(client, source.bucket)}
     body |= {"deletes": _DELETES[deletes]} if deletes else {}
     answer = client.ask("POST", f"/v1/buckets/{quoted(source.bucket)}/mirrors", body=body)
@@ -150,8 +150,8 @@ def listed(session: Session, bucket: str) -> None:
     mirrors = _find_all(client, bucket)
     states = _read_states(client, mirrors)
     if session.as_json:
-        told = [{**each, "delivery": states.get(_name(each))} for each in mirrors]
-        click.echo(json.dumps({"mirrors": told}, ensure_ascii=False))
+        output = [{**each, "delivery": states.get(_name(each))} for each in mirrors]
+        click.echo(json.dumps({"mirrors": output}, ensure_ascii=False))
     elif not mirrors:
         click.echo(
             "There are no mirrors. Create one with `dynamo mirror add BUCKET URL`.", err=True
@@ -208,8 +208,8 @@ def resume(
     if not mirror["enabled"]:
         raise Failure("The mirror is disabled. Enable it with `dynamo mirror add`.")
     decision = "fetch" if fetch else "overwrite" if overwrite else None
-    if decision and (question := describe_decision(session, client, mirror, decision)):
-        confirm(question, yes)
+    if decision and (prompt := describe_decision(session, client, mirror, decision)):
+        confirm(prompt, yes)
     elif decision:
         decision = None
         click.echo("No files on the target need a decision.", err=True)
@@ -239,13 +239,13 @@ def verify(
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
             click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
-        if repair and (question := describe_repair(session, client, mirror)):
-            confirm(question, yes)
+        if repair and (prompt := describe_repair(session, client, mirror)):
+            confirm(prompt, yes)
         for page in compare(session, client, mirror, depth, repair=repair):
             sums.add(page)
             for each in page["differences"]:
-                told = {"mirror": mirror["id"], **each}
-                click.echo(json.dumps(told) if session.as_json else explain_difference(each))
+                output = {"mirror": mirror["id"], **each}
+                click.echo(json.dumps(output) if session.as_json else explain_difference(each))
     text = sums.sum_up(has_read=content, has_repaired=repair)
     if sums.left:
         raise Failure(text)
@@ -266,7 +266,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     """Wait until all mirrors, or those of BUCKET, have caught up."""
     timing, client = session.timing, session.client()
     began = busy_at = timing.now()
-    glances: list[tuple[Json, list[Json]]] = []
+    samples: list[tuple[Json, list[Json]]] = []
     with Bar(timing) as bar:
         while True:
             mirrors = [each for each in _choose(client, bucket, "") if each["enabled"]]
@@ -275,10 +275,10 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             why, now = next(filter(None, reasons), ""), timing.now()
             busy_at = now if why else busy_at
             if now - busy_at >= QUIET_S:
-                if glances:
+                if samples:
                     break
-                glances = [(each, _sample_differences(client, each)) for each in mirrors]
-                due = [m for m, found in glances if any(f["due"] or f["held"] for f in found)]
+                samples = [(each, _sample_differences(client, each)) for each in mirrors]
+                due = [m for m, found in samples if any(f["due"] or f["held"] for f in found)]
                 if not due:
                     break
                 for mirror in due:
@@ -295,7 +295,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
         else "All files are copied."
     )
     text += "".join(
-        _describe_target_only(m, [f for f in found if f["risk"]]) for m, found in glances
+        _describe_target_only(m, [f for f in found if f["risk"]]) for m, found in samples
     )
     click.echo(printable(text) if mirrors else "All mirrors are disabled.", err=True)
 

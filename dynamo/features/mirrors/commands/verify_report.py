@@ -59,7 +59,9 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
         counts.update(
             each["difference"] for each in page["differences"] if each.get("risk") != "lost"
         )
-    harm = _name_harm(counts["different"] + counts["newer"] + counts["partial"], counts["extra"])
+    harm = _describe_changes(
+        counts["different"] + counts["newer"] + counts["partial"], counts["extra"]
+    )
     where = f"{printable(mirror['url'])}, out of {spoken_count(files, 'file')}"
     return harm and f"A repair {harm} in {where}. They may be the last copies. Continue?"
 
@@ -74,11 +76,11 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
         for each in page["differences"]
         if each[field]
     )
-    both, only_there, url = counts[False], counts[True], printable(mirror["url"] or "")
+    both, target_only, url = counts[False], counts[True], printable(mirror["url"] or "")
     if not counts:
         return ""
     if decision == "fetch":
-        text = f"This imports {spoken_count(both + only_there, 'file')} from {url}."
+        text = f"This imports {spoken_count(both + target_only, 'file')} from {url}."
         if both:
             text += (
                 f" For {number(both)} of them, the source has different content. Older source "
@@ -86,16 +88,16 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
                 "suffix."
             )
         return f"{text} Continue?"
-    harm = _name_harm(both, only_there if mirror["deletes"] else 0)
+    harm = _describe_changes(both, target_only if mirror["deletes"] else 0)
     if not harm:
         return (
-            f"The mirror will no longer protect {spoken_count(only_there, 'file')} in {url}. "
+            f"The mirror will no longer protect {spoken_count(target_only, 'file')} in {url}. "
             "Continue?"
         )
     return f"This {harm} in {url}. They may be the last copies. Continue?"
 
 
-def _name_harm(overwritten: int, deleted: int) -> str:
+def _describe_changes(overwritten: int, deleted: int) -> str:
     counts = (("overwrites", overwritten), ("deletes", deleted))
     return " and ".join(f"{verb} {spoken_count(count, 'file')}" for verb, count in counts if count)
 

@@ -54,9 +54,9 @@ class Remote(msgspec.Struct, frozen=True, kw_only=True):
     bucket_id: bytes = b""
     """The id of the source bucket in `only_for`, since another user could reuse its name."""
 
-    def is_for(self, bucket: Bucket, bucket_there: str) -> bool:
+    def is_for(self, bucket: Bucket, target_bucket: str) -> bool:
         """Return True if a mirror between these two buckets may use the remote."""
-        wanted = f"{bucket.name}/{bucket_there}", bucket.bucket_id
+        wanted = f"{bucket.name}/{target_bucket}", bucket.bucket_id
         return not self.only_for or (self.only_for, self.bucket_id) == wanted
 
 
@@ -121,9 +121,9 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def delivery_id(self, url: str) -> str:
         """Return the id of the mirror's checkpoint. A new id causes a full scan."""
-        told = [*self.route, url, self.copies_deletes, self.begun_ms]
-        told += ["markers"] if self.copies_markers else []
-        return blake2b(msgspec.json.encode(told), digest_size=8).hexdigest()
+        identity = [*self.route, url, self.copies_deletes, self.begun_ms]
+        identity += ["markers"] if self.copies_markers else []
+        return blake2b(msgspec.json.encode(identity), digest_size=8).hexdigest()
 
 
 _mirrors = msgspec.json.Decoder(list[MirrorRule])

@@ -19,7 +19,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 SPOTS_MAX = 16
 """Maximum intervals per mirror that await a rollback check. The shortest are dropped first."""
 
-ROUGH_MS = 2000
+TIME_MARGIN_MS = 2000
 """Error margin for the target's timestamps, which S3 reports only in whole seconds."""
 
 Risk = Literal["", "lost", "foreign"]
@@ -52,7 +52,7 @@ class Copy(NamedTuple):
     id: str = NULL
     """The source version id."""
 
-    id_there: str = ""
+    target_version: str = ""
     """The target version id, or "" for the current version."""
 
     is_marker: bool = False
@@ -132,62 +132,67 @@ class OverwriteGuard:
     is_repair: bool = False
     """True in a repair, which also overwrites and deletes other clients' files on the target."""
 
-    def weigh(self, key: str, copy: Copy, here: KnownState) -> Risk:
+    def weigh(self, key: str, copy: Copy, source: KnownState) -> Risk:
         """Return why the target may hold the last copy of this content, or ""."""
-        if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == here.etag):
+        if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == source.etag):
             return ""
         spots = [s for s in self.spots if key > s.checked and 0 < copy.arrived_ms < s.before_ms]
         if copy.is_ours:
-            return self._weigh_ours(copy, here, spots)
+            return self._weigh_ours(copy, source, spots)
         if any(not spot.after_ms for spot in spots):
             return "foreign"
         if self.is_two_way:
             return ""
-        if here.stamp is not None and copy.stamp > here.stamp:
+        if source.stamp is not None and copy.stamp > source.stamp:
             return "foreign"
         if self.drops_labels:
-            arrived_ms = copy.arrived_ms - self.offset_ms - ROUGH_MS
+            arrived_ms = copy.arrived_ms - self.offset_ms - TIME_MARGIN_MS
             return "foreign" if any(spot.after_ms < arrived_ms for spot in spots) else ""
         since_ms = self.foreign_after_ms
         return "foreign" if since_ms is not None and since_ms <= copy.arrived_ms else ""
 
-    def _weigh_ours(self, copy: Copy, here: KnownState, spots: list[BlindSpot]) -> Risk:
+    def _weigh_ours(self, copy: Copy, source: KnownState, spots: list[BlindSpot]) -> Risk:
         written_ms, since_ms = wall_ms_of(copy.stamp), self.remembered_after_ms
-        if here.stamp is None:
+        if source.stamp is None:
             if since_ms is not None and written_ms > since_ms:
                 return "lost"
-        elif copy.id != NULL and here.etag is None and here.stamp >= copy.stamp and copy.id_there:
+        elif (
+            copy.id != NULL
+            and source.etag is None
+            and source.stamp >= copy.stamp
+            and copy.target_version
+        ):
             return ""  # The source's tombstone is for exactly this version.
-        elif copy.stamp > here.stamp and not here.may_step_back:
+        elif copy.stamp > source.stamp and not source.may_step_back:
             return "lost"
         if any(0 < spot.after_ms < written_ms for spot in spots):
             return "lost"
         return "foreign" if any(not spot.after_ms for spot in spots) else ""
 
-    def rule(self, key: str, copy: Copy, here: KnownState) -> tuple[Ruling, Risk]:
+    def rule(self, key: str, copy: Copy, source: KnownState) -> tuple[Ruling, Risk]:
         """Return the action for a target copy that differs from the source, and the remaining
         risk."""
-        risk = self.weigh(key, copy, here)
+        risk = self.weigh(key, copy, source)
         is_released = self.time_of(copy) <= self.released_ms
         is_asked = self.is_repair or (risk == "lost" and is_released)
         if is_released or (self.is_repair and risk == "foreign"):
             risk = ""
-        if here.etag is None and risk != "lost":
+        if source.etag is None and risk != "lost":
             if self.deletes == "none" or (self.deletes == "markers" and not copy.is_marker):
                 return "kept", risk
-            if not (is_asked or self._is_delete_due(copy, here)):
+            if not (is_asked or self._is_delete_due(copy, source)):
                 return "extra", risk
         if risk:
             return "hold", risk
-        is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == here.etag)
+        is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == source.etag)
         return "wait" if self.is_stopped and not is_harmless else "go", ""
 
-    def _is_delete_due(self, copy: Copy, here: KnownState) -> bool:
-        if here.stamp is None:
+    def _is_delete_due(self, copy: Copy, source: KnownState) -> bool:
+        if source.stamp is None:
             return False
         since_ms = self.deletes_since_ms
         is_new_copy = copy.is_ours and copy.arrived_ms - self.offset_ms >= since_ms
-        return wall_ms_of(here.stamp) >= since_ms or here.is_reported or is_new_copy
+        return wall_ms_of(source.stamp) >= since_ms or source.is_reported or is_new_copy
 
     def time_of(self, copy: Copy) -> int:
         """Return when a target copy's content was written, by the source's clock."""
@@ -195,13 +200,13 @@ class OverwriteGuard:
             return max(1, wall_ms_of(copy.stamp))
         return copy.arrived_ms - self.offset_ms
 
-    def unasked_after_ms(self, key: str, here: KnownState) -> int | None:
+    def unasked_after_ms(self, key: str, source: KnownState) -> int | None:
         """Return the arrival time after which this mirror's copies may be overwritten unchecked.
 
         The time is by the target's clock. None means that every copy must be inspected first.
         """
-        is_due = here.stamp is not None and wall_ms_of(here.stamp) >= self.deletes_since_ms
-        if self.is_stopped or (here.etag is None and not (self.deletes == "all" and is_due)):
+        is_due = source.stamp is not None and wall_ms_of(source.stamp) >= self.deletes_since_ms
+        if self.is_stopped or (source.etag is None and not (self.deletes == "all" and is_due)):
             return None
         spots = [spot for spot in self.spots if key > spot.checked]
         if self.is_two_way and any(not spot.after_ms for spot in spots):

@@ -67,7 +67,7 @@ def check_offer(offer: Offer, now_ms: int) -> None:
     if not is_valid or len(offer.content_type) + sum(map(len, headers)) > HEADERS_BYTES_MAX:
         raise bad_offer("The metadata of the file is not valid.")
     if join_documents(offer.notes) != offer.notes or not all(
-        _is_note(note, latest) for note in offer.notes
+        _is_valid_attribute(note, latest) for note in offer.notes
     ):
         raise bad_offer("The tags or the locks of the file are not valid.")
     if not _is_content(offer):
@@ -82,7 +82,7 @@ def list_actions(offer: Offer) -> list[str]:
     return [action, *(_ACTIONS[note.name] for note in offer.notes)]
 
 
-def _is_note(note: Document, latest: int) -> bool:
+def _is_valid_attribute(note: Document, latest: int) -> bool:
     if note.name == TAGS:
         encode_tags(parse_qsl(note.text, keep_blank_values=True))
         return 0 <= note.stamp <= latest and len(note.text) <= HEADERS_BYTES_MAX

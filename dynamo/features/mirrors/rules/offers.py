@@ -26,7 +26,7 @@ RESOURCE = "dynamo-mirror"
 COPIED = "copied"
 """Name of the attribute that records where a version was replicated from, to prevent loops."""
 
-COPIED_NOTES = (TAGS, *LOCKS)
+COPIED_ATTRIBUTES = (TAGS, *LOCKS)
 """The version attributes that are replicated. ACLs are not, since access keys are per cluster."""
 
 OFFERS_MAX = 128
@@ -154,7 +154,7 @@ def make_offer(key: str, version_id: str, version: Version) -> Offer:
         size=version.size,
         content_type=version.content_type,
         meta={name: text for name, text in version.meta.items() if name != AUTHOR_META},
-        notes=tuple(note for note in version.notes if note.name in COPIED_NOTES),
+        notes=tuple(note for note in version.notes if note.name in COPIED_ATTRIBUTES),
     )
 
 
@@ -216,7 +216,7 @@ def stamp_for(held: Version | None, offer: Offer) -> int:
     return held.stamp + 1
 
 
-def notes_for(offer: Offer, sender: str, stamp: int, now: int) -> Documents:
+def attributes_for(offer: Offer, sender: str, stamp: int, now: int) -> Documents:
     """Return the attributes to store with a replicated version. `now` is a hybrid timestamp."""
     text = _copied_text(sender, (stamp, offer.etag, offer.is_deleted), offer)
     removed = [Document(REMOVED, now, "")] if offer.is_deleted else []

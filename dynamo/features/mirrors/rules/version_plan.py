@@ -29,15 +29,15 @@ class VersionPlan(NamedTuple):
     """Indexes of the target versions to delete afterwards."""
 
 
-def fit_markers(here: Sequence[str], there: Sequence[str], *, has_tried: bool) -> list[str]:
+def fit_markers(source: Sequence[str], target: Sequence[str], *, has_tried: bool) -> list[str]:
     """Return the source history without the delete markers that the target has dropped.
 
     Some providers drop markers that precede all versions or follow another marker. `has_tried` is
     True once the trailing markers have been sent.
     """
-    runs_there, fitted = dict(_runs(there)), list[str]()
-    for at, (above, count) in enumerate(_runs(here)):
-        kept = runs_there.get(above) if above is not None or has_tried else None
+    target_runs, fitted = dict(_runs(target)), list[str]()
+    for at, (above, count) in enumerate(_runs(source)):
+        kept = target_runs.get(above) if above is not None or has_tried else None
         fitted += [MARKER] * (count if kept is None else min(count, max(kept, at > 0)))
         fitted += [] if above is None else [above]
     return fitted
@@ -55,29 +55,29 @@ def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
 
 
 def plan_versions(
-    here: Sequence[str], there: Sequence[str], *, copies_deletes: bool, fills_past: bool = False
+    source: Sequence[str], target: Sequence[str], *, copies_deletes: bool, fills_past: bool = False
 ) -> VersionPlan:
-    """Plan the changes from the source (`here`) and target (`there`) labels, both oldest first.
+    """Plan the changes from the source (`source`) and target (`target`) labels, both oldest first.
 
     Versions older than the target's oldest are skipped unless `fills_past`, because its lifecycle
     rules may have expired them.
     """
-    wanted = [label for label in here if copies_deletes or label != MARKER]
+    wanted = [label for label in source if copies_deletes or label != MARKER]
     if not fills_past:
-        copied = set(there) - {MARKER}
+        copied = set(target) - {MARKER}
         oldest = next((at for at, label in enumerate(wanted) if label in copied), 0)
         # Keep existing delete markers that precede the oldest copy.
-        below = there[: there.index(wanted[oldest])].count(MARKER) if oldest else 0
+        below = target[: target.index(wanted[oldest])].count(MARKER) if oldest else 0
         wanted = [MARKER] * min(below, wanted[:oldest].count(MARKER)) + wanted[oldest:]
-    if copies_deletes and not wanted and FOREIGN in there:
+    if copies_deletes and not wanted and FOREIGN in target:
         wanted = [MARKER]
     # The current version must come after every version that the target keeps.
-    stays = [at for at, label in enumerate(there) if label == FOREIGN or not copies_deletes]
-    top = stays[-1] - (there[stays[-1]] != FOREIGN) if stays else -1
+    stays = [at for at, label in enumerate(target) if label == FOREIGN or not copies_deletes]
+    top = stays[-1] - (target[stays[-1]] != FOREIGN) if stays else -1
     kept: list[int] = []
-    for at, label in enumerate(there):
+    for at, label in enumerate(target):
         is_next = len(kept) < len(wanted) and label == wanted[len(kept)]
         if is_next and (at > top or len(kept) < len(wanted) - 1):
             kept.append(at)
-    others = sorted(set(range(len(there))) - {*kept, *stays})
+    others = sorted(set(range(len(target))) - {*kept, *stays})
     return VersionPlan(wanted[len(kept) :], others)

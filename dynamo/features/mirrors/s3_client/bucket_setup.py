@@ -10,7 +10,7 @@ from dynamo.features.encryption.service import default_key
 from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
 from dynamo.features.mirrors.s3_client.probes import StoreProbes
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, make_payload, xml_in
-from dynamo.features.mirrors.s3_client.signing import USUAL_REGION
+from dynamo.features.mirrors.s3_client.signing import DEFAULT_REGION
 from dynamo.features.mirrors.s3_client.workarounds import LOCKS, Workarounds
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import Bucket
@@ -77,10 +77,10 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
 
 async def _explain_versioning(target: RemoteBucket) -> str:
     try:
-        told = xml_in(await target.ask("GET", query={"versioning": ""}))
+        root = xml_in(await target.ask("GET", query={"versioning": ""}))
     except DeliveryFailed as error:
         return str(error)
-    if told.findtext("Status") == "Suspended":
+    if root.findtext("Status") == "Suspended":
         return "Versioning is suspended on the target."
     return "The target does not support versioning, or the key may not enable it."
 
@@ -93,7 +93,7 @@ async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
     locks = {LOCKS: b"true"} if can_lock(source.properties) else {}
     ask, send = partial(target.ask, "PUT", accept=(409,)), Workarounds(target).send
     try:
-        body = make_payload(b"" if region == USUAL_REGION else text.encode())
+        body = make_payload(b"" if region == DEFAULT_REGION else text.encode())
         await send("make", partial(ask, body=body), locks)
     except StoreRefused as error:
         # Ceph accepts any signing region, but only a zone group as LocationConstraint.

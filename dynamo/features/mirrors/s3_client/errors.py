@@ -25,10 +25,10 @@ _STATUS_OF_CODE = {
 }
 """Effective HTTP status of errors embedded in a 200 response. The default is 400."""
 
-_OF_TOKEN = ("ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired")
-_OF_ALL_FILES = frozenset(
+_TOKEN_CODES = ("ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired")
+_TARGET_WIDE_CODES = frozenset(
     (
-        *_OF_TOKEN,
+        *_TOKEN_CODES,
         *("NoSuchBucket", "InvalidAccessKeyId", "RequestTimeTooSkewed"),
         *("AuthorizationHeaderMalformed", "QuotaExceeded", "XMinioAdminBucketQuotaExceeded"),
         *("AllAccessDisabled", "AccountProblem", "UserSuspended", "NotEntitled"),
@@ -74,12 +74,14 @@ class StoreRefused(DeliveryFailed):
             status == 403 and "signature" in f"{self.store_code} {self.said}".lower()
         )
         # The signature of one file may fail because of its name or its headers.
-        is_of_all = self.store_code in _OF_ALL_FILES or (self.is_about_signature and not asked.key)
+        is_of_all = self.store_code in _TARGET_WIDE_CODES or (
+            self.is_about_signature and not asked.key
+        )
         super().__init__(f"{text} {self._advise()}".strip(), is_down=is_busy or is_of_all)
 
     def _advise(self) -> str:
         code, asked = self.store_code, self.asked
-        if code in _OF_TOKEN or (code == "InvalidAccessKeyId" and asked.is_temporary):
+        if code in _TOKEN_CODES or (code == "InvalidAccessKeyId" and asked.is_temporary):
             if not asked.is_temporary:
                 return "The access key is temporary, so its session token is required."
             return f"The temporary key has expired, or its session token is wrong. {_NEW_KEY}"
@@ -133,8 +135,8 @@ def _describe_missing_permission(asked: StoreRequest) -> str:
     return f"{text}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."
 
 
-def _find_region(answer: TargetResponse, said: str) -> str:
-    expected = re.search("expecting '([^']*)'", said)
+def _find_region(answer: TargetResponse, message: str) -> str:
+    expected = re.search("expecting '([^']*)'", message)
     candidates = (
         answer.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),
         _find(answer.body, b"Region"),

@@ -36,15 +36,15 @@ def encode_ascii(name: bytes, value: bytes) -> bytes:
     return re.sub(rb"[^ -~]", lambda sign: b"%%%02X" % ord(sign[0]), b" ".join(value.split()))
 
 
-def is_same_text(name: bytes, here: bytes, there: bytes) -> bool:
+def is_same_text(name: bytes, source: bytes, target: bytes) -> bool:
     """Return True if the source and target values of a header are equivalent."""
-    if there in (here, encode_ascii(name, here)):
+    if target in (source, encode_ascii(name, source)):
         return True
     if name.startswith(META):
-        return _decode(there) == _decode(here)
+        return _decode(target) == _decode(source)
     # Providers normalize whitespace and case in these headers differently.
     is_list = name in (b"content-type", b"content-encoding", b"content-language", b"cache-control")
-    return is_list and there.replace(b" ", b"").lower() == here.replace(b" ", b"").lower()
+    return is_list and target.replace(b" ", b"").lower() == source.replace(b" ", b"").lower()
 
 
 def read_text(name: bytes, value: bytes) -> str:

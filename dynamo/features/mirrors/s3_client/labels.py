@@ -97,13 +97,15 @@ def is_copy_of(original: Original, head: TargetResponse) -> bool:
 
 def differing_headers(original: Original, head: TargetResponse) -> list[str]:
     """Return the names of the headers that are changed, missing or extra on the target."""
-    here, there = headers_of(original.version), _without_directive(head.headers)
-    extra = {name for name in there if name.startswith(META) or name in STORED} - {LABEL, *here}
+    source, target = headers_of(original.version), _without_directive(head.headers)
+    extra = {name for name in target if name.startswith(META) or name in STORED} - {LABEL, *source}
     # On a copy of another version, an apparent provider default may have been set explicitly.
     if label_in(head) in ("", label_of(original)):
-        extra = {name for name in extra if not _is_default(original.key, name, there[name])}
+        extra = {name for name in extra if not _is_default(original.key, name, target[name])}
     changed = {
-        name for name in here if not (name in there and is_same_text(name, here[name], there[name]))
+        name
+        for name in source
+        if not (name in target and is_same_text(name, source[name], target[name]))
     }
     return sorted(name.decode(errors="replace") for name in extra | changed)
 

@@ -35,7 +35,7 @@ def make_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
     return {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url", **kind}
 
 
-def mark_start(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
+def start_query(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters that start a listing after a key or version."""
     marks = {"key-marker": key, "version-id-marker": version_id}
     return {
@@ -62,7 +62,7 @@ def read_page(root: Element, *, with_versions: bool) -> StorePage:
         return StorePage(entries, None)
     if with_versions:
         key, version_id = (root.findtext(f"Next{name}Marker", "") for name in ("Key", "VersionId"))
-        return StorePage(entries, mark_start(decode(key), version_id, with_versions=True))
+        return StorePage(entries, start_query(decode(key), version_id, with_versions=True))
     if token := root.findtext("NextContinuationToken"):
         return StorePage(entries, {"continuation-token": token})
     # Providers that support only ListObjects v1 ignore `start-after`.

@@ -32,7 +32,7 @@ _KMS_KEY = ENCRYPTION + b"-aws-kms-key-id"
 _ALWAYS_ENCRYPT = (".r2.cloudflarestorage.com", ".storage.googleapis.com")
 """Providers that document encrypting all objects but send no encryption header."""
 
-_ODDITIES = tuple(map(re.compile, ("^/", "//", r"\\", r"(^|/)\.(/|$)")))
+_UNUSUAL_PATTERNS = tuple(map(re.compile, ("^/", "//", r"\\", r"(^|/)\.(/|$)")))
 """Key patterns that filesystem-backed providers normalize or reject."""
 
 _PART_BYTES_MAX = 255
@@ -80,8 +80,8 @@ class StoreProbes:
                 "On the target, this name collides with a file whose name differs only in "
                 "Unicode normalization. Rename one of them."
             )
-        oddities = {each for each in _ODDITIES if each.search(key)}
-        if oddities <= self._kept:
+        patterns = {each for each in _UNUSUAL_PATTERNS if each.search(key)}
+        if patterns <= self._kept:
             return ""
         try:
             async with self._probe(key, {}) as probe:
@@ -95,16 +95,16 @@ class StoreProbes:
             return (
                 f"The target would store the file as {name!r}, which could overwrite another file."
             )
-        self._kept |= oddities
+        self._kept |= patterns
         return ""
 
     async def _has_unicode_collision(self, key: str) -> bool:
         """Return True if the key collides with another after Unicode normalization, as on R2."""
-        twins = sorted({unicodedata.normalize(form, key) for form in ("NFC", "NFD")} - {key})
-        if not twins or (await self.target.head(key)).status == 404:
+        variants = sorted({unicodedata.normalize(form, key) for form in ("NFC", "NFD")} - {key})
+        if not variants or (await self.target.head(key)).status == 404:
             return False
-        for twin in twins:
-            if await self.target.is_listed(twin):
+        for variant in variants:
+            if await self.target.is_listed(variant):
                 return not await self.target.is_listed(key)
         return False
 
@@ -122,9 +122,9 @@ class StoreProbes:
             return {}
         why = "The target would not encrypt the copy."
         # Try the bucket default first, since a policy may require its KMS key.
-        for wish in ({}, {ENCRYPTION: b"AES256"}):
+        for requested in ({}, {ENCRYPTION: b"AES256"}):
             try:
-                self._encryption = await self._probe_encryption(key, wish)
+                self._encryption = await self._probe_encryption(key, requested)
             except StoreRefused as error:
                 if error.status not in (400, 403, 500, 501) or error.is_down:
                     raise
@@ -133,13 +133,15 @@ class StoreProbes:
                 return self._encryption
         raise DeliveryFailed(f"{why} {_NEEDS_ENCRYPTION}")
 
-    async def _probe_encryption(self, key: str, wish: Headers) -> Headers | None:
+    async def _probe_encryption(self, key: str, requested: Headers) -> Headers | None:
         """Return the encryption headers of a test upload, or None if it is unencrypted."""
-        async with self._probe(key, wish) as probe:
-            told = probe.headers
-            if ENCRYPTION not in told:  # MinIO reports encryption only for UploadPart.
-                told = (await self.target.put_part(key, probe.id, 1, make_payload(b"?"))).headers
-        named = {name: told[name] for name in (ENCRYPTION, _KMS_KEY) if name in told}
+        async with self._probe(key, requested) as probe:
+            returned = probe.headers
+            if ENCRYPTION not in returned:  # MinIO reports encryption only for UploadPart.
+                returned = (
+                    await self.target.put_part(key, probe.id, 1, make_payload(b"?"))
+                ).headers
+        named = {name: returned[name] for name in (ENCRYPTION, _KMS_KEY) if name in returned}
         return named if ENCRYPTION in named else None
 
     async def knows_tags(self, key: str) -> bool:

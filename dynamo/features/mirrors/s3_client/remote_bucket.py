@@ -21,7 +21,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.remotes import Remotes
 from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest, is_error
-from dynamo.features.mirrors.s3_client.listing import Listed, make_query, mark_start, read_page
+from dynamo.features.mirrors.s3_client.listing import Listed, make_query, read_page, start_query
 from dynamo.features.mirrors.s3_client.signing import StoreSigner, guess_region
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
@@ -29,7 +29,7 @@ from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.text.keys import StoreKey
 from dynamo.text.xml_tree import read_tree
 
-HELD_BYTES_MAX = 8 * 1024 * 1024
+BUFFERED_BYTES_MAX = 8 * 1024 * 1024
 """Maximum body size buffered in memory. Larger bodies are read twice, once for checksums."""
 
 ANSWER_BYTES_MAX = 4 * 1024 * 1024
@@ -69,23 +69,23 @@ async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> Async
 
     The body is buffered only if twice its size fits the memory budget, as concatenation copies it.
     """
-    room = memory.try_spare(2 * size) if size <= HELD_BYTES_MAX else None
-    with room or nullcontext():
-        md5, sha256, held = hashlib.md5(usedforsecurity=False), hashlib.sha256(), []
+    reservation = memory.try_spare(2 * size) if size <= BUFFERED_BYTES_MAX else None
+    with reservation or nullcontext():
+        md5, sha256, buffered = hashlib.md5(usedforsecurity=False), hashlib.sha256(), []
         async with aclosing(pieces()) as stream:
             async for piece in stream:
                 md5.update(piece)
                 sha256.update(piece)
-                if room:
-                    held.append(piece)
-        data = b"".join(held) if room or not size else pieces
-        held.clear()
+                if reservation:
+                    buffered.append(piece)
+        data = b"".join(buffered) if reservation or not size else pieces
+        buffered.clear()
         yield Payload(size, md5.digest(), sha256.digest(), data)
 
 
 def piece_bytes(size: int) -> int:
     """Return the multipart part size for a file, a multiple of the chunk size."""
-    return max(HELD_BYTES_MAX, -(-size // (PARTS_MAX * CHUNK_BYTES)) * CHUNK_BYTES)
+    return max(BUFFERED_BYTES_MAX, -(-size // (PARTS_MAX * CHUNK_BYTES)) * CHUNK_BYTES)
 
 
 NOTHING = make_payload(b"")
@@ -150,10 +150,10 @@ class RemoteBucket:
             key
             and method in ("GET", "HEAD")
             and query.keys() <= {"versionId"}
-            and _is_unpacked(answer)
+            and _is_decompressed(answer)
         ):
             packed = await self._exchange(asked, headers, body, store_key, takes_packed=True)
-            answer = answer if packed.status >= 300 or _is_unpacked(packed) else packed
+            answer = answer if packed.status >= 300 or _is_decompressed(packed) else packed
         if answer.is_cut:
             raise DeliveryFailed("The target's response is too large or truncated.")
         return answer
@@ -178,7 +178,7 @@ class RemoteBucket:
             fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
         if takes_packed:  # Unsigned, because Cloudflare rewrites this header.
             fields[b"accept-encoding"] = b"gzip, br, zstd"
-        pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
+        pieces, is_quick = self._throttled(body), not (self.remote.bytes_per_s and body.size)
         is_completion = method == b"POST" and "uploadId" in asked.query
         try:
             return await self.client.request(
@@ -194,7 +194,7 @@ class RemoteBucket:
             with suppress(RuntimeError):  # The connection is still reading it, and will close it.
                 await pieces.aclose()
 
-    async def _paced(self, body: Payload) -> AsyncGenerator[bytes, None]:
+    async def _throttled(self, body: Payload) -> AsyncGenerator[bytes, None]:
         """Yield a body within the bandwidth limit shared by all requests of this mirror."""
         rate = self.remote.bytes_per_s
         pieces = _once(body.data) if isinstance(body.data, bytes) else body.data()
@@ -244,7 +244,7 @@ class RemoteBucket:
         """Return the entries after a (key, version id), and whether more follow. Skip empty
         pages."""
         query = make_query(prefix, with_versions=with_versions)
-        start = mark_start(*after, with_versions=with_versions)
+        start = start_query(*after, with_versions=with_versions)
         for _ in range(EMPTY_PAGES_MAX):
             root = xml_in(await self.ask("GET", query=query | start))
             if not root.tag.startswith("List"):
@@ -275,7 +275,7 @@ def xml_in(answer: TargetResponse) -> Element:
     return root
 
 
-def _is_unpacked(answer: TargetResponse) -> bool:
+def _is_decompressed(answer: TargetResponse) -> bool:
     """Return True if the provider may have decompressed the object, as R2 does.
 
     Always sending Accept-Encoding is no solution, since other objects would then be compressed.

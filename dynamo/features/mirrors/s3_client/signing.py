@@ -21,7 +21,7 @@ from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.text.keys import StoreKey
 from dynamo.text.urls import TargetUrl
 
-USUAL_REGION = "us-east-1"
+DEFAULT_REGION = "us-east-1"
 
 _REGION_IN_HOST = re.compile(
     r"(?:^|\.)s3[.-](?:.*\.)?([a-z]{2}(?:-[a-z]+)+-[0-9]+)\.(?:vpce\.)?"
@@ -32,7 +32,7 @@ _REGION_IN_HOST = re.compile(
 def guess_region(url: TargetUrl, given: str) -> str:
     """Return the configured region, or else the region in the hostname."""
     found = _REGION_IN_HOST.search(url.host)
-    return found[1] if found and given == USUAL_REGION else given
+    return found[1] if found and given == DEFAULT_REGION else given
 
 
 @attrs.define(eq=False)
@@ -55,8 +55,8 @@ class StoreSigner:
         draft = ClientSignature(key.id, time, scope, names, b"", fields[b"x-amz-content-sha256"])
         text = draft.describe(RequestLine(line.method, line.path, line.query, covered))
         value = sign(signing_key(key.secret, scope), text["StringToSign"])
-        said = (ALGORITHM, key.id.encode(), scope, b";".join(names), value)
-        fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % said
+        parts = (ALGORITHM, key.id.encode(), scope, b";".join(names), value)
+        fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % parts
         return fields
 
     def learn_from(self, error: StoreRefused) -> bool:
@@ -66,7 +66,7 @@ class StoreSigner:
             return True
         if error.store_code == "RequestTimeTooSkewed":
             with suppress(ValueError, OverflowError):
-                there = parsedate_to_datetime(error.date).replace(tzinfo=UTC).timestamp()
-                self._ahead_s = there - self.wall_ms() / 1000
+                target_time = parsedate_to_datetime(error.date).replace(tzinfo=UTC).timestamp()
+                self._ahead_s = target_time - self.wall_ms() / 1000
                 return True
         return False

@@ -19,7 +19,7 @@ from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import LABEL, headers_of, label_of, write_label
 from dynamo.features.mirrors.s3_client.probes import StoreProbes
 from dynamo.features.mirrors.s3_client.remote_bucket import (
-    HELD_BYTES_MAX,
+    BUFFERED_BYTES_MAX,
     Headers,
     Payload,
     RemoteBucket,
@@ -89,7 +89,7 @@ class Uploader:
         if TAGS in headers and not await self.probes.knows_tags(original.key):
             self.workarounds.omissions.add("tags")
         in_parts = partial(self._put_in_parts, source, original, headers, condition)
-        even = _cut_evenly(version.size)
+        even = _split_evenly(version.size)
         spans = await _find_spans(source, original)
         largest = max((stop - start for start, stop in spans), default=version.size)
         is_uneven = _is_uneven(spans)
@@ -101,7 +101,7 @@ class Uploader:
             async with _read(source, original, 0, version.size) as body:
                 ask = partial(self.target.ask, "PUT", original.key, body=body)
                 answer = await self.workarounds.send("put", ask, {**headers, **condition})
-                return _check_arrival(answer, body)
+                return _verify_etag(answer, body)
         except StoreRefused as error:
             is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
             is_at_end = error.asked.method == "POST" and "uploadId" in error.asked.query
@@ -129,7 +129,7 @@ class Uploader:
                 async with _read(source, original, start, stop) as part:
                     answer = await self.target.put_part(key, upload.id, number, part)
                 # Another task, such as a repair, may send the same upload.
-                upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, part))]
+                upload.etags[number - 1 : number] = [etag_in(_verify_etag(answer, part))]
                 del part
                 upload.failures = 0
             listed = "".join(
@@ -147,7 +147,7 @@ class Uploader:
                 error.status < 500 and not error.is_down and error.store_code != "RequestTimeout"
             )
             if is_final or upload.failures >= FAILURES_MAX:
-                await self.give_up(key)
+                await self.abort_upload_of(key)
             raise
         # Status 200 with only whitespace means that completion started, not that it finished.
         if b"CompleteMultipartUploadResult" not in answer.body:
@@ -160,9 +160,9 @@ class Uploader:
         upload = self._unfinished.get(key)
         if upload is not None and (upload.label, upload.spans) == (label, spans):
             return upload
-        await self.give_up(key)
+        await self.abort_upload_of(key)
         if len(self._unfinished) >= UNFINISHED_MAX:
-            await self.give_up(next(iter(self._unfinished)))
+            await self.abort_upload_of(next(iter(self._unfinished)))
         ask = partial(self.target.ask, "POST", key, {"uploads": ""})
         upload_id = xml_in(await self.workarounds.send("begin", ask, headers)).findtext(
             "UploadId", ""
@@ -170,7 +170,7 @@ class Uploader:
         upload = self._unfinished[key] = _Unfinished(label, spans, upload_id)
         return upload
 
-    async def give_up(self, key: str) -> None:
+    async def abort_upload_of(self, key: str) -> None:
         """Abort the interrupted upload of a file, if there is one."""
         upload = self._unfinished.pop(key, None)
         if upload is not None:
@@ -185,16 +185,16 @@ class Uploader:
         "lacking" means that the tags are unsupported or not permitted.
         """
         answer = await self._ask_for_tags(key, query)
-        there = _tags_in(answer)
-        if (there or {}) == tags:
+        target_tags = _tags_in(answer)
+        if (target_tags or {}) == tags:
             return "equal"
-        if there is None:
+        if target_tags is None:
             is_possible = False
         elif writes:
             is_possible = await self._write_tags(key, query, tags)
         else:
             # Backblaze B2 returns an empty tag set, but rejects writing tags.
-            is_possible = bool(there) or await self.probes.can_tag(key, tags)
+            is_possible = bool(target_tags) or await self.probes.can_tag(key, tags)
         if not is_possible:
             self.workarounds.omissions.add(
                 "tags" + " (or the key may not read them)" * (answer.status == 403)
@@ -233,9 +233,9 @@ async def _find_spans(source: SourceBucket, original: Original) -> Spans:
         assert original.found is not None
         parts = await source.coordinator.contents.parts(original.found, version)
         ends = [*accumulate(part.size for part in parts)]
-        return list(pairwise([0, *ends])) or _cut_evenly(version.size)
-    is_whole = version.size <= HELD_BYTES_MAX or _MD5.fullmatch(version.etag)
-    return [] if is_whole else _cut_evenly(version.size)
+        return list(pairwise([0, *ends])) or _split_evenly(version.size)
+    is_whole = version.size <= BUFFERED_BYTES_MAX or _MD5.fullmatch(version.etag)
+    return [] if is_whole else _split_evenly(version.size)
 
 
 def _tags_in(answer: TargetResponse) -> dict[str, str] | None:
@@ -249,7 +249,7 @@ def _tags_in(answer: TargetResponse) -> dict[str, str] | None:
     }
 
 
-def _cut_evenly(size: int) -> Spans:
+def _split_evenly(size: int) -> Spans:
     return list(pairwise([*range(0, size or 1, piece_bytes(size)), size]))
 
 
@@ -259,7 +259,7 @@ def _is_uneven(spans: Spans) -> bool:
     return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
 
 
-def _check_arrival(answer: TargetResponse, body: Payload) -> TargetResponse:
+def _verify_etag(answer: TargetResponse, body: Payload) -> TargetResponse:
     """Raise `DeliveryFailed` if the returned ETag does not match the uploaded body's MD5."""
     etag = etag_in(answer).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:

@@ -23,7 +23,7 @@ ENCRYPTION = b"x-amz-server-side-encryption"
 TAGS = b"x-amz-tagging"
 LOCKS = b"x-amz-bucket-object-lock-enabled"
 
-TRIES_MAX = 8
+ATTEMPTS_MAX = 8
 """Maximum attempts of one request with different workarounds."""
 
 RETRY_S = 3600.0
@@ -66,7 +66,7 @@ def _unquote_etag(headers: Headers) -> Headers:
     return {n: value.strip(b'"') if n == b"if-match" else value for n, value in headers.items()}
 
 
-def _spell_plainly(headers: Headers) -> Headers:
+def _encode_as_ascii(headers: Headers) -> Headers:
     return {name: encode_ascii(name, value) for name, value in headers.items()}
 
 
@@ -103,7 +103,7 @@ _WORKAROUNDS = (
     ),
     Workaround(_shrink_metadata, lambda error: error.status in (400, 431)),
     # Not cached, so that non-ASCII values which the target accepts stay unencoded.
-    Workaround(_spell_plainly, lambda error: error.status == 400 or error.is_about_signature),
+    Workaround(_encode_as_ascii, lambda error: error.status == 400 or error.is_about_signature),
     # Many policies at AWS deny each upload that does not ask for encryption.
     Workaround(_ask_for_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
     Workaround(_without(TAGS), lambda error: _is_unknown(error, "tagging"), RETRY_S, "tags"),
@@ -139,7 +139,7 @@ class Workarounds:
         usual = frozenset(each for each in _WORKAROUNDS if self._until.get((kind, each), 0) > now)
         waiting, seen = [usual], [_apply(usual, headers)]
         errors: list[StoreRefused] = []
-        while waiting and len(errors) < TRIES_MAX:
+        while waiting and len(errors) < ATTEMPTS_MAX:
             made = waiting.pop(0)
             sent = _apply(made, headers)
             try:

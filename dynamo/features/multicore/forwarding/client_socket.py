@@ -13,7 +13,7 @@ from zope.interface import implementer
 
 from dynamo.http.response_channel import has_ended
 
-PATIENCE_S = 0.1
+TIMEOUT_S = 0.1
 """How long the send buffer may stay full before a client counts as slow."""
 
 
@@ -45,7 +45,7 @@ class ClientSocket:
 
     def wait_until_writable(self, then: Callable[[bool], None]) -> None:
         """Call `then(True)` once writable, or `then(False)` on timeout or disconnect."""
-        self._waiting = then, self._reactor.callLater(PATIENCE_S, self._end_wait, False)
+        self._waiting = then, self._reactor.callLater(TIMEOUT_S, self._end_wait, False)
         self._has_waited = True
         self._reactor.addWriter(self)
 
@@ -65,11 +65,11 @@ class ClientSocket:
             if waiting[1].active():
                 waiting[1].cancel()
 
-    def _end_wait(self, has_room: bool) -> None:
+    def _end_wait(self, is_writable: bool) -> None:
         if self._waiting is not None:
             then = self._waiting[0]
             self._stop_waiting()
-            then(has_room)
+            then(is_writable)
 
     def doWrite(self) -> None:
         self._end_wait(not self._is_broken)

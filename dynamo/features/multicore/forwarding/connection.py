@@ -29,7 +29,7 @@ from dynamo.runtime.stalls import timed
 PASSED_MAX = 250
 """Maximum requests in flight per connection. Linux passes up to 253 descriptors per call."""
 
-HURRIED_MIN = 4
+EARLY_FLUSH_MIN = 4
 """Minimum batch size for flushing before the end of the reactor iteration."""
 
 _BUFFER = memoryview(bytearray(256 * 1024))
@@ -116,8 +116,8 @@ def is_own_user(connected: socket.socket) -> bool:
     """Return True if the process at the other end runs as the same user as this one."""
     if sys.platform != "linux":
         return False
-    told = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    return bool(_CREDENTIALS.unpack(told)[1] == os.geteuid())
+    credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    return bool(_CREDENTIALS.unpack(credentials)[1] == os.geteuid())
 
 
 @implementer(IReadWriteDescriptor)
@@ -164,7 +164,7 @@ class WorkerConnection:
 
     def hurry(self) -> None:
         """Flush early if enough messages are queued. This never closes the connection."""
-        if len(self._messages) >= HURRIED_MIN and not self._handles:
+        if len(self._messages) >= EARLY_FLUSH_MIN and not self._handles:
             self._pack()
             with suppress(OSError):  # The regular flush handles errors.
                 del self._unsent[: self._socket.send(self._unsent)]

@@ -92,18 +92,18 @@ class ForwardedChannel:
         """Resume after the forwarder has flushed. `handle` is the client's socket, if just sent."""
         if handle is not None:
             self._socket = ClientSocket(handle, self.site.reactor)
-        self._go_on(may_write and self._socket is not None)
+        self._continue(may_write and self._socket is not None)
 
     def _wait(self) -> None:
         if self._may_write and self._socket is not None:
-            self._socket.wait_until_writable(self._go_on)
+            self._socket.wait_until_writable(self._continue)
         elif self._has_asked or self._passed.is_secure:
             self._send_piece(is_last=False)
         else:
             self._has_asked = True  # An empty piece asks for the socket.
             self._origin.link.send(links.AnswerPiece(self._passed.number, b"", False, self.key_id))
 
-    def _go_on(self, may_write: bool) -> None:
+    def _continue(self, may_write: bool) -> None:
         self._may_write, data, self._unsent = may_write, self._unsent, b""
         self.send(data)
         if data and self.blocked:

@@ -26,7 +26,7 @@ from dynamo.runtime.memory_budget import MemoryBudget
 LATE_S = 0.5
 """Response delay after which a process is suspected to hang, and gets no more requests."""
 
-RETURN_S = 10.0
+RESTART_WAIT_S = 10.0
 """How long requests wait for a process to restart if no other owner is up. In a single-host
 cluster, listings and bucket changes wait too."""
 
@@ -72,7 +72,7 @@ class Sibling:
         self._tickets: TicketCounter | None = None
         self._last_ticket = 0
         self._is_watched = self._is_late = False
-        self._next_try = 0.0
+        self._next_attempt = 0.0
         self.down_since: float | None = None
         """When the process was first found down, or None if it is up."""
 
@@ -87,9 +87,9 @@ class Sibling:
     def connect(self) -> None:
         """Connect if needed, at a limited rate, and update `down_since`."""
         now = self._reactor.seconds()
-        if self._link is not None or now < self._next_try:
+        if self._link is not None or now < self._next_attempt:
             return
-        self._next_try, made = now + RECONNECT_S, None
+        self._next_attempt, made = now + RECONNECT_S, None
         try:
             made = socket.socket(socket.AF_UNIX)
             made.setblocking(False)
@@ -104,13 +104,13 @@ class Sibling:
             pass
         if made is not None:
             made.close()
-        self._note_down()
+        self._mark_down()
 
-    def _note_down(self) -> None:
+    def _mark_down(self) -> None:
         if self.down_since is None:
             self.down_since = self._reactor.seconds()
 
-    def send(self, request: Request, site: int, *ways: Callable[[Request], None]) -> None:
+    def send(self, request: Request, site: int, *fallbacks: Callable[[Request], None]) -> None:
         """Forward a request, given callbacks to reroute it and to serve it locally."""
         assert self._link is not None
         assert isinstance(request.body, BufferedBody)
@@ -132,7 +132,7 @@ class Sibling:
             handle is not None,
         )
         self._link.send(message, handle)
-        passed = self._passed[number] = Passed(request, number, now, *ways)
+        passed = self._passed[number] = Passed(request, number, now, *fallbacks)
         if handle is not None and self._tickets is not None:
             self._tickets.add()
             self._last_ticket += 1
@@ -151,7 +151,7 @@ class Sibling:
             raise
         self._tickets = tickets
 
-    def _take_back_changes(self) -> list[Passed]:
+    def _revoke_writes(self) -> list[Passed]:
         """Revoke and return the writes that the receiver has not started."""
         tickets, self._tickets = self._tickets, None
         if tickets is None:
@@ -181,7 +181,7 @@ class Sibling:
             del self._passed[passed.number]
             passed.request.running = None
             if isinstance(message, links.PassBack):
-                self._note_down()
+                self._mark_down()
                 passed.again(passed.request)
             else:
                 passed.request.abort()
@@ -227,7 +227,7 @@ class Sibling:
         if waiting:
             self._reactor.callLater(LATE_S, self._handle_overdue)
         if any(passed.ticket for passed in late):
-            late = list(dict.fromkeys((*late, *self._take_back_changes())))
+            late = list(dict.fromkeys((*late, *self._revoke_writes())))
         for passed in late:
             if not passed.ticket:
                 self._withdraw(passed.number)
@@ -241,13 +241,13 @@ class Sibling:
 
     def _lost(self) -> None:
         """Retry requests after a disconnect, but abort writes that may have been applied."""
-        self._take_back_changes()
-        self._link, self._is_late, self._next_try = (
+        self._revoke_writes()
+        self._link, self._is_late, self._next_attempt = (
             None,
             False,
             self._reactor.seconds() + RECONNECT_S,
         )
-        self._note_down()
+        self._mark_down()
         lost, self._passed = self._passed, {}
         for passed in lost.values():
             request = passed.request
@@ -292,7 +292,7 @@ class RequestSender:
                 return
             if not any(view.is_healthy(name) for name in owners if name != owner):
                 needed = (owner,)
-        if needed and not site.closing and any(self._may_return(name, request) for name in needed):
+        if needed and not site.closing and any(self._may_restart(name, request) for name in needed):
             self._reactor.callLater(RECONNECT_S, self._serve_later, request)
         else:
             site.router.serve(request)
@@ -323,14 +323,14 @@ class RequestSender:
             return False  # This process has no descriptor left.
         return True
 
-    def _may_return(self, name: str, request: Request) -> bool:
+    def _may_restart(self, name: str, request: Request) -> bool:
         """Return True if a process went down recently enough to wait for its restart."""
         sibling = self._sibling(name)
         sibling.connect()
         if sibling.down_since is None and self._finder.view.is_healthy(name):
             return False
         since = request.started if sibling.down_since is None else sibling.down_since
-        return bool(self._reactor.seconds() < since + RETURN_S)
+        return bool(self._reactor.seconds() < since + RESTART_WAIT_S)
 
     def _serve_later(self, request: Request) -> None:
         if not request.finished and request.channel is not None:

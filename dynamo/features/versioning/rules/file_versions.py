@@ -67,15 +67,15 @@ def latest_null(properties: BucketProperties) -> int:
 
 def null_place(null: Version, latest_null: int) -> int:
     """Return a null version's ordering timestamp, or the upper bound if it is unreadable."""
-    return _place(null.meta, null.stamp) if null.is_readable else latest_null
+    return _order_stamp(null.meta, null.stamp) if null.is_readable else latest_null
 
 
 def with_place_kept(meta: dict[str, str], stamp: int, raised: int) -> dict[str, str]:
     """Return metadata that preserves a null version's position when its timestamp is raised."""
-    return meta if raised == stamp else {**meta, PLACE: f"{raised} {_place(meta, stamp)}"}
+    return meta if raised == stamp else {**meta, PLACE: f"{raised} {_order_stamp(meta, stamp)}"}
 
 
-def _place(meta: dict[str, str], stamp: int) -> int:
+def _order_stamp(meta: dict[str, str], stamp: int) -> int:
     found = _PLACE.fullmatch(meta[PLACE]) if PLACE in meta else None
     return min(int(found[2]), stamp) if found and int(found[1]) == stamp else stamp
 

@@ -43,7 +43,7 @@ class ConcurrencyLimit:
 
     _limit: int = attrs.field(default=FIRST_LIMIT, init=False)
     _running: dict[Ticket, None] = attrs.field(factory=dict, init=False)
-    _alone_s: float = attrs.field(default=0.0, init=False)
+    _baseline_s: float = attrs.field(default=0.0, init=False)
     """Latency of the last request that started with no other in flight."""
 
     _answered: float = attrs.field(default=-inf, init=False)
@@ -80,20 +80,20 @@ class ConcurrencyLimit:
         """Adjust the limit according to a response's latency."""
         took_s, self._answered = now - ticket.began, max(self._answered, ticket.began)
         if ticket.running == 1:
-            self._alone_s = took_s
+            self._baseline_s = took_s
         # There is no baseline until the first request has completed.
-        usual_s = self._alone_s or took_s
+        usual_s = self._baseline_s or took_s
         if took_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * usual_s):
             self._limit = max(1, min(self._limit, ticket.running - 1))
         else:
             self._limit = min(self._limit + 1, self.most)
 
-    def note_silence(self, ticket: Ticket) -> None:
+    def on_timeout(self, ticket: Ticket) -> None:
         """Reduce the limit after a timeout, unless a later response rules out queueing."""
         if ticket.running > 1 and self._answered <= ticket.began:
             self._limit = 1
 
-    def note_overload(self, now: float, pause_s: float) -> None:
+    def on_overload(self, now: float, pause_s: float) -> None:
         """Reduce the limit to 1 and pause, after the receiver reported overload."""
         self._limit = 1
         self.not_before = max(self.not_before, now + min(pause_s, PAUSE_MAX_S))

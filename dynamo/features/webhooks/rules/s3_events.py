@@ -32,7 +32,7 @@ from dynamo.kernel.model.formats.parts import etag_of
 _encode = msgspec.json.Encoder().encode
 _is_plain = re.compile(r"[A-Za-z0-9_.~/-]*").fullmatch
 
-_SAME = {
+_COMMON_FIELDS = {
     "eventVersion": "2.1",
     "eventSource": "aws:s3",
     "awsRegion": "us-east-1",
@@ -77,8 +77,8 @@ class EventWriter:
             "arn": f"arn:aws:s3:::{bucket.name}",
         }
         # Every write causes a request, so encode the constant fields only once.
-        self._forms = {
-            (event, rule.id): _make_form(event, rule.id, about)
+        self._templates = {
+            (event, rule.id): _make_template(event, rule.id, about)
             for event, found in self._rules.items()
             for rule in found
         }
@@ -86,7 +86,7 @@ class EventWriter:
     def is_wanted(self, change: Change) -> bool:
         return self._choose(change) is not None
 
-    def note_sent(self, changes: Sequence[Change]) -> None:
+    def record_sent(self, changes: Sequence[Change]) -> None:
         """Remember delivered uploads, so that an in-place copy does not report them again."""
         for change in changes:
             if change.event == "stored" and self._find_rule(COPY, change.key) is None:
@@ -139,13 +139,13 @@ class EventWriter:
         about["sequencer"] = f"{change.order:016X}"
         seconds, ms = divmod(change.time_ms, 1000)
         who = _encode("" if change.author is None else change.author.key or change.author.kind)
-        return self._forms[event, rule_id] % (_write_second(seconds), ms, who, _encode(about))
+        return self._templates[event, rule_id] % (_write_second(seconds), ms, who, _encode(about))
 
 
-def _make_form(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:
+def _make_template(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:
     """Return a record template with placeholders for second, millisecond, author and object."""
     s3 = {"s3SchemaVersion": "1.0", "configurationId": rule_id, "bucket": bucket}
-    record = _encode({**_SAME, "eventName": event, "s3": s3}).replace(b"%", b"%%")
+    record = _encode({**_COMMON_FIELDS, "eventName": event, "s3": s3}).replace(b"%", b"%%")
     head = b'{"eventTime":"%b.%03dZ","userIdentity":{"principalId":%b},'
     return head + record[1:-2] + b',"object":%b}}'
 
