@@ -34,7 +34,7 @@ class ChunkedBody:
         self.coming = 0
         """Bytes of the current chunk that have not arrived yet."""
         self._state = SIZE
-        self._kept = b""
+        self._buffered = b""
         self._trailers = 0
 
     def receive(self, data: bytes) -> tuple[list[bytes], bytes | None]:
@@ -43,17 +43,17 @@ class ChunkedBody:
         Return the decoded pieces, and the bytes that follow the body, or None if it has not ended.
         Raise `BadRequest` if the coding is not valid.
         """
-        if self._kept:
-            data, self._kept = self._kept + data, b""
+        if self._buffered:
+            data, self._buffered = self._buffered + data, b""
         pieces: list[bytes] = []
         at = 0
         if self._state != SIZE:
-            at = self._go_on(data, pieces)
+            at = self._resume_chunk(data, pieces)
         while self._state == SIZE:
-            at = _take_small(data, at, pieces)
+            at = _decode_small_chunks(data, at, pieces)
             line = _SIZE.match(data, at, at + LINE_MAX)
             if line is None:
-                self._keep(data, at)
+                self._buffer_size_line(data, at)
                 return pieces, None
             size, start = int(line[1], 16), line.end()
             stop = start + size
@@ -62,12 +62,12 @@ class ChunkedBody:
                 at = stop + 2
                 continue
             self._state, self.coming = (DATA, size) if size else (TRAILERS, 0)
-            at = start + self._go_on(data[start:], pieces)
+            at = start + self._resume_chunk(data[start:], pieces)
         if self._state == TRAILERS:
             return pieces, self._end(data, at)
         return pieces, None
 
-    def _go_on(self, data: bytes, pieces: list[bytes]) -> int:
+    def _resume_chunk(self, data: bytes, pieces: list[bytes]) -> int:
         """Decode the rest of a partially received chunk. Return the offset of the next line."""
         at = 0
         if self._state == DATA:
@@ -83,18 +83,18 @@ class ChunkedBody:
             if data[at : at + 2] == b"\r\n":
                 self._state = SIZE
                 return at + 2
-            self._kept = data[at:]
-            if len(self._kept) > 1 or self._kept not in (b"", b"\r"):
+            self._buffered = data[at:]
+            if len(self._buffered) > 1 or self._buffered not in (b"", b"\r"):
                 raise _bad()
         return at
 
-    def _keep(self, data: bytes, at: int) -> None:
+    def _buffer_size_line(self, data: bytes, at: int) -> None:
         """Buffer an incomplete chunk-size line. Raise `BadRequest` if it is already invalid."""
-        self._kept = data[at : at + LINE_MAX + 1]
-        if len(self._kept) >= LINE_MAX or b"\n" in self._kept:
+        self._buffered = data[at : at + LINE_MAX + 1]
+        if len(self._buffered) >= LINE_MAX or b"\n" in self._buffered:
             raise _bad()
-        rest = b"\n" if self._kept.endswith(b"\r") else b";\r\n"
-        if self._kept and _SIZE.match(self._kept + rest) is None:
+        rest = b"\n" if self._buffered.endswith(b"\r") else b";\r\n"
+        if self._buffered and _SIZE.match(self._buffered + rest) is None:
             raise _bad()
 
     def _end(self, data: bytes, at: int) -> bytes | None:
@@ -104,14 +104,14 @@ class ChunkedBody:
             if self._trailers + stop - at > TRAILERS_MAX:
                 raise _bad()
             if end < 0:
-                self._kept = data[at:]
+                self._buffered = data[at:]
                 return None
             self._trailers += stop - at
             at = stop
         return data[at + 2 :]
 
 
-def _take_small(data: bytes, at: int, pieces: list[bytes]) -> int:
+def _decode_small_chunks(data: bytes, at: int, pieces: list[bytes]) -> int:
     """Fast path: decode small chunks from offset `at` into `pieces`. Return the new offset."""
     find, known, append = data.find, _SMALL.get, pieces.append
     while (end := find(b"\r\n", at, at + 5)) > 0:
@@ -173,17 +173,17 @@ NEVER = float("inf")
 
 
 class Deadline:
-    """A connection's timeout, which calls `late` on expiry.
+    """A connection's timeout, which calls `on_expiry` on expiry.
 
     Every request extends the deadline, so extending is lazy: the reactor's timer is left unchanged,
     and is rescheduled if it fires early.
     """
 
-    __slots__ = ("_armed_for", "_at", "_late", "_reactor", "_timer")
+    __slots__ = ("_armed_for", "_at", "_on_expiry", "_reactor", "_timer")
 
-    def __init__(self, reactor: Any, late: Callable[[], None]) -> None:
+    def __init__(self, reactor: Any, on_expiry: Callable[[], None]) -> None:
         self._reactor = reactor
-        self._late = late
+        self._on_expiry = on_expiry
         self._at = NEVER
         self._armed_for = NEVER
         self._timer: IDelayedCall | None = None
@@ -218,4 +218,4 @@ class Deadline:
         if left > 0:
             self.expire_in(left)
         else:
-            self._late()
+            self._on_expiry()

@@ -28,7 +28,7 @@ FROM_PAGES = frozenset((b"origin", b"sec-fetch-site"))
 DELIVERY_HEADER = b"x-dynamo-delivery"
 """Identifies a webhook or mirror request, which a node sends to a user-supplied URL."""
 
-_OF_STRANGERS = FROM_PAGES | {DELIVERY_HEADER}
+_UNTRUSTED_SOURCE_HEADERS = FROM_PAGES | {DELIVERY_HEADER}
 _OWN_SITE = frozenset((b"same-origin", b"none"))
 _PORT = re.compile(r":[0-9]*\Z")
 _DEFAULT_PORT = {"http": ":80", "https": ":443"}
@@ -46,7 +46,7 @@ def everybody(head: RequestHead) -> None:
 
 def only_members(head: RequestHead) -> None:
     """Guard the peer port: reject browsers, webhooks and mirrors."""
-    _refuse_delivery(head)
+    _reject_delivery(head)
     for name in _SENT_BY_BROWSERS:
         if name in head.fields:
             raise BadRequest("other_site", "This port is for other nodes, not for web pages.", 403)
@@ -69,10 +69,10 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
     def check(head: RequestHead) -> None:
         sent = head.fields.get(b"host", b"")
         require_own(sent)
-        if head.method in SAFE_METHODS or _OF_STRANGERS.isdisjoint(head.fields):
+        if head.method in SAFE_METHODS or _UNTRUSTED_SOURCE_HEADERS.isdisjoint(head.fields):
             return
-        _refuse_delivery(head)
-        if _asked_by_other_site(head.fields, sent, known):
+        _reject_delivery(head)
+        if _is_cross_site(head.fields, sent, known):
             raise BadRequest(
                 "other_site", "Cross-site write requests from browsers are not allowed.", 403
             )
@@ -126,10 +126,10 @@ def name_before(header: bytes, host_names: frozenset[str]) -> str:
 
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
     """Return True if the headers indicate a cross-site browser request."""
-    return _asked_by_other_site(fields, fields.get(b"host", b""), frozenset())
+    return _is_cross_site(fields, fields.get(b"host", b""), frozenset())
 
 
-def _refuse_delivery(head: RequestHead) -> None:
+def _reject_delivery(head: RequestHead) -> None:
     """Reject webhook and mirror requests. Their sender cannot block every cluster port itself, and
     this port might trust the sender's address."""
     if DELIVERY_HEADER in head.fields:
@@ -181,7 +181,7 @@ def is_own_host(host: str, names: frozenset[str]) -> bool:
     return is_local or name in names or _ENDS_IN_NUMBER.fullmatch(name) is not None
 
 
-def _asked_by_other_site(fields: Mapping[bytes, bytes], sent: bytes, names: frozenset[str]) -> bool:
+def _is_cross_site(fields: Mapping[bytes, bytes], sent: bytes, names: frozenset[str]) -> bool:
     if fields.get(b"sec-fetch-site", b"none").strip().lower() not in _OWN_SITE:
         return True
     if b"origin" not in fields:

@@ -20,7 +20,7 @@ from dynamo.http.tls import encrypt_in_steps
 from dynamo.log import make_logger
 from dynamo.text.pem import CertificateWithKey, read_certificates, read_private_key
 
-LOOK_S = 5.0
+RELOAD_CHECK_S = 5.0
 """Minimum interval between checks for changed certificate files."""
 
 RENEW_S = 30 * 86400.0
@@ -98,7 +98,7 @@ class FileCertificate:
 
     def getContext(self) -> SSL.Context:
         now = self._seconds()
-        if now - self._checked_at >= LOOK_S:
+        if now - self._checked_at >= RELOAD_CHECK_S:
             self._checked_at = now
             self._reload()
         return self._context
@@ -129,8 +129,8 @@ class FileCertificate:
         stamps: list[tuple[int, int, int] | None] = []
         for path in self._files:
             try:
-                told = path.stat()
-                stamps.append((told.st_ctime_ns, told.st_ino, told.st_size))
+                status = path.stat()
+                stamps.append((status.st_ctime_ns, status.st_ino, status.st_size))
             except OSError:
                 stamps.append(None)
         return stamps
@@ -138,9 +138,9 @@ class FileCertificate:
 
 def load_for_clients(cert: Path, key: Path) -> Loaded:
     """Load the certificate chain and key for the client ports. Raise `BadCertificate`."""
-    shown = read_pair("tls", cert, key)
+    pair = read_pair("tls", cert, key)
     with explain_refusal("tls"):
-        return _make_context(shown.certificate, shown.key)
+        return _make_context(pair.certificate, pair.key)
 
 
 def read_pem_file(setting: str, path: Path, read: Callable[[bytes], str]) -> bytes:
@@ -209,10 +209,10 @@ def explain_refusal(section: str) -> Iterator[None]:
     try:
         yield
     except (SSL.Error, TypeError, ValueError) as error:
-        said = error.args[0][-1][-1] if isinstance(error, SSL.Error) and error.args[0] else error
-        why = next((why for word, why in _WEAKNESSES.items() if word in str(said)), "")
+        reason = error.args[0][-1][-1] if isinstance(error, SSL.Error) and error.args[0] else error
+        why = next((why for word, why in _WEAKNESSES.items() if word in str(reason)), "")
         raise BadCertificate(
-            f"{section}.cert: OpenSSL rejects the certificate ({said}). "
+            f"{section}.cert: OpenSSL rejects the certificate ({reason}). "
             f"{why or 'Use a certificate with an RSA, P-256 or Ed25519 key.'}"
         ) from None
 
@@ -221,12 +221,12 @@ def _make_context(certificates: bytes, key: bytes) -> Loaded:
     """Build the TLS context for client ports from PEM. Raise `ValueError` without a certificate."""
     own, *chain = x509.load_pem_x509_certificates(certificates)
     # pyOpenSSL accepts `cryptography` objects, although Twisted's annotations do not.
-    given: Any = {
+    options: Any = {
         "privateKey": load_pem_private_key(key, None),
         "certificate": own,
         "extraCertChain": chain,
     }
-    context = CertificateOptions(**given).getContext()
+    context = CertificateOptions(**options).getContext()
     context.set_alpn_select_callback(_choose_protocol)
     encrypt_in_steps(context)
     return context, own.not_valid_after_utc.timestamp(), b""

@@ -108,7 +108,7 @@ class Channel(ResponseChannel):
         self._is_last = False
         """True if the connection is to be closed after the next response."""
         self._drained = 0
-        self._unnoted_bytes = 0
+        self._bytes_since_progress = 0
         """Body bytes received since `_progressed_at` was updated."""
         self.key_id = ""
         """The authenticated access key, for per-key connection limits."""
@@ -125,11 +125,11 @@ class Channel(ResponseChannel):
     def dataReceived(self, data: bytes) -> None:
         began, state = self.site.reactor.seconds(), self._state
         if state is HEAD and self._partial is not None:
-            self._more_of_head(self._partial, data)
+            self._continue_head(self._partial, data)
         elif state is HEAD and not self._buffer:
             self._buffer = data
             if not self.blocked:
-                self._take_head()
+                self._parse_head()
         elif state is HEAD or state is WAIT:
             # Pipelined requests are served in order, one per reactor iteration.
             self._buffer_pipelined(data)
@@ -150,7 +150,7 @@ class Channel(ResponseChannel):
         if self._state is HEAD and not self._is_next_request_due:
             self._next_request()
         elif self._state is BODY:
-            self._break_body(incomplete())
+            self._fail_body(incomplete())
         elif self._state is DRAIN:
             self._close()
 
@@ -160,7 +160,7 @@ class Channel(ResponseChannel):
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         self._state = CLOSED
         self.unsent = 0
-        self._forget_bytes()
+        self._release_buffers()
         self._deadline.stop()
         request, self._request = self._request, None
         if request is not None:
@@ -258,9 +258,11 @@ class Channel(ResponseChannel):
             self.send(CONTINUE)
 
     def expect(self, size: int) -> None:
-        crumbs = self._framing is not None and self._framing.has_tiny_chunks
+        is_fragmented = self._framing is not None and self._framing.has_tiny_chunks
         # Allow for chunk framing and TLS overhead.
-        self.set_read_size(self.read_bytes if crumbs else max(self.read_bytes, size + READ_BYTES))
+        self.set_read_size(
+            self.read_bytes if is_fragmented else max(self.read_bytes, size + READ_BYTES)
+        )
 
     # Request headers.
 
@@ -279,7 +281,7 @@ class Channel(ResponseChannel):
         if self._state is not HEAD or self.blocked:
             return
         if self._buffer:
-            self._take_head()
+            self._parse_head()
         if self._end_of_input and self._state is HEAD and not self._buffer:
             if self._partial is not None:
                 self._reject_malformed(heads.BadHead("The request headers are incomplete."))
@@ -293,7 +295,7 @@ class Channel(ResponseChannel):
         if len(self._buffer) > PIPELINED_MAX:
             self._sync_reading()
 
-    def _take_head(self) -> None:
+    def _parse_head(self) -> None:
         """Start the first buffered request if its headers are complete."""
         buffer = self._buffer
         if buffer[:2] == b"\r\n":
@@ -307,7 +309,7 @@ class Channel(ResponseChannel):
                 # One fixed deadline covers all headers, which defeats Slowloris attacks.
                 self._waiting_since = self._progressed_at = self.site.reactor.seconds()
                 self._deadline.expire_in(self.site.silence)
-                self._more_of_head(self._partial, buffer)
+                self._continue_head(self._partial, buffer)
             return
         self._buffer = buffer[end + len(heads.END) :]
         if not self._reading:
@@ -320,7 +322,7 @@ class Channel(ResponseChannel):
             return
         self._begin(head)
 
-    def _more_of_head(self, partial: heads.Partial, data: bytes) -> None:
+    def _continue_head(self, partial: heads.Partial, data: bytes) -> None:
         try:
             complete = partial.feed(data)
         except BadRequest as error:
@@ -329,7 +331,7 @@ class Channel(ResponseChannel):
         if complete:
             self._partial = None
             self._buffer = bytes(partial.data)
-            self._take_head()
+            self._parse_head()
         self._count()
 
     def _reject_malformed(self, error: DynamoError, block: bytes = b"") -> None:
@@ -339,7 +341,7 @@ class Channel(ResponseChannel):
         """
         answer = self.site.describe_error(error, heads.target(block))
         self.send(self.site.response_bytes(answer, b"Connection: close\r\n"))
-        self._forget_bytes()
+        self._release_buffers()
         self._framing = None
         self._begin_drain()
 
@@ -399,11 +401,11 @@ class Channel(ResponseChannel):
         try:
             piece, rest = framing.receive(data)
         except (BadRequest, TooLarge) as error:
-            self._break_body(error)
+            self._fail_body(error)
             return
-        self._unnoted_bytes += len(piece)
-        if self._unnoted_bytes >= PROGRESS_BYTES:
-            self._unnoted_bytes = 0
+        self._bytes_since_progress += len(piece)
+        if self._bytes_since_progress >= PROGRESS_BYTES:
+            self._bytes_since_progress = 0
             self._progressed_at = self.site.reactor.seconds()
         if rest is not None:
             if self._collected is not None:
@@ -427,7 +429,7 @@ class Channel(ResponseChannel):
             if rest is not None:
                 body.end()
 
-    def _break_body(self, error: DynamoError) -> None:
+    def _fail_body(self, error: DynamoError) -> None:
         """Fail a body that cannot be completed. Whatever still arrives is discarded."""
         self.persistent = False
         self._deadline.clear()
@@ -451,7 +453,7 @@ class Channel(ResponseChannel):
             change, self.counted = size - self.counted, size
             self.site.budget.add(change)
 
-    def _forget_bytes(self) -> None:
+    def _release_buffers(self) -> None:
         self._buffer = b""
         self._partial = None
         self._body_bytes = 0
@@ -519,7 +521,7 @@ class Channel(ResponseChannel):
     def give_up(self) -> None:
         """Disconnect a stalled client, responding with `Overloaded` if it is still sending."""
         if self._state is BODY:
-            self._break_body(Overloaded("memory for bodies"))
+            self._fail_body(Overloaded("memory for bodies"))
         elif self._partial is not None:
             self._reject_malformed(Overloaded("memory for requests"))
         else:
@@ -558,7 +560,7 @@ class Channel(ResponseChannel):
         if self._state is CLOSED:
             return
         self._state = CLOSED
-        self._forget_bytes()
+        self._release_buffers()
         transport: Any = self.transport
         transport.unregisterProducer()
         self._progressed_at = self.site.reactor.seconds()
@@ -576,7 +578,7 @@ class Channel(ResponseChannel):
             else:
                 self._close()
         elif self._state is BODY:
-            self._break_body(silence)
+            self._fail_body(silence)
         elif self._state is DRAIN:
             self._close()
         else:

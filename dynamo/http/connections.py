@@ -24,7 +24,7 @@ CONNECTIONS = 10_000
 GUESTS_MAX = 64
 """Connections accepted above the limit, for health checks only. Any more are aborted."""
 
-AT_ONCE = 16
+EVICTIONS_MAX = 16
 """Maximum number of clients disconnected per reactor iteration."""
 
 IDLE_PART = 64
@@ -37,7 +37,7 @@ SLOW_S = 1.0
 """Under sustained memory pressure, a client that has kept the server waiting this long may be
 disconnected even if it is making progress."""
 
-LOOK_S = 0.1
+SCAN_INTERVAL_S = 0.1
 """Minimum interval between scans of all connections, unless the last scan closed idle ones."""
 
 
@@ -93,7 +93,7 @@ class Connections:
         self._stalled: deque[Connection] = deque()
         """Stalled clients found by the last scan, in eviction order."""
         self._search_at = {False: 0.0, True: 0.0}
-        self._of_keys: dict[str, dict[Connection, None]] = {}
+        self._by_key: dict[str, dict[Connection, None]] = {}
         """Authenticated connections by access key id."""
 
     def add(self, channel: Connection) -> bool:
@@ -108,7 +108,7 @@ class Connections:
         if now >= self._scan_at:
             if self._close_idle(channel) or self._evict_stalled(1, now):
                 return True
-            self._scan_at = now + LOOK_S
+            self._scan_at = now + SCAN_INTERVAL_S
         self.turned_away += 1
         if len(self.open) > self.limit + GUESTS_MAX:
             channel.abort()
@@ -149,22 +149,22 @@ class Connections:
         """Attribute a connection to an authenticated access key, or to none if `key_id` is ""."""
         if channel.key_id == key_id:
             return
-        before = self._of_keys.get(channel.key_id, {})
+        before = self._by_key.get(channel.key_id, {})
         before.pop(channel, None)
         if not before:
-            self._of_keys.pop(channel.key_id, None)
+            self._by_key.pop(channel.key_id, None)
         channel.key_id = key_id
         if key_id:
-            self._of_keys.setdefault(key_id, {})[channel] = None
+            self._by_key.setdefault(key_id, {})[channel] = None
 
     def of_key(self, key_id: str) -> Collection[Connection]:
-        return self._of_keys.get(key_id, {})
+        return self._by_key.get(key_id, {})
 
-    def make_room_for(self, key_id: str, most: int) -> bool:
+    def make_room_for(self, key_id: str, key_limit: int) -> bool:
         """Close an idle connection if an access key is over its limit. Return False if none is
         idle."""
         held = self.of_key(key_id)
-        if len(held) <= most:
+        if len(held) <= key_limit:
             return True
         idle = next((channel for channel in held if channel.idle_since() is not None), None)
         if idle is None:
@@ -196,13 +196,13 @@ class Connections:
         return bool(found)
 
     def _evict_stalled(self, size: int, now: float, slow: bool = False) -> bool:
-        """Disconnect up to `AT_ONCE` clients, longest stall first, to free `size` bytes.
+        """Disconnect up to `EVICTIONS_MAX` clients, longest stall first, to free `size` bytes.
 
         If `slow`, include clients that are making progress. Return True if any was disconnected.
         """
         latest = now - (SLOW_S if slow else STALLED_S)
         if not self._stalled and now >= self._search_at[slow]:
-            self._search_at[slow] = now + LOOK_S
+            self._search_at[slow] = now + SCAN_INTERVAL_S
             found = [
                 (since, channel)
                 for channel in self.open
@@ -211,7 +211,7 @@ class Connections:
             found.sort(key=itemgetter(0))
             self._stalled.extend(channel for _, channel in found)
         freed = broken = 0
-        while self._stalled and freed < size and broken < AT_ONCE:
+        while self._stalled and freed < size and broken < EVICTIONS_MAX:
             channel = self._stalled.popleft()
             since = channel.stalled_since(slow) if channel in self.open else None
             if since is not None and since <= latest and not channel.is_client_ahead():

@@ -15,7 +15,7 @@ from dynamo.runtime.stalls import timed
 TURN_S = 0.01
 """Target duration of a reactor iteration. Exceeding it halves the next batch."""
 
-AT_ONCE_MAX = 64
+BATCH_MAX = 64
 """Maximum number of queued calls per reactor iteration."""
 
 
@@ -25,7 +25,7 @@ class FairQueue:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._waiting: deque[Callable[[], None]] = deque()
-        self._at_once = AT_ONCE_MAX
+        self._batch_size = BATCH_MAX
         self._last: float | None = None
 
     def run_later(self, act: Callable[[], None]) -> None:
@@ -39,10 +39,10 @@ class FairQueue:
     def _run(self) -> None:
         now = self._clock.seconds()
         if self._last is not None and now - self._last > TURN_S:
-            self._at_once = max(1, self._at_once // 2)
+            self._batch_size = max(1, self._batch_size // 2)
         else:
-            self._at_once = min(AT_ONCE_MAX, self._at_once + 1)
-        for _ in range(min(self._at_once, len(self._waiting))):
+            self._batch_size = min(BATCH_MAX, self._batch_size + 1)
+        for _ in range(min(self._batch_size, len(self._waiting))):
             self._waiting.popleft()()
         self._last = now if self._waiting else None
         if self._waiting:

@@ -28,7 +28,7 @@ ONLY_TLS = (
 )
 """The response to a plaintext request when TLS is required."""
 
-SILENT_S = 20.0
+FIRST_BYTE_TIMEOUT_S = 20.0
 """Timeout for the first byte of a connection."""
 
 
@@ -76,11 +76,11 @@ class _FirstByte(Protocol):
         self._timer: Any = None
 
     def connectionMade(self) -> None:
-        self._timer = self._listener.clock.callLater(SILENT_S, self.abort)
+        self._timer = self._listener.clock.callLater(FIRST_BYTE_TIMEOUT_S, self.abort)
         self._listener.connections.add_silent(self)
 
     def dataReceived(self, data: bytes) -> None:
-        self._end_silence()
+        self._stop_waiting()
         transport: Any = self.transport
         is_tls = data[0] == TLS_HANDSHAKE
         if not is_tls and not self._listener.takes_plain():
@@ -97,12 +97,12 @@ class _FirstByte(Protocol):
         protocol.dataReceived(data)
 
     def connectionLost(self, reason: Any = None) -> None:
-        self._end_silence()
+        self._stop_waiting()
 
     # Methods for `Connections`.
 
     def idle_since(self) -> float | None:
-        at: float = self._timer.getTime() - SILENT_S
+        at: float = self._timer.getTime() - FIRST_BYTE_TIMEOUT_S
         return at
 
     def stalled_since(self, slow: bool) -> float | None:
@@ -118,13 +118,13 @@ class _FirstByte(Protocol):
             self.abort()
 
     def abort(self) -> None:
-        self._end_silence()
+        self._stop_waiting()
         transport: Any = self.transport
         transport.abortConnection()
 
     give_up = close_when_done = abort
 
-    def _end_silence(self) -> None:
+    def _stop_waiting(self) -> None:
         self._listener.connections.remove(self)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()

@@ -12,7 +12,7 @@ from dynamo.runtime.stalls import timed
 
 SLICE_S = 0.004
 """Rendering time after which to yield to the reactor."""
-REST = 10
+COOLDOWN_FACTOR = 10
 """Ratio of cooldown to rendering time. Limits the page to a tenth of a CPU at any request rate."""
 
 
@@ -25,13 +25,13 @@ class SharedPage:
     def __init__(self, clock: Any, pieces: Callable[[], Iterable[bytes]]) -> None:
         self._clock = clock
         self._pieces = pieces
-        self._asked: list[Deferred[bytes]] = []
+        self._waiters: list[Deferred[bytes]] = []
         self._busy = False
-        self._rests_until = 0.0
+        self._cooldown_until = 0.0
 
     def get(self) -> Deferred[bytes]:
         asked: Deferred[bytes] = Deferred()
-        self._asked.append(asked)
+        self._waiters.append(asked)
         if not self._busy:
             self._busy = True
             self._begin()
@@ -39,15 +39,15 @@ class SharedPage:
 
     @timed
     def _begin(self) -> None:
-        rest = self._rests_until - self._clock.seconds()
+        rest = self._cooldown_until - self._clock.seconds()
         if rest > 0:
             self._clock.callLater(rest, self._begin)
             return
-        asked, self._asked = self._asked, []
-        self._go_on(iter(self._pieces()), [], asked, 0.0)
+        asked, self._waiters = self._waiters, []
+        self._render_slice(iter(self._pieces()), [], asked, 0.0)
 
     @timed
-    def _go_on(
+    def _render_slice(
         self, left: Iterator[bytes], done: list[bytes], asked: list[Deferred[bytes]], cost: float
     ) -> None:
         """Render for one time slice. When the page is complete, fire the Deferreds in `asked`."""
@@ -58,14 +58,16 @@ class SharedPage:
                 done.append(piece)
                 now = self._clock.seconds()
                 if now - began > SLICE_S:
-                    self._clock.callLater(0, self._go_on, left, done, asked, cost + now - began)
+                    self._clock.callLater(
+                        0, self._render_slice, left, done, asked, cost + now - began
+                    )
                     return
             result = b"".join(done)
         except Exception:
             result = Failure()
         now = self._clock.seconds()
-        self._rests_until = now + REST * (cost + now - began)
-        self._busy = bool(self._asked)
+        self._cooldown_until = now + COOLDOWN_FACTOR * (cost + now - began)
+        self._busy = bool(self._waiters)
         if self._busy:
             self._clock.callLater(0, self._begin)
         for waiting in asked:

@@ -248,13 +248,13 @@ class TlsTransport(Protocol):
             return False
         if self._writer is None:
             self.transport.writeSequence(output)
-        elif self._writer.write_all(output, self._send_on) and not self._is_full:
+        elif self._writer.write_all(output, self._resume_sending) and not self._is_full:
             self._is_full = True
             if self._producer is not None:
                 self._producer.pauseProducing()
         return True
 
-    def _send_on(self) -> None:
+    def _resume_sending(self) -> None:
         """Resume sending after the write buffer has drained."""
         self._is_full = False
         self._flush()

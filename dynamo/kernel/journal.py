@@ -41,7 +41,9 @@ class Journal:
         if notice.quiet:
             return
         now, summary = self._wall_clock(), notice.summary if self.has_processes else ""
-        if any(told.text == summary and now - told.at < TOGETHER_S for told in self._reports):
+        if any(
+            earlier.text == summary and now - earlier.at < TOGETHER_S for earlier in self._reports
+        ):
             return
         self._reported += notice.own
         text = summary or notice.text

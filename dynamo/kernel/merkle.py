@@ -134,6 +134,6 @@ def fingerprint(index_row: bytes, record: Record) -> int:
     if len(context) > 1:
         context = dict(sorted(context.items()))
     dots = [(v.actor, v.counter, *(note.stamp for note in v.notes)) for v in record.versions]
-    said = (context, dots, record.replaced) if record.replaced else (context, dots)
-    digest = blake2b(index_row + _encode(said), digest_size=HASH_BYTES).digest()
+    fields = (context, dots, record.replaced) if record.replaced else (context, dots)
+    digest = blake2b(index_row + _encode(fields), digest_size=HASH_BYTES).digest()
     return int.from_bytes(digest, "big")

@@ -111,11 +111,11 @@ class Metrics:
         """
         case = (route, method, operation, status)
         self._requests[case] = self._requests.get(case, 0) + 1
-        spread = self._seconds.get((route, method, operation))
-        if spread is None:
-            spread = self._seconds[route, method, operation] = _ResponseTimes()
-        spread.counts[bisect_left(SECONDS, seconds)] += 1
-        spread.sum += seconds
+        histogram = self._seconds.get((route, method, operation))
+        if histogram is None:
+            histogram = self._seconds[route, method, operation] = _ResponseTimes()
+        histogram.counts[bisect_left(SECONDS, seconds)] += 1
+        histogram.sum += seconds
 
     def traffic(self, now: float) -> TrafficReport:
         """Return recent client traffic statistics. Call every few seconds (`TrafficMeter.read`)."""
@@ -128,10 +128,12 @@ class Metrics:
             if route.startswith(FILE_ROUTES) or (route == "none" and status >= 500):
                 requests += count
                 failed += count if status >= 500 else 0
-        spreads = [s.counts for (r, _, _), s in self._seconds.items() if r.startswith(FILE_ROUTES)]
+        histograms = [
+            s.counts for (r, _, _), s in self._seconds.items() if r.startswith(FILE_ROUTES)
+        ]
         empty = [0] * (len(SECONDS) + 1)
-        spread = tuple(map(sum, zip(empty, *spreads, strict=True)))
-        return RequestCounts(requests, failed, spread)
+        histogram = tuple(map(sum, zip(empty, *histograms, strict=True)))
+        return RequestCounts(requests, failed, histogram)
 
     def operation_ended(self, operation: str, outcome: str) -> None:
         """Count a request to another replica.
@@ -167,18 +169,18 @@ class Metrics:
 
     def _counted(self) -> Iterable[Metric]:
         """Convert the dictionary-based counters to Prometheus metric families."""
-        counts, spreads = self._requests.items(), self._seconds.items()
+        counts, histograms = self._requests.items(), self._seconds.items()
         yield from _request_metrics(
             "dynamo",
             ("route", "method"),
             (((route, method, str(status)), n) for (route, method, _, status), n in counts),
-            (((route, method), spread) for (route, method, _), spread in spreads),
+            (((route, method), histogram) for (route, method, _), histogram in histograms),
         )
         yield from _request_metrics(
             "dynamo_s3",
             ("operation",),
             (((name, str(status)), n) for (_, _, name, status), n in counts if name),
-            (((name,), spread) for (_, _, name), spread in spreads if name),
+            (((name,), histogram) for (_, _, name), histogram in histograms if name),
         )
         operations = CounterMetricFamily(
             "dynamo_replica_operations",
@@ -205,7 +207,7 @@ def _request_metrics(
     prefix: str,
     labels: Labels,
     counts: Iterable[tuple[Labels, int]],
-    spreads: Iterable[tuple[Labels, _ResponseTimes]],
+    histograms: Iterable[tuple[Labels, _ResponseTimes]],
 ) -> Iterable[Metric]:
     """Yield the counter and the histogram of requests. Those with equal labels are added up."""
     answered = CounterMetricFamily(
@@ -220,8 +222,8 @@ def _request_metrics(
         labels=labels,
     )
     bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]
-    for case, alike in groupby(sorted(spreads, key=_FIRST), _FIRST):
-        parts = [spread for _, spread in alike]
+    for case, alike in groupby(sorted(histograms, key=_FIRST), _FIRST):
+        parts = [histogram for _, histogram in alike]
         totals = map(sum, zip(*(part.counts for part in parts), strict=True))
         upto = list(zip(bounds, accumulate(totals), strict=True))
         seconds.add_metric(case, upto, sum(part.sum for part in parts))

@@ -263,20 +263,20 @@ class GossipConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
         set and it is shorter than the profile's, they shrink with it.
         """
         base = PROFILES[self.profile]
-        given = {
+        overrides = {
             field: value
             for field, value in msgspec.structs.asdict(self).items()
             if value is not None and field != "profile"
         }
         if self.probe_interval is not None:
             scale = min(1.0, self.probe_interval / base.probe_interval)
-            given.setdefault("probe_deadline", base.probe_deadline * scale)
-            given.setdefault("probe_timeout", base.probe_timeout * scale)
+            overrides.setdefault("probe_deadline", base.probe_deadline * scale)
+            overrides.setdefault("probe_timeout", base.probe_timeout * scale)
         if self.probe_timeout is not None and self.probe_deadline is None:
-            interval = given.get("probe_interval", base.probe_interval)
-            deadline = given.get("probe_deadline", base.probe_deadline)
-            given["probe_deadline"] = max(deadline, (self.probe_timeout + interval) / 2)
-        return attrs.evolve(base, **given)
+            interval = overrides.get("probe_interval", base.probe_interval)
+            deadline = overrides.get("probe_deadline", base.probe_deadline)
+            overrides["probe_deadline"] = max(deadline, (self.probe_timeout + interval) / 2)
+        return attrs.evolve(base, **overrides)
 
 
 class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -100,7 +100,7 @@ class MemoryBudget:
         """Called shortly after stalled streams have released memory."""
         self._for_streams = int(limit * STREAMS_PART)
         self._clock = clock
-        self._patience_s = patience_s
+        self._timeout_s = patience_s
         self._waiting: OrderedDict[Deferred[None], int] = OrderedDict()
         """Waiting streams, oldest first, with the bytes that each requested."""
         self._wanted = 0
@@ -203,7 +203,7 @@ class MemoryBudget:
         self._waiting[admitted] = size
         self._wanted += size
         self._free_memory_soon(0.0)
-        admitted.addTimeout(self._patience_s, self._clock)
+        admitted.addTimeout(self._timeout_s, self._clock)
         try:
             await waiting_for(MEMORY, admitted)
         except TimeoutError:

@@ -98,12 +98,12 @@ def test_a_death_and_a_return_are_told() -> None:
     told: list[Notice] = []
     notices = MemberNotices(told.append)
     alive, suspect, dead, left = Liveness
-    assert not notices.tell_change(change("suspected", suspect, alive), 1.0)
-    assert notices.tell_change(change("failed", dead, suspect), 2.0)
-    assert notices.tell_change(change("returned", alive, dead), 44.0)
-    assert not notices.tell_change(change("cleared", alive, suspect), 45.0)
-    assert notices.tell_change(change("left", left, alive), 50.0)
-    assert notices.tell_change(change("replaced", alive, left), 60.0)
+    assert not notices.report_change(change("suspected", suspect, alive), 1.0)
+    assert notices.report_change(change("failed", dead, suspect), 2.0)
+    assert notices.report_change(change("returned", alive, dead), 44.0)
+    assert not notices.report_change(change("cleared", alive, suspect), 45.0)
+    assert notices.report_change(change("left", left, alive), 50.0)
+    assert notices.report_change(change("replaced", alive, left), 60.0)
     assert [(each.kind, each.text) for each in told] == [
         ("died", "n3 is down: it does not respond."),
         ("returned", "n3 is back after 42 s."),
@@ -116,17 +116,17 @@ def test_a_death_and_a_return_are_told() -> None:
 def test_members_that_a_node_finds_when_it_starts_are_not_told() -> None:
     told: list[Notice] = []
     notices = MemberNotices(told.append)
-    notices.tell_change(change("joined", Liveness.ALIVE, None), 1.0)
-    notices.tell_change(change("failed", Liveness.DEAD, None), 1.0)
+    notices.report_change(change("joined", Liveness.ALIVE, None), 1.0)
+    notices.report_change(change("failed", Liveness.DEAD, None), 1.0)
     assert told == []
-    notices.tell_change(change("returned", Liveness.ALIVE, Liveness.DEAD), 4.0)
+    notices.report_change(change("returned", Liveness.ALIVE, Liveness.DEAD), 4.0)
     assert [each.text for each in told] == ["n3 is back after 3.0 s."]
 
 
 def test_a_member_that_leaves_for_good_is_told_with_the_ring() -> None:
     told: list[Notice] = []
     gone = record("n3", liveness=Liveness.LEFT, role=Role.LEAVING)
-    assert not MemberNotices(told.append).tell_change(
+    assert not MemberNotices(told.append).report_change(
         MemberChanged("left", gone, record("n3"), ""), 1.0
     )
 

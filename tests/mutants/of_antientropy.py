@@ -37,7 +37,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.merkle:fingerprint",
-                "_encode(said)",
+                "_encode(fields)",
                 "_encode(dots)",
             ),
         ),

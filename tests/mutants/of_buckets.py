@@ -31,7 +31,7 @@ MUTANTS = (
                 "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister.publish",
                 "    poll = _Poll(self.clock)\n",
                 "    poll = _Poll(self.clock)\n"
-                "    Deferred.fromCoroutine(self._tell_most(bucket, poll, until))\n"
+                "    Deferred.fromCoroutine(self._write_majority(bucket, poll, until))\n"
                 "    await self.table.merge([bucket])\n"
                 "    return\n",
             ),

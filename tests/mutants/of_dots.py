@@ -146,7 +146,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.record:_record",
-                "_newest(gone, most) if gone else {}",
+                "_newest(gone, limit) if gone else {}",
                 "{}",
             ),
         ),

@@ -23,7 +23,7 @@ MUTANTS = (
         ("I15", "I6"),
         (
             Edit(
-                "dynamo.kernel.gossip.swim.refutation:Refutation._hear_of_me",
+                "dynamo.kernel.gossip.swim.refutation:Refutation._refute",
                 "    local.raise_incarnation(heard.incarnation + 1)\n",
                 "    return\n",
             ),

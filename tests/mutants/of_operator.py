@@ -44,7 +44,7 @@ MUTANTS = (
         ("I27",),
         (
             Edit(
-                "dynamo.kernel.redundancy.inventory:Inventory._note",
+                "dynamo.kernel.redundancy.inventory:Inventory._add_findings",
                 "running.findings[finding] = None",
                 "pass",
             ),

@@ -12,7 +12,7 @@ UNDRAINED = Edit(f"{TRANSFER}._is_leaving", "return self._layout", "return False
 
 UNTAKEN = Edit(
     "dynamo.kernel.membership.layout.progress:LayoutProgress.can_advance",
-    "return not self._untaken(layout)",
+    "return not self._owners_without_data(layout)",
     "return True",
 )
 """Reads switch to the pending ring even if no new owner of some keys has them."""
@@ -83,7 +83,7 @@ MUTANTS = (
         ("I9", "I16"),
         (
             Edit(
-                f"{LAYOUTS}._take",
+                f"{LAYOUTS}._apply",
                 "self.ring = self.rings.get(layout.members)",
                 "self.ring = self.rings.get(layout.next_members)",
             ),

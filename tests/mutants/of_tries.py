@@ -52,14 +52,16 @@ MUTANTS = (
         "A late try is dropped although it has replaced a newer write, and the file is gone.",
         "I22",
         lambda: stories.test_a_late_try_that_replaces_the_successor_of_its_retry_leaves_a_file(0.0),
-        Edit(f"{RECORD}:_twin_mark", "write + said", "write"),
+        Edit(f"{RECORD}:_deduplication_tag", "write + encoded", "write"),
     ),
     _without(
         "marks-take-the-room-of-writes",
         "A record forgets writes early, because it counts marks among them.",
         "I24",
         lambda: retries.test_a_late_try_that_the_record_still_remembers_changes_nothing("siblings"),
-        Edit(f"{RECORD}:_newest", "{*marks[:-REPLACED_MAX], *stored[:-most]}", "{*found[:-most]}"),
+        Edit(
+            f"{RECORD}:_newest", "{*marks[:-REPLACED_MAX], *stored[:-limit]}", "{*found[:-limit]}"
+        ),
     ),
     _without(
         "retry-without-a-look",

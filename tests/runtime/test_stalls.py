@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo.http.request import Request
-from dynamo.http.shared_page import REST, SLICE_S, SharedPage
+from dynamo.http.shared_page import COOLDOWN_FACTOR, SLICE_S, SharedPage
 from dynamo.http.site import ApiRoutes, site
 from dynamo.runtime import stalls
 from dynamo.runtime.stalls import LIMIT_S, LOG_EVERY_S, StallMonitor, timed
@@ -125,7 +125,7 @@ def test_other_calls_run_between_the_slices_of_a_long_page() -> None:
     while len(answers) < 3:
         assert book.turn() <= SLICE_S + 0.003
     assert (answers, book.made) == ([b"0123456789"] * 3, 2)
-    assert book.now - ended >= REST * 0.03
+    assert book.now - ended >= COOLDOWN_FACTOR * 0.03
 
 
 def test_a_page_that_fails_is_computed_again_for_the_next_request() -> None:

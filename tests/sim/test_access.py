@@ -9,7 +9,7 @@ import pytest
 from dynamo.features.access.keys import AccessKeys, Revocation
 from dynamo.features.access.rules.signature_v4 import make_link
 from dynamo.features.encryption.rules.sealing import unwrap
-from dynamo.kernel.membership.cluster_clock import LOOK_S
+from dynamo.kernel.membership.cluster_clock import RECOMPUTE_S
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.reactor import Reactor
@@ -119,7 +119,7 @@ def test_a_node_with_a_wrong_clock_judges_links_and_keys_as_the_others_do() -> N
     cluster = KeyCluster(5)
     for step in (5 * HOUR_S, -10 * HOUR_S):  # The clock is first ahead, and then behind.
         cluster.world.hosts["n4"].wall.jump(step)
-        cluster.world.run_for(LOOK_S)
+        cluster.world.run_for(RECOMPUTE_S)
         assert (cluster.ask("n4"), cluster.ask("n4", ended=HOUR_S)) == (SERVED, REFUSED)
 
 

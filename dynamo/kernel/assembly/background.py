@@ -67,16 +67,16 @@ class BackgroundTasks:
         clock, tell, rng, repair = env.reactor, env.journal.tell, env.dice(), settings.repair
         context = RepairContext(view, records, replica.tree_responder)
         # Poll often enough to meet the anti-entropy interval.
-        look_s = min(1.0, repair.interval / 4)
+        poll_s = min(1.0, repair.interval / 4)
 
         # Replica convergence and tombstone garbage collection.
         isolated = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
         self.hinted_handoff = HintedHandoff(view, records, isolated, node_state, clock, tell)
         new_owners = replica.read_dependencies.new_owners
         self.anti_entropy = AntiEntropy(
-            context, repair.interval, look_s, clock, rng, new_owners, self._sources()
+            context, repair.interval, poll_s, clock, rng, new_owners, self._sources()
         )
-        self.index_maintenance = IndexMaintenance(records, look_s)
+        self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = BucketExpiry(bucket_changes, records, storage.disk.health)
         self.bucket_cleanup = BucketCleanup(records, isolated, expiry)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)))
@@ -87,7 +87,7 @@ class BackgroundTasks:
 
         # Disk recovery and rebalancing.
         puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
-        self.disk_recovery = DiskRecovery(puller, node_state, look_s)
+        self.disk_recovery = DiskRecovery(puller, node_state, poll_s)
         puller = PartitionPuller(context, RecoveryProgress(view.name), clock, self._sources(), True)
         self.transfer = OwnershipTransfer(
             puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies, isolated
@@ -149,22 +149,24 @@ class BackgroundTasks:
         """Return this node's progress in receiving its partitions during a ring change."""
         transfer, now = self.transfer, self._clock.seconds()
         progress = transfer.copy_progress(now)
-        whys = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
+        reasons = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
         if self._cluster.view.layout.stage == "coming" and (paused := self.runner.paused):
             if transfer.name in paused:  # Its last reason may be out of date.
-                whys = [f"The task {transfer.name} is paused. {RESUME}"]
-            elif whys:
-                whys.append(f"It may need a task that is paused: {', '.join(paused)}. {RESUME}")
-        told = f"{self._cluster.view.name}: {' '.join(whys)}" if whys else ""
-        return TransferReport(tuple(transfer.transfers(now)), progress, told)
+                reasons = [f"The task {transfer.name} is paused. {RESUME}"]
+            elif reasons:
+                reasons.append(f"It may need a task that is paused: {', '.join(paused)}. {RESUME}")
+        message = f"{self._cluster.view.name}: {' '.join(reasons)}" if reasons else ""
+        return TransferReport(tuple(transfer.transfers(now)), progress, message)
 
     def _build_disk_repair(self, settings: Settings, env: Environment, defaults: Defaults) -> None:
         records, clock, view = self._storage.records, self._clock, self._cluster.view
-        mending = CorruptionRepair(view, records, clock, defaults, env.metrics, env.journal.tell)
+        repair_task = CorruptionRepair(
+            view, records, clock, defaults, env.metrics, env.journal.tell
+        )
         rate, interval = settings.repair.scrub_bytes_per_second, settings.repair.scrub_interval
-        self.corruption_repair = mending
+        self.corruption_repair = repair_task
         schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)
-        self.scrub = Scrubber(records, mending, clock, env.metrics, schedule)
+        self.scrub = Scrubber(records, repair_task, clock, env.metrics, schedule)
 
     def _sources(self) -> StateSources:
         return StateSources(self._cluster.view, self._moved_state)

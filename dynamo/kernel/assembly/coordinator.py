@@ -72,8 +72,8 @@ def build_coordinator(
     replica.local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
     replica.local.handlers.update(buckets.handlers())
     replicas = Replicas(buckets, writer, rng)
-    most = min(limits.max_object_bytes, FILE_BYTES_MAX)
-    bodies = BodyTransfer(view, clock, rng, most, timeout, budget, env.in_thread)
+    size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
+    bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
     secrets, older = settings.cluster.listed_secrets, cluster.older
     tokens = ContextTokens(secrets, view) if older is None else older.context_tokens(secrets)
     return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))

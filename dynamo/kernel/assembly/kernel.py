@@ -22,7 +22,7 @@ from dynamo.kernel.redundancy.comparison import ReplicaComparison
 from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.kernel.settings import Settings
 
-GOODBYE_S = 5.0
+ANNOUNCE_STOP_S = 5.0
 """Timeout for announcing shutdown to the other members."""
 
 
@@ -41,12 +41,14 @@ class Kernel:
         make_cluster: Callable[..., ClusterParts] = ClusterParts,
     ) -> None:
         self.settings, self.env, self.seams = settings, env, seams
-        given = settings, env, seams
+        shared = settings, env, seams
         self.storage = storage = StorageParts(settings, env, self._observe)
-        self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
+        self.cluster = cluster = make_cluster(*shared, storage, self._trust_anew)
         self.replica = replica = ReplicaParts(settings, env, storage, cluster)
         self.limits = SharedLimits(settings.limits, env, seams, cluster.memory, replica.admission)
-        self.coordinator = build_coordinator(*given, storage, cluster, replica, self.limits.clients)
+        self.coordinator = build_coordinator(
+            *shared, storage, cluster, replica, self.limits.clients
+        )
         self.background = BackgroundTasks(
             settings, env, storage, cluster, replica, self.coordinator.buckets
         )
@@ -64,16 +66,16 @@ class Kernel:
     def start(self) -> None:
         """Start serving peers and join the cluster. Raise `CannotListenError` if a port is in
         use."""
-        given = self.settings, self.env, self.seams
-        self.peer_port = PeerPort(*given, self.cluster, self.replica, self.limits)
+        shared = self.settings, self.env, self.seams
+        self.peer_port = PeerPort(*shared, self.cluster, self.replica, self.limits)
         self.peer_port.open()
         self.join()
-        self.cluster.view.watch_ring(self._mark_dots)
-        self._mark_dots()
+        self.cluster.view.watch_ring(self._prepare_reservations)
+        self._prepare_reservations()
         self.env.pauses.start()
         self.background.start()
 
-    def _mark_dots(self) -> None:
+    def _prepare_reservations(self) -> None:
         """Do the disk write that reserving dots requires now, so a later stall cannot block it."""
         if len(self.cluster.view.ring.hosts) > 1:
             # The self-check reports a disk that cannot be written.
@@ -93,10 +95,10 @@ class Kernel:
         `last_requests` completes when client requests have drained. Peers are notified meanwhile.
         """
         storage, cluster = self.storage, self.cluster
-        goodbye = cluster.view.announce_stop()
+        announced = cluster.view.announce_stop()
         if last_requests is not None:
             await last_requests
-        await within(goodbye, GOODBYE_S, self.env.reactor)
+        await within(announced, ANNOUNCE_STOP_S, self.env.reactor)
         await self.peer_port.close()
         self.background.runner.stop()
         cluster.view.stop()

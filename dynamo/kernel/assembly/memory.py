@@ -18,7 +18,7 @@ PEERS_PART = 0.25
 TRANSFERS_PART = 0.125
 """Fraction of memory reserved for repair, rebalancing and erasure coding."""
 
-TRANSFERS_PATIENCE = 3
+TRANSFER_TIMEOUT_FACTOR = 3
 """A transfer's maximum wait for memory, in request timeouts; earlier transfers may each time
 out."""
 
@@ -31,5 +31,5 @@ class MemoryParts:
         for_peers, for_transfers = int(whole * PEERS_PART), int(whole * TRANSFERS_PART)
         self.clients = MemoryBudget(clock, whole - for_peers - for_transfers, timeout)
         self.peers = MemoryBudget(clock, for_peers, timeout)
-        patience_s = TRANSFERS_PATIENCE * timeout
-        self.transfers = ReservedBudget(clock, for_transfers, patience_s, self.clients)
+        wait_s = TRANSFER_TIMEOUT_FACTOR * timeout
+        self.transfers = ReservedBudget(clock, for_transfers, wait_s, self.clients)

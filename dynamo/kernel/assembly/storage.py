@@ -52,7 +52,7 @@ class StorageParts:
         self.node_state = NodeState(self.engine, self.committer)
         self.node_state.load()
         if settings.node.compress and HAS_ZSTD:
-            self.chunks.before_compressing = self._note_compression
+            self.chunks.before_compressing = self._require_compressed_format
         elif settings.node.compress:
             log.warn(
                 "Compression is off, because this Python has no zstd module. Use a Python that "
@@ -77,5 +77,5 @@ class StorageParts:
         self.records.resume()
         check_directory(settings, self.node_state, self.layout_store, self.records)
 
-    def _note_compression(self) -> Deferred[None]:
+    def _require_compressed_format(self) -> Deferred[None]:
         return self.committer.submit(frees_space(lambda txn: raise_format(txn, COMPRESSED_CHUNKS)))

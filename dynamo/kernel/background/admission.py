@@ -56,13 +56,13 @@ LIMIT_MIN_S = 0.005
 QUIET = 0.1
 """A second counts towards the latency baseline if background work used at most this fraction."""
 
-USUAL_SLOTS = 10
+BASELINE_SLOTS = 10
 """Number of one-second samples that form the latency baseline."""
 
-USUAL_MIN = 100
+BASELINE_REQUESTS_MIN = 100
 """Minimum number of requests for a valid latency baseline."""
 
-USUAL_KEPT = 60
+BASELINE_SAMPLES_MAX = 60
 """Baseline samples retained. Spares are needed because a long step invalidates past samples."""
 
 RELEARN_S = 600.0
@@ -115,7 +115,7 @@ class AdmissionControl:
             for i in range(-DOUBLINGS_BELOW * PER_DOUBLING, DOUBLINGS_ABOVE * PER_DOUBLING + 1)
         ]
         self._slots = deque([self._empty()])
-        self._quiet: deque[tuple[int, list[int]]] = deque(maxlen=USUAL_KEPT)
+        self._quiet: deque[tuple[int, list[int]]] = deque(maxlen=BASELINE_SAMPLES_MAX)
         self._last_quiet = 0
         self._last_served = -math.inf
         self._second: int | None = None
@@ -170,7 +170,7 @@ class AdmissionControl:
         self._slots[-1].worked += max(0.0, took)
         # The step overlapped earlier seconds, which must leave the baseline.
         if took > QUIET * SLOT_S:
-            self._take_back(int((now - took) // SLOT_S))
+            self._drop_baseline_from(int((now - took) // SLOT_S))
         if share >= 1.0:
             return 0.0
         share = max(share * part, min(guaranteed, 1.0))
@@ -183,22 +183,22 @@ class AdmissionControl:
     def p99(self, now: float) -> float | None:
         """Return the recent p99 latency in seconds (up to 10 % high), or None without requests."""
         self._advance(now)
-        return self._lately()
+        return self._recent_p99()
 
     def _percentile(self, seconds: Iterable[list[int]], least: int = 1) -> float | None:
         """Return the 99th percentile, or None if there were fewer than `least` requests."""
         counts = [sum(column) for column in zip(*filter(any, seconds), strict=True)]
-        told = sum(counts)
-        if told < least:
+        total = sum(counts)
+        if total < least:
             return None
-        rank = told - told // 100
+        rank = total - total // 100
         for bound, count in zip(self._bounds, counts, strict=True):
             rank -= count
             if count and rank <= 0:
                 return bound
         return None
 
-    def _lately(self) -> float | None:
+    def _recent_p99(self) -> float | None:
         return self._percentile(slot.counts for slot in self._slots)
 
     def _advance(self, now: float) -> None:
@@ -210,14 +210,14 @@ class AdmissionControl:
         self._from, self._until = second * SLOT_S, (second + 1) * SLOT_S
         if second < last:
             self._last_quiet = min(self._last_quiet, second)
-            self._take_back(second)
+            self._drop_baseline_from(second)
         # More rounds than this would change nothing, because no slot has any requests left.
         for _ in range(min(second - last, SLOTS + 1)):
-            self._learn(last)
-            self._judge()
+            self._sample_baseline(last)
+            self._adjust_share()
             self._begin_slot()
 
-    def _learn(self, second: int) -> None:
+    def _sample_baseline(self, second: int) -> None:
         """Add the elapsed second to the latency baseline if background work was nearly idle."""
         latest = self._slots[-1]
         if latest.worked > QUIET * SLOT_S or not any(latest.counts):
@@ -231,7 +231,7 @@ class AdmissionControl:
         self._quiet.append((second, latest.counts))
         self._set_limit()
 
-    def _take_back(self, first: int) -> None:
+    def _drop_baseline_from(self, first: int) -> None:
         """Drop baseline samples from second `first` on, after a long step or a backward clock
         jump."""
         if self._quiet and self._quiet[-1][0] >= first:
@@ -240,13 +240,13 @@ class AdmissionControl:
             self._set_limit()
 
     def _set_limit(self) -> None:
-        latest = itertools.islice(reversed(self._quiet), USUAL_SLOTS)
-        usual = self._percentile((counts for _, counts in latest), USUAL_MIN)
-        slowed = self.target if usual is None else max(LIMIT_MIN_S, SLOWDOWN * usual)
+        latest = itertools.islice(reversed(self._quiet), BASELINE_SLOTS)
+        baseline = self._percentile((counts for _, counts in latest), BASELINE_REQUESTS_MIN)
+        slowed = self.target if baseline is None else max(LIMIT_MIN_S, SLOWDOWN * baseline)
         self.limit = min(self.target, slowed)
 
-    def _judge(self) -> None:
-        latest, high = self._slots[-1], self._lately()
+    def _adjust_share(self) -> None:
+        latest, high = self._slots[-1], self._recent_p99()
         late = high is not None and high > self.limit
         if latest.crowded or (late and latest.slowest > self.limit):
             self._share = max(FLOOR, self._share * DECREASE)
@@ -275,22 +275,22 @@ class RateMeter:
     """The rate of a cumulative counter over the last `WINDOW_S` seconds."""
 
     def __init__(self, now: float, count: int) -> None:
-        self._looks = deque([(now, count)])
+        self._samples = deque([(now, count)])
 
     def add_count(self, now: float, count: int) -> None:
-        looks = self._looks
-        if len(looks) > 1 and now - looks[-2][0] < EVERY_S:
-            looks.pop()
-        looks.append((now, count))
-        while len(looks) > 1 and looks[1][0] <= now - WINDOW_S:
-            looks.popleft()
+        samples = self._samples
+        if len(samples) > 1 and now - samples[-2][0] < EVERY_S:
+            samples.pop()
+        samples.append((now, count))
+        while len(samples) > 1 and samples[1][0] <= now - WINDOW_S:
+            samples.popleft()
 
     def per_second(self, now: float) -> float:
-        looks = self._looks
-        while len(looks) > 1 and looks[1][0] <= now - WINDOW_S:
-            looks.popleft()
-        first, before = looks[0]
-        return (looks[-1][1] - before) / min(max(now - first, EVERY_S), WINDOW_S)
+        samples = self._samples
+        while len(samples) > 1 and samples[1][0] <= now - WINDOW_S:
+            samples.popleft()
+        first, before = samples[0]
+        return (samples[-1][1] - before) / min(max(now - first, EVERY_S), WINDOW_S)
 
 
 FIRST = 0.1

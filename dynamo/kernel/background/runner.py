@@ -162,7 +162,7 @@ class Runner:
         done, _ = task.progress() or (0, None)
         run = TaskRun(task, RateMeter(self._clock.seconds(), done), WorkEstimate(done))
         self._runs[task.name], task.runner = run, self
-        self._later(run, task.busy_s)
+        self._schedule(run, task.busy_s)
         return run
 
     def member_changed(self, name: str, liveness: Liveness) -> None:
@@ -189,7 +189,7 @@ class Runner:
             return  # It was woken already and is about to be stepped.
         run.woken = True
         if run.running is None:
-            self._later(run, self._wait(run))
+            self._schedule(run, self._wait(run))
 
     async def give_way(self, name: str) -> None:
         """Apply throttling within a long step. All coroutines of the step share one pause."""
@@ -236,7 +236,7 @@ class Runner:
             return
         run.paused = False
         if run.running is None and not self._stopping:
-            self._later(run, self._wait(run))
+            self._schedule(run, self._wait(run))
 
     def hurry(self, name: str) -> None:
         """Run a task unthrottled until it is done or resumed. Raises `KeyError` for an unknown
@@ -246,7 +246,7 @@ class Runner:
         run.hurried, run.not_before = True, 0.0
         run.task.hurry()
         if run.running is None and not self._stopping:
-            self._later(run, 0.0)
+            self._schedule(run, 0.0)
 
     def is_hurried(self, name: str) -> bool:
         return self._runs[name].hurried
@@ -287,7 +287,7 @@ class Runner:
 
     # Scheduling.
 
-    def _later(self, run: TaskRun, seconds: float) -> None:
+    def _schedule(self, run: TaskRun, seconds: float) -> None:
         if run.timer is not None and run.timer.active():
             run.timer.cancel()
         if not run.paused:
@@ -298,7 +298,7 @@ class Runner:
         # The bound matters if the clock is set back during a pause.
         return min(max(0.0, run.not_before - self._clock.seconds()), THROTTLE_MAX_S)
 
-    def _rest(self, run: TaskRun) -> float:
+    def _idle_delay(self, run: TaskRun) -> float:
         """Return an idle task's polling delay, rounded down to the common tick."""
         if run.task.idle_s < IDLE_BEAT_S:
             return run.task.idle_s
@@ -335,12 +335,14 @@ class Runner:
             self._set_pause(run, now)
         return more
 
-    def _set_pause(self, run: TaskRun, now: float, least: float = 0.0) -> None:
-        """Compute a task's next throttling pause. `least` is its minimum duty cycle."""
+    def _set_pause(self, run: TaskRun, now: float, min_share: float = 0.0) -> None:
+        """Compute a task's next throttling pause. `min_share` is its minimum duty cycle."""
         if self._node.is_crowded():
             self._admission.queue_overflowed(now)
-        took, least = now - run.working_since, max(least, self._guaranteed(run, now))
-        pause = self._admission.pause(now, took, self._part(run), run.task.granted_share(), least)
+        took, min_share = now - run.working_since, max(min_share, self._guaranteed(run, now))
+        pause = self._admission.pause(
+            now, took, self._part(run), run.task.granted_share(), min_share
+        )
         run.worked = run.seconds_worked(now)
         run.not_before = run.working_since = now + max(pause, self._wait(run))
 
@@ -382,9 +384,9 @@ class Runner:
         if self._stopping:
             return
         if more:
-            self._later(run, max(run.task.busy_s, self._wait(run)))
+            self._schedule(run, max(run.task.busy_s, self._wait(run)))
         else:
-            self._later(run, run.task.busy_s if run.woken else self._rest(run))
+            self._schedule(run, run.task.busy_s if run.woken else self._idle_delay(run))
 
     def _failed(self, failure: Failure, run: TaskRun) -> None:
         run.running, run.busy, run.woken = None, False, False
@@ -403,4 +405,4 @@ class Runner:
                 failure=failure,
                 task=run.task.name,
             )
-        self._later(run, backoff(min(run.faults, 6), run.task.idle_s, PAUSE_MAX_S))
+        self._schedule(run, backoff(min(run.faults, 6), run.task.idle_s, PAUSE_MAX_S))

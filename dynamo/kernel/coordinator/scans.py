@@ -42,7 +42,7 @@ MARGIN = 3
 """Standard deviations added to a member's expected part of a page, so that refetches are rare."""
 MERGED_AT_ONCE = 1024
 """Records merged before yielding to the reactor."""
-PATIENCE_S = 2.0
+FETCH_TIMEOUT_S = 2.0
 """Timeout of one fetch, after which the listing restarts without that node."""
 READS_AT_ONCE = 32
 """Concurrency of one listing's quorum reads of corrupt records."""
@@ -82,18 +82,18 @@ class Scanner:
             expected = limit * quorum.listed / max(len(self.view.ring.members), 1)
             limit = min(limit, ceil(expected + MARGIN * sqrt(expected)) + 1)
         first = msgspec.structs.replace(first, limit=limit, marks_corrupt=True)
-        briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, PATIENCE_S))
+        briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
 
         def read(key: bytes) -> Coroutine[Any, Any, Record]:
             return self.reader.read_stripped(first.bucket_id, key, briefly)
 
         avoided: set[str] = set()
         hint_holders: set[str] = set()
-        began, patience_s = self.clock.seconds(), min(quorum.timeout, RETRY_FOR_S)
+        began, retry_for_s = self.clock.seconds(), min(quorum.timeout, RETRY_FOR_S)
         while True:
             nodes = self._cover(quorum, frozenset(avoided), first)
             if nodes is None:
-                if not avoided or self.clock.seconds() >= began + patience_s:
+                if not avoided or self.clock.seconds() >= began + retry_for_s:
                     names = ", ".join(sorted(avoided))
                     why = f"cannot take part: {names}" if names else "too few nodes are up"
                     raise QuorumNotMet("listing", 0, quorum.r, why)
@@ -103,19 +103,19 @@ class Scanner:
                 avoided.clear()
                 hint_holders.clear()
                 continue
-            beside = tuple(sorted(hint_holders - avoided - set(nodes)))
-            scans = self._scans(quorum, nodes, beside, first)
+            hint_nodes = tuple(sorted(hint_holders - avoided - set(nodes)))
+            scans = self._scans(quorum, nodes, hint_nodes, first)
             try:
                 return await use(MergedScan(self.clock, scans, quorum.keeps_latest, read))
             except _NodeUnusable as failed:
                 avoided.add(failed.node)
-            except _Awaits as waits:
+            except _HintsPending as waits:
                 # The node counts only together with those that keep hints for it, so they are asked
                 # as well. Leaving the node out would lose the keys that only it has.
                 if waits.names & avoided:
                     avoided.add(waits.node)
                     # The node counts again as soon as it learns that the other one is down.
-                    patience_s = quorum.timeout
+                    retry_for_s = quorum.timeout
                 hint_holders |= waits.names
 
     def _cover(
@@ -137,14 +137,14 @@ class Scanner:
                     return found
         names = [m.name for m in ring.members]
         healthy = frozenset([name for name in names if view.is_healthy(name)])
-        there = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided
+        live = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided
         failed, healthy = healthy & avoided, healthy - avoided
         if rankings:
-            return self._choose(quorum, rankings, healthy, there, failed)
-        case = (ring.version, healthy, there, failed, quorum.listed, quorum.r, quorum.strict)
+            return self._choose(quorum, rankings, healthy, live, failed)
+        case = (ring.version, healthy, live, failed, quorum.listed, quorum.r, quorum.strict)
         if case not in self._covers:
             rankings = [ring.ranking(p) for p in range(ring.partitions)]
-            self._covers[case] = self._choose(quorum, rankings, healthy, there, failed)
+            self._covers[case] = self._choose(quorum, rankings, healthy, live, failed)
         return self._covers[case]
 
     def _choose(
@@ -152,15 +152,15 @@ class Scanner:
         quorum: QuorumOptions,
         rankings: Sequence[Sequence[str]],
         healthy: frozenset[str],
-        there: frozenset[str],
+        live: frozenset[str],
         failed: frozenset[str],
     ) -> tuple[str, ...] | None:
         """Compute a covering set of nodes for these partitions, or return None.
 
-        `there` are the nodes that may be up; `failed` are healthy nodes that failed this listing.
+        `live` are the nodes that may be up; `failed` are healthy nodes that failed this listing.
         """
-        tries = ((healthy, True), (there, True), (there | failed, quorum.strict))
-        for names, strict in tries:
+        candidates = ((healthy, True), (live, True), (live | failed, quorum.strict))
+        for names, strict in candidates:
             of, me = names.__contains__, self.view.name
             found = covering_nodes(rankings, quorum.listed, quorum.r, of, strict, me, failed)
             if found is not None:
@@ -171,10 +171,10 @@ class Scanner:
         self,
         quorum: QuorumOptions,
         nodes: tuple[str, ...],
-        beside: tuple[str, ...],
+        hint_nodes: tuple[str, ...],
         first: peer_messages.Scan,
     ) -> list[NodeScan]:
-        """Return one scan per node. Nodes in `beside` contribute only hints, and only the first
+        """Return one scan per node. Nodes in `hint_nodes` contribute only hints, and only the first
         node sends content."""
         plain = msgspec.structs.replace(first, full=False) if first.full else first
         return [
@@ -182,11 +182,11 @@ class Scanner:
                 self.view,
                 self.clock,
                 node,
-                None if node in beside else frozenset((*nodes, *beside)),
+                None if node in hint_nodes else frozenset((*nodes, *hint_nodes)),
                 deque([(plain if number else first, deque())]),
-                min(quorum.timeout, PATIENCE_S),
+                min(quorum.timeout, FETCH_TIMEOUT_S),
             )
-            for number, node in enumerate((*nodes, *beside))
+            for number, node in enumerate((*nodes, *hint_nodes))
         ]
 
 
@@ -198,7 +198,7 @@ class _NodeUnusable(Exception):
 
 
 @attrs.define
-class _Awaits(Exception):
+class _HintsPending(Exception):
     """Raised if a scanned node has pending hints on members that the scan does not include."""
 
     node: str
@@ -238,7 +238,7 @@ class NodeScan:
         return bool(self.entries) and self.entries[0][0] == key
 
     async def fetch(self) -> None:
-        """Fetch the node's next keys. Raises `_NodeUnusable` or `_Awaits`."""
+        """Fetch the node's next keys. Raises `_NodeUnusable` or `_HintsPending`."""
         if self._begun:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
         self._begun = True
@@ -253,11 +253,11 @@ class NodeScan:
             raise _NodeUnusable(self.node) from None
         lacking = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
         if lacking:
-            raise _Awaits(self.node, lacking)
+            raise _HintsPending(self.node, lacking)
         self.corrupt.update(reply.corrupt)
-        self._take(op, reply, behind)
+        self._buffer_reply(op, reply, behind)
 
-    def _take(
+    def _buffer_reply(
         self, op: peer_messages.Scan, reply: peer_messages.ScanReply, behind: Entries
     ) -> None:
         """Buffer a scan reply's entries, and queue requests for the key ranges that it omitted."""
@@ -309,7 +309,7 @@ class MergedScan:
     copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
     """If set, collects (key, merged record, record by node) for every key scanned."""
 
-    _read_alone: dict[bytes, Record | Failure] = attrs.field(factory=dict)
+    _quorum_reads: dict[bytes, Record | Failure] = attrs.field(factory=dict)
     """Quorum read results for corrupt keys: the latest batch of records, and all failures."""
 
     _merged: int = 0
@@ -367,17 +367,17 @@ class MergedScan:
 
     async def _read_corrupt(self, key: bytes) -> Record:
         """Return the record of a key that is corrupt on one of the nodes."""
-        if key not in self._read_alone:
+        if key not in self._quorum_reads:
             # A damaged disk may have many of them. One after another would take too long, and all
             # at once would keep the other nodes from serving their clients.
             corrupt = set[bytes]().union(*[scan.corrupt for scan in self.scans])
             keys = sorted([each for each in corrupt if each >= key])[:READS_AT_ONCE]
             reads = [Deferred.fromCoroutine(self.read(each)) for each in keys]
             results = await DeferredList(reads, consumeErrors=True)
-            for past in [k for k, known in self._read_alone.items() if isinstance(known, Record)]:
-                del self._read_alone[past]
-            self._read_alone.update(zip(keys, [result for _, result in results], strict=True))
-        found = self._read_alone[key]
+            for past in [k for k, known in self._quorum_reads.items() if isinstance(known, Record)]:
+                del self._quorum_reads[past]
+            self._quorum_reads.update(zip(keys, [result for _, result in results], strict=True))
+        found = self._quorum_reads[key]
         if isinstance(found, Record):
             return found
         if not found.check(QuorumNotMet):
@@ -386,7 +386,7 @@ class MergedScan:
 
     def require_readable(self, key: bytes) -> None:
         """Raise `QuorumNotMet` if the record of this key was shown as `UNREADABLE`."""
-        found = self._read_alone.get(key)
+        found = self._quorum_reads.get(key)
         if isinstance(found, Failure):
             found.raiseException()
 

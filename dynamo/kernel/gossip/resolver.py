@@ -84,7 +84,7 @@ class Resolver:
         self.own_ip = "0.0.0.0"
         """The IP address of the socket that sends the datagrams."""
         self._cache = BoundedMap[str, _CacheEntry](NAMES_MAX)
-        self._looking = 0
+        self._lookups_in_flight = 0
 
     def now(self, address: str) -> Where | None:
         """Return the cached (IP, port), or None if unresolved or invalid. Start a lookup if due."""
@@ -131,13 +131,13 @@ class Resolver:
         return MAPPED + ip if self.own_ip == "::" and ":" not in ip else ip
 
     def _look_up(self, entry: _CacheEntry, host: str, port: int) -> None:
-        if self._looking >= LOOK_UPS_MAX:
+        if self._lookups_in_flight >= LOOK_UPS_MAX:
             return
         entry.expires_at = self._clock.seconds() + KEPT_S
-        self._looking += 1
+        self._lookups_in_flight += 1
 
         def ended(found: list[str]) -> None:
-            self._looking -= 1
+            self._lookups_in_flight -= 1
             if found:
                 entry.found = (self._choose(found), port)
             else:

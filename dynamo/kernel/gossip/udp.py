@@ -147,16 +147,16 @@ class GossipProtocol(DatagramProtocol):
 
     def join(self, seeds: list[str], *, is_complete: bool = True) -> None:
         """Start gossiping. The port must already be open."""
-        self._carry_out(self.swim.join(self._clock.seconds(), seeds, is_complete=is_complete))
+        self._execute(self.swim.join(self._clock.seconds(), seeds, is_complete=is_complete))
 
     def update_seeds(self, seeds: list[str], *, is_complete: bool) -> None:
         """Replace the addresses of the seeds (`SwimMachine.update_seeds`)."""
         now = self._clock.seconds()
-        self._carry_out(self.swim.update_seeds(now, seeds, is_complete=is_complete))
+        self._execute(self.swim.update_seeds(now, seeds, is_complete=is_complete))
 
     def announce_stop(self) -> None:
         """Announce a graceful shutdown, then call `GossipHost.gossip_stopped`."""
-        self._carry_out(self.swim.announce_stop(self._clock.seconds()))
+        self._execute(self.swim.announce_stop(self._clock.seconds()))
 
     def stop(self) -> None:
         """Stop immediately, without notifying peers."""
@@ -183,32 +183,32 @@ class GossipProtocol(DatagramProtocol):
         now = self._clock.seconds()
         member = self.swim.member(message.origin.name)
         sender = self.resolver.name_sender(addr, None if member is None else member.address)
-        self._carry_out(self.swim.receive(now, sender, message))
-        self._note_heard(message.origin, now)
+        self._execute(self.swim.receive(now, sender, message))
+        self._record_contact(message.origin, now)
 
     def receive_state(self, remote: State, asked: str | None) -> None:
         """Merge a peer's full state. `asked` is its address if this node initiated the exchange."""
         now = self._clock.seconds()
-        self._carry_out(self.swim.receive_state(now, remote, asked))
-        self._note_heard(remote.origin, now)
+        self._execute(self.swim.receive_state(now, remote, asked))
+        self._record_contact(remote.origin, now)
 
     def state(self) -> State:
         """Return the full membership state, with this node's last persisted incarnation."""
-        state, said = self.swim.state(), self._durable
-        if state.origin.incarnation == said.incarnation:
+        state, durable = self.swim.state(), self._durable
+        if state.origin.incarnation == durable.incarnation:
             return state
-        origin = MemberId(said.name, said.identity, said.incarnation)
-        return msgspec.structs.replace(state, origin=origin, members=(said, *state.members[1:]))
+        origin = MemberId(durable.name, durable.identity, durable.incarnation)
+        return msgspec.structs.replace(state, origin=origin, members=(durable, *state.members[1:]))
 
     def report_request(self, name: str, ok: bool) -> None:
         """Feed the outcome of a peer request to the failure detector."""
-        self._carry_out(self.swim.report_request(self._clock.seconds(), name, ok))
+        self._execute(self.swim.report_request(self._clock.seconds(), name, ok))
 
-    def remind(self, name: str, *, is_deaf: bool = False) -> Deferred[None]:
+    def remind(self, name: str, *, is_unsupported: bool = False) -> Deferred[None]:
         """Notify a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
 
         The result fires on acknowledgement, or after the member is suspected and the retries end.
-        `is_deaf` means that the member's release does not support reminders.
+        `is_unsupported` means that the member's release does not support reminders.
         """
         self._reminders_begun += 1
         number = self._reminders_begun % NUMBER_MAX + 1
@@ -216,7 +216,9 @@ class GossipProtocol(DatagramProtocol):
         # The machine's own timers are suspended while the local disk hangs.
         ended.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
         ended.addBoth(self._forget_reminder, number)
-        self._carry_out(self.swim.remind(self._clock.seconds(), name, number, is_deaf=is_deaf))
+        self._execute(
+            self.swim.remind(self._clock.seconds(), name, number, is_unsupported=is_unsupported)
+        )
         return ended
 
     def _forget_reminder(self, result: Any, number: int) -> Any:
@@ -225,11 +227,11 @@ class GossipProtocol(DatagramProtocol):
 
     def complain(self, name: str) -> None:
         """Tell a member that this node cannot reach its TCP port."""
-        self._carry_out(self.swim.complain(self._clock.seconds(), name))
+        self._execute(self.swim.complain(self._clock.seconds(), name))
 
     def update_description(self, **changes: Any) -> None:
         """Update fields of this node's member record, and gossip the change."""
-        self._carry_out(self.swim.update_description(self._clock.seconds(), **changes))
+        self._execute(self.swim.update_description(self._clock.seconds(), **changes))
 
     def count_lost_datagrams(self) -> None:
         """Poll the socket's drop counter and update `is_flooded`. Call periodically.
@@ -254,11 +256,11 @@ class GossipProtocol(DatagramProtocol):
 
     # Effect execution.
 
-    def _note_heard(self, origin: MemberId, now: float) -> None:
+    def _record_contact(self, origin: MemberId, now: float) -> None:
         if self.swim.member(origin.name) is not None:
             self.heard[origin.name] = now
 
-    def _carry_out(self, effects: list[Effect]) -> None:
+    def _execute(self, effects: list[Effect]) -> None:
         if self._stopped:
             return
         for effect in effects:
@@ -328,7 +330,7 @@ class GossipProtocol(DatagramProtocol):
             log.debug("A datagram to {to} could not be sent: {why}", to=effect.address, why=error)
 
     def _streamed(self, outcome: Outcome, number: int) -> None:
-        self._carry_out(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
+        self._execute(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
 
     def _persisted(self, failure: Failure | None, effect: PersistIncarnation) -> None:
         """Resume sending once the incarnation is durable, or schedule a retry."""
@@ -337,13 +339,13 @@ class GossipProtocol(DatagramProtocol):
             self._persisting_since = None
             if self.swim.me.incarnation == effect.incarnation:
                 self._durable = self.swim.me
-            self._go_on()
+            self._resume()
         elif not self._stopped:
             self._persist_fault.failed(failure)
             self._pending.appendleft(effect)
-            self._clock.callLater(PERSIST_AGAIN_S, self._go_on)
+            self._clock.callLater(PERSIST_AGAIN_S, self._resume)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._persisting = False
         if not self._stopped:
             self._drain()
@@ -362,15 +364,15 @@ class GossipProtocol(DatagramProtocol):
 
     @timed
     def _tick(self) -> None:
-        self._carry_out(self.swim.tick(self._clock.seconds()))
+        self._execute(self.swim.tick(self._clock.seconds()))
 
 
 def _count_overflows(port: object) -> int:
     """Return the number of datagrams dropped because the socket's receive buffer was full."""
     if isinstance(port, Port) and sys.platform == "linux":
         with suppress(OSError):  # Linux before 4.12 does not count them.
-            told = port.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36)
-            return int(struct.unpack("9I", told)[-1])
+            meminfo = port.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36)
+            return int(struct.unpack("9I", meminfo)[-1])
     return 0
 
 

@@ -36,7 +36,7 @@ class ActorAllocator:
     _settings: Settings
     _clock: IReactorTime
     _rng: Random
-    is_drawing: bool = False
+    is_allocating: bool = False
     _writing: bool = False
     _unwritten: bool = False
     fault: FaultLog = attrs.field(factory=lambda: FaultLog(log, NOT_STORED))
@@ -46,7 +46,7 @@ class ActorAllocator:
 
         `refill` schedules disk recovery. After a disk error, this returns when a retry is due.
         """
-        self.is_drawing = True
+        self.is_allocating = True
         actor = _unused(self._settings.node.name, hellos)
         # The epoch is random because the responses may be incomplete: members may be unreachable,
         # or may have lost their disks too.
@@ -58,7 +58,7 @@ class ActorAllocator:
         except Exception:
             self.fault.failed(Failure())
             await deferLater(self._clock, SAVE_AGAIN_S)  # type: ignore[arg-type]
-        self.is_drawing = False
+        self.is_allocating = False
 
     def note(self, name: str, actor: str) -> None:
         """Record a member's newest actor id, ignoring older ones that reappear after a rollback."""

@@ -17,7 +17,7 @@ from dynamo.kernel.membership.peer_table import PeerTable, nearest_to_zero
 TOLERATED_S = 1.0
 """Clock offsets from the majority of up to this many seconds are not corrected."""
 
-LOOK_S = 5.0
+RECOMPUTE_S = 5.0
 """Interval between recomputations of the clock correction."""
 
 
@@ -35,13 +35,13 @@ class AgreedClock:
     _offset: float = 0.0
     """The offset from monotonic time to cluster-corrected Unix time."""
 
-    _next_look: float = 0.0
+    _recompute_at: float = 0.0
     _revision: int = -1
     """The peer table's revision when the clock correction was last computed."""
 
     def __call__(self) -> float:
         now: float = self.clock.seconds()
-        if now >= self._next_look or self._revision != self.peers.revision:
+        if now >= self._recompute_at or self._revision != self.peers.revision:
             self._compare(now)
         return now + self._offset
 
@@ -53,7 +53,7 @@ class AgreedClock:
         return int((self.clock.seconds() + self._offset) * 1000)
 
     def _compare(self, now: float) -> None:
-        self._next_look, self._revision = now + LOOK_S, self.peers.revision
+        self._recompute_at, self._revision = now + RECOMPUTE_S, self.peers.revision
         own, known = self.wall_clock(), self.peers.by_name.values()
         asked = [peer for peer in known if peer.is_running or peer.info is not None]
         # A host's members share a clock, so use only its most recent sample.

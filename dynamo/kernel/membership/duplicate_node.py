@@ -27,10 +27,10 @@ def must_yield(mine: NodeInfo, other: NodeInfo) -> bool:
     return ahead < 0 if abs(ahead) > TIED_S else mine.boot > other.boot
 
 
-async def has_to_yield(identity: NodeIdentity, there: Peer, address: str) -> bool:
+async def has_to_yield(identity: NodeIdentity, peer: Peer, address: str) -> bool:
     """Probe `address` for a clone of this node. Return True if this process must stop serving."""
     try:
-        other = await there.hello(TIMEOUT_S)
+        other = await peer.hello(TIMEOUT_S)
     except (DynamoError, ValueError):
         return False  # No other process of this cluster answers there.
     mine = identity.info()

@@ -22,7 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import DynamoError, Overloaded, PeerBroke, PeerUnreachable, StorageFault
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.membership.peer_health import PeerHealth, Sign
+from dynamo.kernel.membership.peer_health import Observation, PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, first_page
@@ -33,17 +33,17 @@ from dynamo.log import make_logger
 
 RETRY_S = 0.5
 """Seconds until a failed handshake is tried again."""
-REASK_S = 0.25
+POLL_S = 0.25
 """Polling interval for a member that stores hints for this node or has no actor id yet."""
 SOON_S = 0.001
 """Smallest meaningful delay. Anything less is a rounding error."""
-DOUBT_S = 1.0
+SUSPECT_S = 1.0
 """Minimum time for which a member is suspected after a failed request."""
 UNREACHABLE_AFTER = 3
 """Time without a TCP response until a member is unreachable, as a multiple of the timeout."""
-TROUBLE_S = 5.0
+BLOCKED_POLL_S = 5.0
 """Handshake interval while a member blocks a ring change, or bucket metadata is unpersisted."""
-AT_ONCE = 64
+CONCURRENCY = 64
 """Maximum concurrent handshakes, which bounds connections at startup in a large cluster."""
 STORE_S = 0.3
 """Seconds after which new bucket metadata takes effect even if it is not persisted yet."""
@@ -82,7 +82,7 @@ class Handshakes:
     _timeout: float
     _host: HandshakeHost
     _stopped: bool = False
-    _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(AT_ONCE))
+    _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(CONCURRENCY))
 
     def stop(self) -> None:
         self._stopped = True
@@ -91,29 +91,29 @@ class Handshakes:
         """Apply a gossip update to the peer table, and start a handshake if one is needed."""
         peer = self._peers.update_member(member, appeared=appeared)
         # A member that has refuted a suspicion needs a new handshake.
-        is_cleared = peer.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
-        has_news = is_cleared or peer.lacks_actor or peer.has_other_disks
-        if member.is_running and (has_news or not peer.health.is_greeted):
+        is_cleared = peer.health is PeerHealth.SUSPECTED and member.liveness is Liveness.ALIVE
+        has_changed = is_cleared or peer.lacks_actor or peer.has_other_disks
+        if member.is_running and (has_changed or not peer.health.is_greeted):
             self.begin(peer)
         return peer
 
-    def note_failure(self, peer: PeerState) -> None:
+    def record_failure(self, peer: PeerState) -> None:
         """Mark a member as suspected because a request to it failed."""
-        peer.doubted_until = self._clock.seconds() + DOUBT_S
+        peer.suspected_until = self._clock.seconds() + SUSPECT_S
         if peer.health is PeerHealth.READY:
-            self._peers.apply(peer, Sign.FAILED)
-            self._ask_later(peer, DOUBT_S)
+            self._peers.apply(peer, Observation.FAILED)
+            self._schedule(peer, SUSPECT_S)
 
     def expect_hints_from_all(self) -> None:
         """Re-check every member for hints, which any may have stored while this node was
         suspected."""
         for peer in self._peers.by_name.values():
             peer.asked = peer.stopped_without_hints = False
-            self._peers.note_hints(peer)
-        self.ask_all_again()
+            self._peers.update_hint_holder(peer)
+        self.repeat_all()
         self._host.update_readiness(None)
 
-    def ask_all_again(self) -> None:
+    def repeat_all(self) -> None:
         """Start a fresh handshake with every live member. Responses already in flight may be
         stale."""
         for peer in self._peers.by_name.values():
@@ -126,11 +126,11 @@ class Handshakes:
         """Start or join a handshake with a member. The result fires even if the handshake fails."""
         if peer.asking is None and not self._stopped:
             asking: Deferred[None] = Deferred()
-            talked = self._slots.run(self._start_handshake, peer)
-            talked.addErrback(
+            finished = self._slots.run(self._start_handshake, peer)
+            finished.addErrback(
                 lambda f: log.failure("A handshake with a member failed unexpectedly", failure=f)
             )
-            talked.addCallback(asking.callback)
+            finished.addCallback(asking.callback)
             peer.asking = None if asking.called else asking
         done: Deferred[None] = Deferred()
         if peer.asking is None:
@@ -150,7 +150,7 @@ class Handshakes:
         try:
             hello = await self._hello(peer)
             await self._host.learn_layout(peer.replica, hello)
-            await self._protocol.note_hello(peer.member, hello)
+            await self._protocol.update_from_hello(peer.member, hello)
             differs = hello.buckets != self._buckets.digest()
             lacked = await self._fetch_buckets(peer.replica) if differs else []
             if peer.missed == missed:
@@ -160,7 +160,7 @@ class Handshakes:
             self._peers.revise(peer)
             if peer.appeared == appeared:
                 before = peer.health
-                again = self._greeted(peer, hello)
+                again = self._record_success(peer, hello)
         except DynamoError as error:
             log.debug("The handshake with {name} failed: {why}", name=name, why=error)
             peer.silent = isinstance(error, PeerUnreachable) and error.sent
@@ -176,7 +176,7 @@ class Handshakes:
             if self._peers.by_name.get(name) is peer and (is_current or not peer.health.is_asked):
                 self._peers.unmet.discard(name)
             again = again if is_current or not peer.is_running else 0.0
-            self._peers.note_hints(peer)
+            self._peers.update_hint_holder(peer)
         self._host.update_readiness(peer)
         if peer.health is not before and (
             peer.health is PeerHealth.UNREACHABLE
@@ -184,7 +184,7 @@ class Handshakes:
         ):
             self._host.tell_watchers(name)
         if again is not None:
-            self._ask_later(peer, again)
+            self._schedule(peer, again)
 
     async def _hello(self, peer: PeerState) -> NodeInfo:
         """Fetch a member's `NodeInfo`. Raise `PeerBroke` if it is incompatible with this
@@ -194,44 +194,51 @@ class Handshakes:
             hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
             if peer.appeared != appeared:
-                peer.doubted_until = 0.0  # The request predates the member's return.
+                peer.suspected_until = 0.0  # The request predates the member's return.
             elif peer.is_running:
-                self._note_silence(peer, began)
+                self._record_no_response(peer, began)
             raise
         peer.told_time, peer.failing_since = (began, self._clock.seconds()), None
         if peer.info is not None:  # The rest of the answer counts only if the handshake succeeds.
             peer.info = replace(peer.info, time=hello.time)
         if peer.is_running:
             peer.stopped_without_hints = False
-        self._peers.apply(peer, Sign.ANSWERED)
+        self._peers.apply(peer, Observation.RESPONDED)
         peer.speaks, peer.problem = hello.versions, self._problem(peer, hello)
         if peer.problem:
             raise PeerBroke(peer.member.name, peer.problem)
         return hello
 
-    def _note_silence(self, peer: PeerState, asked_at: float) -> None:
+    def _record_no_response(self, peer: PeerState, asked_at: float) -> None:
         """Record that a member did not respond to `hello`."""
         now = self._clock.seconds()
         if peer.failing_since is None:
             peer.failing_since = asked_at
-        self._peers.apply(peer, Sign.FAILED)
+        self._peers.apply(peer, Observation.FAILED)
         if peer.member.liveness is not Liveness.ALIVE:
             return  # The process may be gone, which is for gossip to decide.
         if now - peer.failing_since >= UNREACHABLE_AFTER * self._timeout:
-            self._peers.apply(peer, Sign.STAYED_SILENT)
+            self._peers.apply(peer, Observation.TIMED_OUT)
         if not peer.health.is_greeted:
             self._host.complain(peer.member.name)
 
-    def _greeted(self, peer: PeerState, hello: NodeInfo) -> float | None:
+    def _record_success(self, peer: PeerState, hello: NodeInfo) -> float | None:
         """Record a successful handshake. Return the delay until the next one, or None."""
-        doubt_s = peer.doubted_until - self._clock.seconds()
-        is_clear = doubt_s <= 0 and peer.member.liveness is Liveness.ALIVE
-        self._peers.apply(peer, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
+        suspect_s = peer.suspected_until - self._clock.seconds()
+        is_clear = suspect_s <= 0 and peer.member.liveness is Liveness.ALIVE
+        self._peers.apply(
+            peer,
+            *(
+                (Observation.HANDSHAKE_DONE, Observation.CLEARED)
+                if is_clear
+                else (Observation.HANDSHAKE_DONE,)
+            ),
+        )
         if hello.hints.get(self._peers.name, 0) or peer.lacks_actor:
-            return REASK_S
-        if doubt_s > 0:
-            return max(doubt_s, SOON_S)
-        return TROUBLE_S if self._buckets.unstored or hello.moved.blocker else None
+            return POLL_S
+        if suspect_s > 0:
+            return max(suspect_s, SOON_S)
+        return BLOCKED_POLL_S if self._buckets.unstored or hello.moved.blocker else None
 
     def _problem(self, peer: PeerState, hello: NodeInfo) -> str:
         mine = self._mine
@@ -244,9 +251,9 @@ class Handshakes:
                 f"has cluster.partitions {hello.partitions} and this node {mine.partitions}; "
                 "they must be equal on all nodes"
             )
-        return self._protocol.why_unlike(hello, mine.version)
+        return self._protocol.why_incompatible(hello, mine.version)
 
-    def _ask_later(self, peer: PeerState, seconds: float) -> None:
+    def _schedule(self, peer: PeerState, seconds: float) -> None:
         """Schedule a handshake within `seconds`, using at most one timer per member."""
         timer = peer.timer
         if timer is not None and timer.active():
@@ -267,21 +274,21 @@ class Handshakes:
             if reply.buckets:
                 if reply.buckets[-1].name <= after:
                     raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
-                await self._take_buckets(reply.buckets)
+                await self._merge_buckets(reply.buckets)
                 theirs.update((state.name, state) for state in reply.buckets)
                 after = reply.buckets[-1].name
             done = reply.done or not reply.buckets
         ours = sorted(self._buckets.states.items())
         return [state for name, state in ours if theirs.get(name) != state]
 
-    async def _take_buckets(self, states: Sequence[Bucket]) -> None:
+    async def _merge_buckets(self, states: Sequence[Bucket]) -> None:
         pairs = ((state, self._buckets.stored(state.name)) for state in states)
-        news = [state for state, held in pairs if state != held and held.merge(state) != held]
+        updates = [state for state, held in pairs if state != held and held.merge(state) != held]
         try:
-            if news:
-                await self._buckets.merge(news).addTimeout(STORE_S, self._clock)
+            if updates:
+                await self._buckets.merge(updates).addTimeout(STORE_S, self._clock)
         except (StorageFault, Overloaded, TimeoutError):
-            self._buckets.hold(news)
+            self._buckets.hold(updates)
 
 
 async def _send_buckets(replica: Replica, states: list[Bucket]) -> None:

@@ -35,7 +35,7 @@ class OwnHealth:
 
     reminded_at: float | None = None
     """When this node was first notified that it is stale. None if it is up to date."""
-    _told: set[str] = attrs.field(factory=set)
+    _synced_with: set[str] = attrs.field(factory=set)
     """The members whose metadata this node has merged since it was last notified."""
     _complaints: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """For each member that cannot reach this node, the times of its first and last complaint."""
@@ -51,15 +51,15 @@ class OwnHealth:
                 return
         if self.reminded_at is None:
             self.reminded_at = now
-        self._told.clear()
+        self._synced_with.clear()
         self.handshakes.expect_hints_from_all()
 
-    def note_caught_up(self, name: str, layout: Layout) -> None:
+    def record_sync(self, name: str, layout: Layout) -> None:
         """Record a metadata sync with a member. Syncing with a majority covers every change."""
         if self.reminded_at is not None:
-            self._told.add(name)
-            told = sum(host == self.name or host in self._told for host in layout.hosts)
-            if not layout.members or told >= majority(len(layout.hosts)):
+            self._synced_with.add(name)
+            synced = sum(host == self.name or host in self._synced_with for host in layout.hosts)
+            if not layout.members or synced >= majority(len(layout.hosts)):
                 self.reminded_at = None
 
     def why_behind(self, layout: Layout) -> str:
@@ -73,7 +73,7 @@ class OwnHealth:
             return ""  # Requests wait for the answers.
         others = [self.peers.by_name.get(host) for host in layout.hosts if host != self.name]
         alive = [k for k in others if k is not None and k.member.liveness is Liveness.ALIVE]
-        silent = [peer for peer in alive if peer.member.name not in self._told]
+        silent = [peer for peer in alive if peer.member.name not in self._synced_with]
         if not silent or len(alive) + (self.name in layout.hosts) < majority(len(layout.hosts)):
             return ""
         where = spoken_names([peer.member.address for peer in silent])
@@ -92,16 +92,16 @@ class OwnHealth:
         )
 
     @property
-    def is_shut_out(self) -> bool:
+    def is_inbound_blocked(self) -> bool:
         """True if a majority of the other live hosts cannot reach this node."""
-        return self._are_most_hosts(self.complainers())
+        return self._is_host_majority(self.complainers())
 
     @property
-    def is_shut_in(self) -> bool:
+    def is_outbound_blocked(self) -> bool:
         """True if this node cannot reach a majority of the other live hosts."""
-        return self._are_most_hosts([peer.member.name for peer in self.peers.unreachable()])
+        return self._is_host_majority([peer.member.name for peer in self.peers.unreachable()])
 
-    def _are_most_hosts(self, names: list[str]) -> bool:
+    def _is_host_majority(self, names: list[str]) -> bool:
         """Return True if these members span a majority of the other live hosts."""
         own = {host_of(self.name)}
         hosts = set(map(host_of, names)) - own

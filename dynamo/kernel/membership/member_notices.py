@@ -29,7 +29,7 @@ class MemberNotices:
         self._running: dict[str, set[str]] = {host_of(me): {me}}
         """The processes of each host that are up."""
 
-        self._away: dict[str, float] = {}
+        self._down_since: dict[str, float] = {}
         """When each host that is down went down."""
 
         self._replaced: dict[str, tuple[float, set[str]]] = {}
@@ -38,7 +38,7 @@ class MemberNotices:
         self.died: dict[str, float] = {}
         """When each member that is currently dead was declared dead."""
 
-    def tell_change(self, change: MemberChanged, now: float) -> bool:
+    def report_change(self, change: MemberChanged, now: float) -> bool:
         """Emit the event for a membership change at monotonic time `now`. Return False if none."""
         notice = self._notice(change, now)
         if notice is not None:
@@ -50,10 +50,10 @@ class MemberNotices:
         host = host_of(member.name)
         running = self._running.setdefault(host, set())
         if member.is_running:
-            is_only, since = not running - {member.name}, self._away.pop(host, None)
+            is_only, since = not running - {member.name}, self._down_since.pop(host, None)
             running.add(member.name)
             self.died.pop(member.name, None)
-            if change.event == "replaced" and self._is_disk_news(member.name, now):
+            if change.event == "replaced" and self._is_new_replacement(member.name, now):
                 text = f"{host} runs with a new disk. It copies its data from the other nodes."
                 return Notice("replaced", host, text, cause)
             if change.event == "returned" and is_only:
@@ -62,7 +62,7 @@ class MemberNotices:
             return None
         running.discard(member.name)
         if not running:
-            self._away.setdefault(host, now)
+            self._down_since.setdefault(host, now)
         # `dynamo.ops.events.ring_notices` reports members that leave the ring.
         if before is None or not before.is_running or member.has_left:
             return None
@@ -72,7 +72,7 @@ class MemberNotices:
         text = f"{host} is down: it does not respond."
         return None if running else Notice("died", host, text, cause)
 
-    def _is_disk_news(self, name: str, now: float) -> bool:
+    def _is_new_replacement(self, name: str, now: float) -> bool:
         """Return False if another process of the host has just reported the same disk
         replacement."""
         at, names = self._replaced.get(host_of(name), (now, {name}))
@@ -83,7 +83,7 @@ class MemberNotices:
         return False
 
 
-_SAID = {
+_NOTICE_TEXTS = {
     "udp_blocked": "{name} answers over TCP but not over UDP.",
     "name_contended": "Another live node at {detail} is named {name!r} too. This node waits until "
     "that one stops. Give each node its own node.name.",
@@ -95,7 +95,7 @@ _SAID = {
 """The log line for each code of an `OperatorNotice`."""
 
 
-_WORDS = {
+_EVENT_TEXTS = {
     "joined": "is a member of this cluster",
     "changed": "has updated its gossip metadata",
     "suspected": "is suspected to be down",
@@ -119,13 +119,13 @@ class MemberEvent:
     def write(self, me: str, *, is_one_of_several: bool) -> None:
         """Write the event to the log of the member `me`."""
         # Suspicions are usually brief, and a confirmed failure gets its own line.
-        is_doubt = self.event in ("changed", "suspected", "cleared")
+        is_transient = self.event in ("changed", "suspected", "cleared")
         # A host's processes share one log, so report each host once.
         is_of_process = is_one_of_several and self.event in ("failed", "returned")
-        is_news = is_first(me) and (is_first(self.member) or is_of_process)
+        is_reported = is_first(me) and (is_first(self.member) or is_of_process)
         name = spoken_process(self.member) if is_of_process else self.member
-        level = log.info if is_news and not is_doubt else log.debug
-        words = _WORDS.get(self.event, self.event)
+        level = log.info if is_reported and not is_transient else log.debug
+        words = _EVENT_TEXTS.get(self.event, self.event)
         level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)
 
 
@@ -135,4 +135,4 @@ def log_notice(notice: OperatorNotice) -> None:
         notice.code == "stalled" and float(notice.detail) < STALLED_S
     )
     level = log.debug if is_harmless else log.warn
-    level(_SAID[notice.code], name=notice.name, detail=notice.detail)
+    level(_NOTICE_TEXTS[notice.code], name=notice.name, detail=notice.detail)

@@ -149,7 +149,7 @@ class Membership:
         )
         self.readiness = Readiness(identity, self.gossip, self.layouts, self.own, rng)
         self._use_layout()
-        pauses.watch(self.handshakes.ask_all_again)
+        pauses.watch(self.handshakes.repeat_all)
 
     def _use_layout(self) -> None:
         self.ring: Ring = self.layouts.ring
@@ -222,7 +222,7 @@ class Membership:
         return name == self.name if peer is None else peer.health is PeerHealth.READY
 
     def is_doubtful(self, name: str) -> bool:
-        return self.peers.health(name) in (PeerHealth.GREETING, PeerHealth.DOUBTED)
+        return self.peers.health(name) in (PeerHealth.HANDSHAKING, PeerHealth.SUSPECTED)
 
     def may_answer(self, name: str) -> bool:
         return self.is_doubtful(name) or name in self.peers.returning
@@ -247,13 +247,13 @@ class Membership:
     async def catch_up(self) -> None:
         began = self._clock.seconds()
         if self.gossip.is_mute and not self.peers.unmet:
-            self.handshakes.ask_all_again()  # Peers may consider it dead and send it nothing.
+            self.handshakes.repeat_all()  # Peers may consider it dead and send it nothing.
         while self.peers.unmet and not self._stopped:
             # Another process pause restarts the timeout.
             left = REFRESH_S - min(self._clock.seconds() - began, self._pauses.since_pause())
             if left < SOON_S:
                 return
-            await self._ask(sorted(self.peers.unmet), left)
+            await self._handshake_with(sorted(self.peers.unmet), left)
 
     def report_request(self, name: str, ok: bool) -> None:
         peer = self.peers.by_name.get(name)
@@ -265,16 +265,16 @@ class Membership:
                 self.gossip.report_request(name, True)
             return
         # Report only the first of consecutive failures to gossip.
-        is_news = peer.doubted_until <= self._clock.seconds()
-        self.handshakes.note_failure(peer)
-        if is_news:
+        is_first_failure = peer.suspected_until <= self._clock.seconds()
+        self.handshakes.record_failure(peer)
+        if is_first_failure:
             self.gossip.report_request(name, False)
 
     def remind(self, name: str) -> Deferred[None]:
         # A member that has just appeared most likely gets the change in a moment.
         is_older = self.protocol.version_of(name) <= RESERVED_DOTS
-        is_deaf = is_older and self.peers.health(name) is not PeerHealth.GREETING
-        return self.gossip.remind(name, is_deaf=is_deaf)
+        is_unsupported = is_older and self.peers.health(name) is not PeerHealth.HANDSHAKING
+        return self.gossip.remind(name, is_unsupported=is_unsupported)
 
     def watch_members(self, changed: Callable[[str, LivenessWord], None]) -> None:
         self._watchers.append(changed)
@@ -284,7 +284,7 @@ class Membership:
         changes."""
         self._ring_watchers.append(changed)
 
-    def _tell_ring_watchers(self) -> None:
+    def _notify_ring_watchers(self) -> None:
         for changed in self._ring_watchers:
             changed()
 
@@ -297,9 +297,9 @@ class Membership:
         return [mine, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
 
     async def refresh(self) -> None:
-        await self._ask(list(self.peers.by_name), REFRESH_S)
+        await self._handshake_with(list(self.peers.by_name), REFRESH_S)
 
-    async def _ask(self, names: Sequence[str], seconds: float) -> None:
+    async def _handshake_with(self, names: Sequence[str], seconds: float) -> None:
         """Handshake with those of these members that are up, waiting at most `seconds`."""
         states = [self.peers.by_name[name] for name in names]
         asked = [self.handshakes.begin(peer) for peer in states if peer.health.is_asked]
@@ -383,7 +383,7 @@ class Membership:
         member = effect.member
         happened = MemberEvent(self.identity.wall_clock(), member.name, effect.event, effect.cause)
         self.events.append(happened)
-        if not self.notices.tell_change(effect, self._clock.seconds()):
+        if not self.notices.report_change(effect, self._clock.seconds()):
             processes = self.layout.members_of(host_of(member.name))
             happened.write(self.name, is_one_of_several=len(processes) > 1)
         if effect.event == "reaped":
@@ -395,7 +395,7 @@ class Membership:
         self.handshakes.meet(member, appeared=effect.event in APPEARED)
         self.layouts.layout_heard(member.name, member.layout)
         self.layouts.check_soon()
-        self._tell_ring_watchers()
+        self._notify_ring_watchers()
         if before is not member.liveness:
             self.tell_watchers(member.name)
 
@@ -447,11 +447,11 @@ class Membership:
             await self.layouts.fetch(replica)
 
     def caught_up_with(self, name: str) -> None:
-        self.own.note_caught_up(name, self.layout)
+        self.own.record_sync(name, self.layout)
 
     def complain(self, name: str) -> None:
         """Notify a member that its TCP port is unreachable, unless the fault is probably local."""
-        if not self.own.is_shut_in or len(self.peers.by_name) == 1:
+        if not self.own.is_outbound_blocked or len(self.peers.by_name) == 1:
             self.gossip.complain(name)
 
     def _after_exchange(self, remote: State) -> State:
@@ -467,9 +467,9 @@ class Membership:
         """Notify all watchers of a member's current liveness."""
         peer = self.peers.by_name.get(name)
         if peer is not None:
-            is_cut = peer.health is PeerHealth.UNREACHABLE
+            is_unreachable = peer.health is PeerHealth.UNREACHABLE
             for watcher in self._watchers:
-                watcher(name, "dead" if is_cut else peer.member.liveness.word)  # type: ignore[arg-type]
+                watcher(name, "dead" if is_unreachable else peer.member.liveness.word)  # type: ignore[arg-type]
 
     def update_readiness(self, peer: PeerState | None) -> None:
         self.readiness.update(peer)
@@ -483,7 +483,7 @@ class Membership:
         if name != self.name:
             peer = self.peers.by_name.get(name)
             return "" if peer is None else peer.blocker
-        if self.own.is_shut_in:
+        if self.own.is_outbound_blocked:
             return "its TCP connections to most other members fail"
         is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S
         return DISK_BLOCKER if is_stuck else ""
@@ -495,8 +495,8 @@ class Membership:
     def is_reached(self) -> bool:
         return self._is_reached
 
-    def may_take_part(self) -> bool:
-        return self.readiness.may_take_part()
+    def may_propose(self) -> bool:
+        return self.readiness.may_propose()
 
     def copy_counts(self) -> frozenset[int]:
         return self._buckets.copy_counts(self.ring.copies) if self._buckets.states else frozenset()
@@ -526,7 +526,7 @@ class Membership:
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         self._use_layout()
-        self._tell_ring_watchers()
+        self._notify_ring_watchers()
         if out and not self.left.called:
             self.has_handed_over = has_handed_over
             why = (

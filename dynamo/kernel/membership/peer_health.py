@@ -12,12 +12,12 @@ from enum import Enum, auto
 class PeerHealth(Enum):
     """A member's usability, as seen by this node."""
 
-    AWAY = auto()
+    DOWN = auto()
     """The member is dead or stopped, so its requests go to fallback nodes."""
-    GREETING = auto()
+    HANDSHAKING = auto()
     """The member is up, but its handshake is pending. Requests go to it and to a fallback."""
     READY = auto()
-    DOUBTED = auto()
+    SUSPECTED = auto()
     """Gossip suspects the member, or a request failed. Requests go to it and to a fallback."""
     UNREACHABLE = auto()
     """The member gossips but does not respond over TCP, so its requests go to fallback nodes."""
@@ -25,46 +25,46 @@ class PeerHealth(Enum):
     @property
     def is_asked(self) -> bool:
         """True if requests go to the member, and work may wait for it."""
-        return self not in (PeerHealth.AWAY, PeerHealth.UNREACHABLE)
+        return self not in (PeerHealth.DOWN, PeerHealth.UNREACHABLE)
 
     @property
     def is_greeted(self) -> bool:
         """True if a handshake has succeeded since the member was last down or unreachable."""
-        return self in (PeerHealth.READY, PeerHealth.DOUBTED)
+        return self in (PeerHealth.READY, PeerHealth.SUSPECTED)
 
-    def after(self, sign: Sign) -> PeerHealth:
+    def after(self, observation: Observation) -> PeerHealth:
         """Return the next state after an observation."""
-        return TRANSITIONS[sign].get(self, self)
+        return TRANSITIONS[observation].get(self, self)
 
 
-class Sign(Enum):
+class Observation(Enum):
     """An observation about a member: the input of the `PeerHealth` state machine."""
 
     APPEARED = auto()
     """Gossip reports that the member has joined or returned."""
-    WENT = auto()
+    WENT_DOWN = auto()
     """Gossip reports that the member is dead or stopped."""
     FAILED = auto()
     """Gossip suspects the member, or a request to it failed."""
-    ANSWERED = auto()
+    RESPONDED = auto()
     """The member responded over TCP."""
-    GREETED = auto()
+    HANDSHAKE_DONE = auto()
     """A handshake has succeeded."""
     CLEARED = auto()
     """A handshake succeeded, gossip reports the member alive, and no request failed recently."""
-    STAYED_SILENT = auto()
+    TIMED_OUT = auto()
     """The member has not responded to handshakes for several seconds."""
 
 
-_UP = (PeerHealth.GREETING, PeerHealth.READY, PeerHealth.DOUBTED, PeerHealth.UNREACHABLE)
+_UP = (PeerHealth.HANDSHAKING, PeerHealth.READY, PeerHealth.SUSPECTED, PeerHealth.UNREACHABLE)
 
-TRANSITIONS: dict[Sign, dict[PeerHealth, PeerHealth]] = {
-    Sign.APPEARED: dict.fromkeys(PeerHealth, PeerHealth.GREETING),
-    Sign.WENT: dict.fromkeys(PeerHealth, PeerHealth.AWAY),
-    Sign.FAILED: {PeerHealth.READY: PeerHealth.DOUBTED},
-    Sign.ANSWERED: {PeerHealth.UNREACHABLE: PeerHealth.GREETING},
-    Sign.GREETED: {PeerHealth.GREETING: PeerHealth.DOUBTED},
-    Sign.CLEARED: {PeerHealth.DOUBTED: PeerHealth.READY},
-    Sign.STAYED_SILENT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
+TRANSITIONS: dict[Observation, dict[PeerHealth, PeerHealth]] = {
+    Observation.APPEARED: dict.fromkeys(PeerHealth, PeerHealth.HANDSHAKING),
+    Observation.WENT_DOWN: dict.fromkeys(PeerHealth, PeerHealth.DOWN),
+    Observation.FAILED: {PeerHealth.READY: PeerHealth.SUSPECTED},
+    Observation.RESPONDED: {PeerHealth.UNREACHABLE: PeerHealth.HANDSHAKING},
+    Observation.HANDSHAKE_DONE: {PeerHealth.HANDSHAKING: PeerHealth.SUSPECTED},
+    Observation.CLEARED: {PeerHealth.SUSPECTED: PeerHealth.READY},
+    Observation.TIMED_OUT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
 }
 """The state transition table, by observation. Unlisted states do not change."""

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
-from dynamo.kernel.membership.peer_health import PeerHealth, Sign
+from dynamo.kernel.membership.peer_health import Observation, PeerHealth
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout
@@ -35,7 +35,7 @@ class PeerState:
     replica: Peer
     info: NodeInfo | None = None
     """The member's last `hello` response, or None."""
-    health: PeerHealth = PeerHealth.AWAY
+    health: PeerHealth = PeerHealth.DOWN
     """Whether the member is usable. Only `PeerTable.apply` changes it."""
     failing_since: float | None = None
     """When the member stopped responding over TCP, or None."""
@@ -56,7 +56,7 @@ class PeerState:
     """Number of times that the member has appeared or come back."""
     missed: int = 0
     """Counts this node's pauses and suspicions, each of which invalidates handshakes in flight."""
-    doubted_until: float = 0.0
+    suspected_until: float = 0.0
     """Time until which the member is not relied on, because a request to it failed."""
     speaks: tuple[int, int] | None = None
     """The member's supported protocol range, or None if unknown."""
@@ -163,35 +163,35 @@ class PeerTable:
             peer = PeerState(member, self._dialer.dial(member.name, member.address))
             self.by_name[member.name] = peer
         peer.member = member
-        self._protocol.note_record(member)
+        self._protocol.update_from_gossip(member)
         self.revise(peer)
         if not member.is_running:
             self.unmet.discard(member.name)
             if peer.health.is_greeted:
                 peer.stopped_without_hints = _has_stopped(peer) and member.name not in self._holders
-            self.apply(peer, Sign.WENT)
+            self.apply(peer, Observation.WENT_DOWN)
             return peer
-        if appeared or peer.health is PeerHealth.AWAY:
+        if appeared or peer.health is PeerHealth.DOWN:
             self._end_return(member.name)
             peer.appeared += 1
-            peer.doubted_until, peer.failing_since = 0.0, None
+            peer.suspected_until, peer.failing_since = 0.0, None
             self.unmet.add(member.name)
-            self.apply(peer, Sign.APPEARED)
+            self.apply(peer, Observation.APPEARED)
         if member.liveness is Liveness.SUSPECT:
-            self.apply(peer, Sign.FAILED)
-        self.note_hints(peer)
+            self.apply(peer, Observation.FAILED)
+        self.update_hint_holder(peer)
         return peer
 
     def health(self, name: str) -> PeerHealth:
         peer = self.by_name.get(name)
-        return PeerHealth.AWAY if peer is None else peer.health
+        return PeerHealth.DOWN if peer is None else peer.health
 
     def use_layout(self, layout: Layout) -> None:
         """Adopt a new layout and recompute which members may hold hints for this node."""
         self._layout = layout
         self.health_revision += 1
         for peer in self.by_name.values():
-            self.note_hints(peer)
+            self.update_hint_holder(peer)
 
     def hint_holders(self) -> tuple[str, ...]:
         """Return the members that hold hints for this node, or may hold some, sorted."""
@@ -199,12 +199,12 @@ class PeerTable:
             self._sorted_holders = tuple(sorted(self._holders))
         return self._sorted_holders
 
-    def apply(self, peer: PeerState, *signs: Sign) -> None:
+    def apply(self, peer: PeerState, *observations: Observation) -> None:
         """Apply observations to a member's health state machine."""
         before = peer.health
-        for each in signs:
+        for each in observations:
             peer.health = peer.health.after(each)
-        self.note_hints(peer)
+        self.update_hint_holder(peer)
         if peer.health is before:
             return
         self.health_revision += 1
@@ -214,7 +214,7 @@ class PeerTable:
         if before.is_asked and not peer.health.is_asked and not _has_stopped(peer):
             self._clock.callLater(0, peer.replica.give_up)
 
-    def note_hints(self, peer: PeerState) -> None:
+    def update_hint_holder(self, peer: PeerState) -> None:
         """Recompute whether a member may hold hints for this node."""
         name = peer.member.name
         # At a new address the member has another `PeerState`.
@@ -241,7 +241,7 @@ class PeerTable:
         """Return True if every live member satisfies the predicate."""
         return all(holds(peer) for peer in self.by_name.values() if peer.is_running)
 
-    def have_all_told(self) -> bool:
+    def can_allocate_actor(self) -> bool:
         """Return True if enough members have responded for this new node to choose an actor id.
 
         Any member may know an earlier id of this node. Unreachable ones are skipped only if at
@@ -312,10 +312,10 @@ class PeerTable:
             return []
         found = [me]
         for peer in self.by_name.values():
-            member, said = peer.member, peer.info
+            member, hello = peer.member, peer.info
             if not peer.health.is_asked or not (is_first(member.name) or member.layout):
                 continue
-            if said is None or not said.actor or peer.problem or said.layout:
+            if hello is None or not hello.actor or peer.problem or hello.layout:
                 return []
             if member.name < me.name or not is_first(member.name):
                 return []
@@ -405,20 +405,20 @@ def _has_stopped(peer: PeerState) -> bool:
     return peer.member.liveness is Liveness.LEFT
 
 
-def nearest_to_zero(least: float, most: float) -> float:
+def nearest_to_zero(low: float, high: float) -> float:
     """Return the value closest to 0 in a closed interval."""
-    return least if least > 0 else min(most, 0.0)
+    return low if low > 0 else min(high, 0.0)
 
 
 def member_status(
     member: MemberRecord,
-    said: NodeInfo | None,
+    hello: NodeInfo | None,
     seconds_since: float | None,
     layout: Layout,
     told_time: tuple[float, float] | None = None,
 ) -> MemberStatus:
-    """Build a member's entry in `/v1/cluster` from gossip and its last `hello` response, `said`."""
-    running = said if member.is_running else None
+    """Build a member's entry in `/v1/cluster` from gossip and its last `hello` response."""
+    running = hello if member.is_running else None
     return MemberStatus(
         name=member.name,
         api=member.api,
@@ -428,17 +428,17 @@ def member_status(
         liveness=member.liveness.word,  # type: ignore[arg-type]
         role=layout.role(member.name),
         incarnation=member.incarnation,
-        objects=said.objects if said else 0,
-        bytes=said.bytes if said else 0,
-        hints=sum(said.hints.values()) if said else 0,
+        objects=hello.objects if hello else 0,
+        bytes=hello.bytes if hello else 0,
+        hints=sum(hello.hints.values()) if hello else 0,
         last_heard=seconds_since,
-        refill=said.refill if said else None,
+        refill=hello.refill if hello else None,
         version=(running.version or None) if running else None,
         started=(running.started or None) if running else None,
         disk=running.disk if running else None,
         traffic=running.traffic if running else None,
         sync=running.speed.sync if running else None,
         round_trip=round(told_time[1] - told_time[0], 5) if running and told_time else None,
-        s3=(said.s3 or None) if said else None,
-        disks=said.disks if said else (),
+        s3=(hello.s3 or None) if hello else None,
+        disks=hello.disks if hello else (),
     )

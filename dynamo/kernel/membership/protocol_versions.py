@@ -139,7 +139,7 @@ class ProtocolVersions:
         needed = self._needed
         return needed > UNKNOWN and UNKNOWN < self.version_of(name) < needed
 
-    def why_unlike(self, hello: NodeInfo, my_release: str) -> str:
+    def why_incompatible(self, hello: NodeInfo, my_release: str) -> str:
         """Return why this member's release is incompatible with this node, or ""."""
         (oldest, newest), runs = hello.versions, f"runs release {hello.version or '0.1'}"
         if newest < self.release[0] or self.release[1] < oldest:
@@ -175,7 +175,7 @@ class ProtocolVersions:
             )
         return ""
 
-    def note_record(self, member: MemberRecord) -> None:
+    def update_from_gossip(self, member: MemberRecord) -> None:
         """Record the protocol version that a member advertises by gossip."""
         newest, known = decode_version(member.meta), self._members.get(member.name)
         if known is not None and known.identity == member.identity:
@@ -183,13 +183,13 @@ class ProtocolVersions:
                 return
             if newest == UNKNOWN and known.newest <= RESERVED_DOTS:
                 return
-        self._note(member, newest)
+        self._set_version(member, newest)
 
-    async def note_hello(self, member: MemberRecord, hello: NodeInfo) -> None:
+    async def update_from_hello(self, member: MemberRecord, hello: NodeInfo) -> None:
         """Record the protocol versions in a member's handshake, and adopt its minimum."""
         newest = hello.versions[1]
         if decode_version(member.meta) == UNKNOWN and newest <= RESERVED_DOTS:
-            self._note(member, newest)
+            self._set_version(member, newest)
         met = tuple(sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS}))
         if met != self.met:
             self.met, self._counted = met, None
@@ -211,11 +211,11 @@ class ProtocolVersions:
         is_first = self.has_had_first_release and RESERVED_DOTS not in self.met
         return FORWARDED_WRITES if is_first and self._raised < RESERVED_DOTS else RESERVED_DOTS
 
-    def _note(self, member: MemberRecord, newest: int) -> None:
+    def _set_version(self, member: MemberRecord, newest: int) -> None:
         known = self._members.get(member.name)
-        is_news = known is None or known.newest != newest
+        has_changed = known is None or known.newest != newest
         self._members[member.name] = MemberVersion(newest, member.identity, member.incarnation)
-        if is_news:
+        if has_changed:
             self._counted = None
             self._save()
 

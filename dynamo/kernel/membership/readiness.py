@@ -59,7 +59,7 @@ class Readiness:
         self.update()
         self._layouts.start()
         if self._layouts.layout.names() == (self._name,):
-            self._identity.clock.callLater(SEEDS_S, self._go_on_alone)
+            self._identity.clock.callLater(SEEDS_S, self._start_without_seeds)
 
     def stop(self) -> None:
         self._stopped = True
@@ -91,7 +91,7 @@ class Readiness:
         if why := self._actors.fault.why:
             return f"{self._name} cannot store its own state, so it cannot join. {why}"
         if self._began and not self._layouts.layout.version:
-            if self._own.is_shut_out:
+            if self._own.is_inbound_blocked:
                 return f"TCP connections to {self._swim.me.address} fail, so {self._name} waits."
             absent = self._peers.absent_cluster()
             if absent:
@@ -103,13 +103,13 @@ class Readiness:
             return "No cluster exists yet. The live node whose name comes first will bootstrap it."
         return self._peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
 
-    def may_take_part(self) -> bool:
+    def may_propose(self) -> bool:
         """Return True if this node may propose layouts."""
         # A node with a layout belongs to a cluster, even if no other member has answered since its
         # start. An operator may remove those that are gone for good.
         belongs = self._swim.joined or self._layouts.layout.version > 0
         # An unreachable node could store no replicas, so it must not bootstrap or join a ring.
-        is_useless = not self._layouts.layout.knows(self._name) and self._own.is_shut_out
+        is_useless = not self._layouts.layout.knows(self._name) and self._own.is_inbound_blocked
         return self._began and not self.trouble and belongs and not is_useless
 
     def update(self, peer: PeerState | None = None) -> None:
@@ -128,8 +128,8 @@ class Readiness:
                 and self._peers.all_running(lambda peer: peer.asked)
                 and not self._peers.release_problem()
             )
-            all_said = not self._is_alone and self._peers.all_running(lambda k: not k.silent)
-            silent = ready and not began and not all_said
+            all_responded = not self._is_alone and self._peers.all_running(lambda k: not k.silent)
+            silent = ready and not began and not all_responded
             if renewed := self.rollback.renew_epoch_if_reset(hellos, silent=bool(silent)):
                 renewed.addCallback(lambda _: self.update())
             if self.rollback.is_renewing:
@@ -138,15 +138,15 @@ class Readiness:
                 self._began = True
                 if not began or not self._layouts.layout.version:
                     self._layouts.check_soon()
-        elif self._swim.joined and not self.trouble and self._peers.have_all_told():
+        elif self._swim.joined and not self.trouble and self._peers.can_allocate_actor():
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
             lost = self._layouts.layout.knows(self._name) and bool(self._identity.buckets.states)
-            if not self._actors.is_drawing:
+            if not self._actors.is_allocating:
                 drawn = Deferred.fromCoroutine(self._actors.draw(self._peers.infos(), refill=lost))
                 drawn.addCallback(lambda _: self._update_unless_stopped())
 
-    def _go_on_alone(self) -> None:
+    def _start_without_seeds(self) -> None:
         self._is_alone = True
         self._update_unless_stopped()
 

@@ -27,10 +27,10 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin, was_rolled_back
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import FaultLog, make_logger
 
-AGAIN_S = 1.0
+RETRY_S = 1.0
 """Seconds until a failed write of the new actor epoch is tried again."""
 
-WENT_BACK = (
+ROLLED_BACK = (
     "The data directory of {name} was reset to an earlier state: it is at commit {commit}, and "
     "other members have seen a later state."
 )
@@ -38,8 +38,8 @@ UNKNOWN = (
     "A live member or a seed does not answer, so {name} cannot tell whether its data directory, "
     "now at commit {commit}, was reset to an earlier state."
 )
-SO = "From now on {name} marks its writes with a new actor epoch"
-AND_SO = f"{SO}, and it copies what it has lost from the other members."
+NEW_EPOCH = "From now on {name} marks its writes with a new actor epoch"
+NEW_EPOCH_AND_RECOVERY = f"{NEW_EPOCH}, and it copies what it has lost from the other members."
 NOT_STORED = "The new actor epoch cannot be stored. This node tries again: {why}"
 
 log = make_logger()
@@ -77,8 +77,8 @@ class RollbackDetector:
         # The precaution is taken at most once.
         if not sure and (self.doubted or not silent):
             return None
-        told = f"{WENT_BACK} {AND_SO}" if sure else f"{UNKNOWN} {SO}."
-        log.warn(told, name=self._opened.name, commit=self._opened.commit)
+        message = f"{ROLLED_BACK} {NEW_EPOCH_AND_RECOVERY}" if sure else f"{UNKNOWN} {NEW_EPOCH}."
+        log.warn(message, name=self._opened.name, commit=self._opened.commit)
         return Deferred.fromCoroutine(self._renew_until_stored(sure))
 
     async def _renew_until_stored(self, sure: bool) -> None:
@@ -89,7 +89,7 @@ class RollbackDetector:
                 self.is_renewing, self.doubted, self.found = False, True, sure
             except Exception:
                 self._fault.failed(Failure())
-                await deferLater(self._identity.clock, AGAIN_S)  # type: ignore[arg-type]
+                await deferLater(self._identity.clock, RETRY_S)  # type: ignore[arg-type]
         self._fault.succeeded()
 
     async def _renew(self, sure: bool) -> None:

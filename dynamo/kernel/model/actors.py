@@ -17,14 +17,14 @@ _EPOCHS = 1 << 20
 """Spacing of the random epoch bases. Only a crash or a lost record starts a new epoch, so a node
 never exhausts its range."""
 
-_PLACES = (1 << 12, 1 << 31)
+_BASE_RANGE = (1 << 12, 1 << 31)
 """Range of an actor's random epoch base, in units of `_EPOCHS`. Older releases used lower
 epochs."""
 
 
 def random_epoch(rng: Random) -> int:
     """Return the number of the first epoch for a new data directory."""
-    return rng.randrange(*_PLACES) * _EPOCHS + 1
+    return rng.randrange(*_BASE_RANGE) * _EPOCHS + 1
 
 
 def node_of(actor: str) -> str:
@@ -37,19 +37,19 @@ def short_names(actors: Iterable[str]) -> dict[str, str]:
 
     If two different actors would get the same name, both keep their full names.
     """
-    short = {actor: _without_place(actor) for actor in actors}
+    short = {actor: _without_base(actor) for actor in actors}
     uses = Counter(short.values())
     return {actor: name if uses[name] == 1 else actor for actor, name in short.items()}
 
 
-def _without_place(actor: str) -> str:
+def _without_base(actor: str) -> str:
     node, *numbers = actor.split("~")
     # Actors carried over from a deleted bucket contain its id
     # (`dynamo.kernel.model.isolated_writes`) and are not shortened.
     if len(numbers) not in (2, 3) or not all(map(str.isdecimal, numbers)):
         return actor
     disk, epoch, *slot = numbers
-    if int(epoch) < _PLACES[0] * _EPOCHS:
+    if int(epoch) < _BASE_RANGE[0] * _EPOCHS:
         return actor
     epoch = str(int(epoch) % _EPOCHS)
     if slot or epoch != "1":

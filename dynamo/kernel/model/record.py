@@ -392,7 +392,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
             meta = {AUTHOR_META: author} if author else {}
             made = Version(actor, counter, stamp, write, 0, "", meta=meta, deleted=True)
         else:
-            made = draft.named(actor, counter, stamp, b"" if latest else _twin_mark(write, seen))
+            made = draft.named(
+                actor, counter, stamp, b"" if latest else _deduplication_tag(write, seen)
+            )
         if latest:
             # The caller advances its clock past all stamps held here, so the new version wins.
             kept = [_latest_of([*self.versions, made])]
@@ -502,12 +504,12 @@ def join_contexts(a: Context, b: Context) -> dict[str, int]:
     return union
 
 
-def _twin_mark(write: bytes, seen: Context) -> bytes:
+def _deduplication_tag(write: bytes, seen: Context) -> bytes:
     """Return the deduplication tag for attempts of a write with the causal context `seen`."""
     if len(write) != RETRY_KEY_BYTES:
         return b""
-    said = msgspec.msgpack.encode(sorted(seen.items()))
-    return b"t" + blake2b(write + said, digest_size=REFUSAL_BYTES - 1).digest()
+    encoded = msgspec.msgpack.encode(sorted(seen.items()))
+    return b"t" + blake2b(write + encoded, digest_size=REFUSAL_BYTES - 1).digest()
 
 
 def _latest_of(versions: Sequence[Version]) -> Version:
@@ -598,29 +600,29 @@ def _record(
     elif any(v.twin in gone for v in versions):
         versions = [v for v in versions if v.twin not in gone]
         _remember(gone, repeatable, versions)
-    most = REPLACED_IF_DECIDED_MAX if DECIDED in context else REPLACED_MAX
-    return Record(context, tuple(versions), _newest(gone, most) if gone else {})
+    limit = REPLACED_IF_DECIDED_MAX if DECIDED in context else REPLACED_MAX
+    return Record(context, tuple(versions), _newest(gone, limit) if gone else {})
 
 
 def _remember(gone: dict[bytes, int], before: list[Version], left: list[Version]) -> None:
     """Add the write ids and deduplication tags of the dropped versions to `gone`."""
-    there = {_dot(version) for version in left}
+    surviving = {_dot(version) for version in left}
     for version in before:
-        if _dot(version) not in there:
+        if _dot(version) not in surviving:
             for name in filter(None, (version.write, version.twin)):
                 # Attempts differ in timestamp. The maximum is independent of the merge order.
                 gone[name] = max(version.stamp, gone.get(name, 0))
 
 
-def _newest(replaced: dict[bytes, int], most: int) -> dict[bytes, int]:
-    """Evict expired entries from the history, and keep at most `most` stored writes."""
+def _newest(replaced: dict[bytes, int], limit: int) -> dict[bytes, int]:
+    """Evict expired entries from the history, and keep at most `limit` stored writes."""
     # Equal stamps are ordered by id, so that all replicas forget the same writes.
     found = sorted(replaced.items(), key=lambda item: (item[1], item[0]))
     if len(found) > REPLACED_MAX:
         # Deduplication tags and rejection ids must not evict writes.
         marks = [item for item in found if len(item[0]) == REFUSAL_BYTES]
         stored = [item for item in found if len(item[0]) != REFUSAL_BYTES]
-        forgotten = {*marks[:-REPLACED_MAX], *stored[:-most]}
+        forgotten = {*marks[:-REPLACED_MAX], *stored[:-limit]}
         found = [item for item in found if item not in forgotten]
     oldest = found[-1][1] - (RETRIED_MS << LOGICAL_BITS)
     return dict(sorted(item for item in found if item[1] >= oldest))

@@ -74,19 +74,19 @@ class KeyWatches:
     _watched: dict[RecordId, tuple[str, int]] = attrs.field(factory=dict)
     """For each key monitored for writes: the member purging its tombstone, and the purge round."""
 
-    _asked: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
+    _rounds: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
     """For each member that is purging tombstones: its current round number and keys."""
 
-    def watch(self, asker: str, number: int, keys: Iterable[RecordId]) -> None:
+    def watch(self, purger: str, number: int, keys: Iterable[RecordId]) -> None:
         """Start monitoring keys for writes during a member's tombstone purge round."""
-        before, old = self._asked.get(asker, (0, ()))
+        before, old = self._rounds.get(purger, (0, ()))
         for key in old:
-            if self._watched.get(key) == (asker, before):
+            if self._watched.get(key) == (purger, before):
                 del self._watched[key]
         taken = tuple(keys)
-        self._asked[asker] = (number, taken)
+        self._rounds[purger] = (number, taken)
         for key in taken:
-            self._watched[key] = (asker, number)
+            self._watched[key] = (purger, number)
 
     def key_touched(self, bucket_id: bytes, key: bytes) -> None:
         """Record a current or imminent write to a key, which cancels its pending tombstone
@@ -94,10 +94,10 @@ class KeyWatches:
         if self._watched:
             self._watched.pop((bucket_id, key), None)
 
-    def is_untouched(self, asker: str, number: int, key: RecordId) -> bool:
+    def is_untouched(self, purger: str, number: int, key: RecordId) -> bool:
         """Return True if the key has been monitored, and not written, throughout this purge
         round."""
-        return self._watched.get(key) == (asker, number)
+        return self._watched.get(key) == (purger, number)
 
     def __len__(self) -> int:
         return len(self._watched)

@@ -232,12 +232,12 @@ class ReadTally(_Tally):
         return fault_clause(faults, self.open)
 
 
-def fault_clause(faults: Mapping[str, str], silent: Iterable[str] = ()) -> str:
+def fault_clause(faults: Mapping[str, str], pending: Iterable[str] = ()) -> str:
     """Describe each node's failure or missing response, for an error message."""
     # Some faults are sentences, and some begin with the node's name already.
-    said = [
+    clauses = [
         f"{spoken_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
         for name, why in sorted(faults.items())
     ]
-    said += [f"{spoken_member(name)}: no answer" for name in sorted(silent)]
-    return "; ".join(said)
+    clauses += [f"{spoken_member(name)}: no answer" for name in sorted(pending)]
+    return "; ".join(clauses)

@@ -37,7 +37,7 @@ class Poll(Generic[K, T]):
     """
 
     def __init__(self, clock: IReactorTime, pace: TimeoutQueue | None = None) -> None:
-        self.clock, self._pace = clock, pace
+        self.clock, self._hedge_timer = clock, pace
         self.open: set[K] = set()
         """The pending requests."""
         self.answers: dict[K, T] = {}
@@ -50,7 +50,7 @@ class Poll(Generic[K, T]):
         self._done: Deferred[None] | None = None
         self._timer: IDelayedCall | Timeout | None = None
         self._until = inf
-        self._noting = 0
+        self._hook_depth = 0
         """Nesting depth of hook calls. A request that a hook sends may complete synchronously."""
         self._timeline = timeline.current.get()
         self._is_awaited = False
@@ -83,11 +83,13 @@ class Poll(Generic[K, T]):
                 self._is_awaited = True
                 self._timeline.begin(self)
             self._until = self.clock.seconds() + seconds
-            self._set_timer(inf if self._pace is None else self._pace.seconds, seconds)
+            self._set_timer(
+                inf if self._hedge_timer is None else self._hedge_timer.seconds, seconds
+            )
 
     def go_on(self) -> None:
         """End the wait if it is satisfied; otherwise query another node if nothing is pending."""
-        while self._is_waiting and not self._noting:
+        while self._is_waiting and not self._hook_depth:
             is_enough = self.is_enough() if self._is_enough is None else self._is_enough()
             if is_enough or not (self.open or self.ask_next()):
                 self._end()
@@ -111,9 +113,11 @@ class Poll(Generic[K, T]):
     def missing_answers(self) -> str:
         """Describe the failed and pending requests, for an error message."""
         errors = sorted(self.errors.items(), key=lambda each: str(each[0]))
-        said = [str(e) if isinstance(e, DynamoError) else f"no answer from {n}" for n, e in errors]
-        silent = [f"no answer from {', '.join(sorted(map(str, self.open)))}"] if self.open else []
-        return "; ".join([*said, *silent])
+        failures = [
+            str(e) if isinstance(e, DynamoError) else f"no answer from {n}" for n, e in errors
+        ]
+        pending = [f"no answer from {', '.join(sorted(map(str, self.open)))}"] if self.open else []
+        return "; ".join([*failures, *pending])
 
     # The hooks for subclasses.
 
@@ -137,9 +141,9 @@ class Poll(Generic[K, T]):
     def note_silence(self, left_s: float) -> float:
         """Send a hedged request, with `left_s` until the deadline. Return the delay until the
         next."""
-        assert self._pace is not None
+        assert self._hedge_timer is not None
         self.ask_next()
-        return self._pace.seconds
+        return self._hedge_timer.seconds
 
     def finish(self) -> None:
         """Called when the wait ends."""
@@ -147,7 +151,7 @@ class Poll(Generic[K, T]):
     def _ended(self, result: T | Failure, name: K) -> None:
         self.open.discard(name)
         self._last = name
-        self._noting += 1
+        self._hook_depth += 1
         try:
             if not isinstance(result, Failure):
                 self.note_answer(name, result)
@@ -159,29 +163,29 @@ class Poll(Generic[K, T]):
         except Exception:  # An errback for this would cost time with every answer.
             log.failure("Internal error while handling a peer's response")
         finally:
-            self._noting -= 1
+            self._hook_depth -= 1
         if self._is_waiting:
             self.go_on()
         self._last = None
 
     def _set_timer(self, seconds: float, left_s: float) -> None:
-        if self._pace is not None and seconds == self._pace.seconds <= left_s:
-            self._timer = self._pace.start_timeout(self._late)
+        if self._hedge_timer is not None and seconds == self._hedge_timer.seconds <= left_s:
+            self._timer = self._hedge_timer.start_timeout(self._on_timeout)
         elif seconds < left_s:
-            self._timer = self.clock.callLater(seconds, self._late)
+            self._timer = self.clock.callLater(seconds, self._on_timeout)
         elif left_s < inf:
-            self._timer = self.clock.callLater(max(left_s, 0.0), self._late, True)
+            self._timer = self.clock.callLater(max(left_s, 0.0), self._on_timeout, True)
 
-    def _late(self, is_last: bool = False) -> None:
+    def _on_timeout(self, is_last: bool = False) -> None:
         self._timer, left_s = None, self._until - self.clock.seconds()
         if is_last or left_s <= 0:
             self._end()
             return
-        self._noting += 1
+        self._hook_depth += 1
         try:
             seconds = self.note_silence(left_s)
         finally:
-            self._noting -= 1
+            self._hook_depth -= 1
         self._set_timer(seconds, left_s)
         self.go_on()
 

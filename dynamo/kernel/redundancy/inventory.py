@@ -47,7 +47,7 @@ EXAMPLES_MAX = 3
 PROMPT_S = 1.0
 """Maximum time that a redundancy report waits for a scan."""
 
-REST_FACTOR = 3
+COOLDOWN_FACTOR = 3
 """Cooldown before a slow scan is repeated for a report, as a multiple of its duration."""
 
 
@@ -134,7 +134,7 @@ class Inventory(Task):
     async def refresh(self, is_outdated: bool) -> None:
         """Rescan if the results may have changed, and wait up to `PROMPT_S` for completion."""
         last, now = self.last, self._clock.seconds()
-        is_rested = now >= last.began + (1 + REST_FACTOR) * last.duration_s
+        is_rested = now >= last.began + (1 + COOLDOWN_FACTOR) * last.duration_s
         may_repeat = last.duration_s < PROMPT_S or is_rested
         if self._running is None and (is_outdated or (last.findings and may_repeat)):
             self._is_wanted = True
@@ -259,11 +259,13 @@ class Inventory(Task):
         bucket_id, table, start = ranges[-1]
         read = partial(self._read_suspects, running.has_damage, table, bucket_id, start)
         damaged, coded, following = await self._records.preloader.call(read)
-        misplaced, silent = await self.locator.find_misplaced(coded)
+        misplaced, unresponsive = await self.locator.find_misplaced(coded)
         for location in await self.locator.locate(list(dict.fromkeys(damaged + misplaced))):
-            silent |= running.inspected.keys() - location.holdings.keys()
-            self._note(running, location, table)
-        running.inspected = {n: boot for n, boot in running.inspected.items() if n not in silent}
+            unresponsive |= running.inspected.keys() - location.holdings.keys()
+            self._add_findings(running, location, table)
+        running.inspected = {
+            n: boot for n, boot in running.inspected.items() if n not in unresponsive
+        }
         ranges[-1:] = [] if following is None else [(bucket_id, table, following)]
 
     def _read_suspects(
@@ -280,7 +282,7 @@ class Inventory(Task):
         ]
         return damaged, [each.file for each in files if each.is_coded], page.following
 
-    def _note(self, running: InventoryPass, location: Location, table: str) -> None:
+    def _add_findings(self, running: InventoryPass, location: Location, table: str) -> None:
         if not any(holding.is_live for holding in location.holdings.values()):
             return
         bucket_id, key = location.file.bucket_id, location.file.key

@@ -51,8 +51,8 @@ class Seal(NamedTuple):
         """Return the format byte and MAC that precede the encoded context in a token."""
         # The length separates the bucket id from the key, so two files never give the same bytes.
         signed = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0" + packed
-        said = hashlib.blake2b(signed, key=self.secret, digest_size=self.size, person=b"context")
-        return bytes((self.form,)) + said.digest()
+        mac = hashlib.blake2b(signed, key=self.secret, digest_size=self.size, person=b"context")
+        return bytes((self.form,)) + mac.digest()
 
 
 class LayoutHolder(Protocol):

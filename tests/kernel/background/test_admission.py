@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.kernel.background.admission import (
+    BASELINE_REQUESTS_MIN,
     FLOOR,
     INCREASE,
     LIMIT_MIN_S,
@@ -17,7 +18,6 @@ from dynamo.kernel.background.admission import (
     RELEARN_S,
     SLOTS,
     SLOWDOWN,
-    USUAL_MIN,
     AdmissionControl,
 )
 from tests.support.examples import examples
@@ -349,7 +349,7 @@ def test_the_usual_latency_is_learnt_again_if_no_second_is_quiet() -> None:
 def test_few_requests_do_not_define_a_usual_latency() -> None:
     """Their 99th percentile would mean little, so only the target counts."""
     admission = AdmissionControl(TARGET)
-    traffic(admission, 0, 30, FAST, each=USUAL_MIN // 10 - 1)
+    traffic(admission, 0, 30, FAST, each=BASELINE_REQUESTS_MIN // 10 - 1)
     assert admission.limit == TARGET
 
 

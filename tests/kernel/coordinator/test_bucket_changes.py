@@ -617,4 +617,4 @@ def test_a_node_forgets_that_a_deleted_bucket_was_closing() -> None:
 
     write_while_closing("one")
     write_while_closing("two")
-    assert list(coordinator.closing._met) == ["two"]
+    assert list(coordinator.closing._blocked_since) == ["two"]

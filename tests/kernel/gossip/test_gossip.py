@@ -277,7 +277,7 @@ def test_a_callback_that_raises_does_not_stop_gossip() -> None:
 def test_nothing_happens_after_a_stop() -> None:
     """Late answers from the disk, a probe, an exchange or the network have no effect."""
     bench = Bench().founded().know(B)
-    bench.shell._carry_out([ProbeByStream(B, 1)])
+    bench.shell._execute([ProbeByStream(B, 1)])
     bench.hear(Ping(origin(record("x", 9, address="10.0.0.9:1")), 1, "me", 7))
     bench.accuse()
     bench.shell.stop()

@@ -63,13 +63,13 @@ def test_a_node_learns_that_a_member_has_left_while_it_was_down(role: Role) -> N
     bed = newcomer(incarnation=7, remembered=(record("b", 2),))
     effects = bed.exchange(record("herald"), record("b", 3, Liveness.LEFT, role=role), asked="s:1")
     assert ("left", "b") in events(effects)
-    assert ("suspected", "b") not in events(bed.run(LAN.remember_patience + 1))
+    assert ("suspected", "b") not in events(bed.run(LAN.remembered_timeout + 1))
 
 
 def test_old_news_about_a_member_on_the_disk_does_not_hide_it() -> None:
     bed = newcomer(incarnation=7, remembered=(record("b", 5),))
     bed.exchange(record("herald"), record("b", 3, Liveness.LEFT, role=Role.LEAVING), asked="s:1")
-    assert ("suspected", "b") in events(bed.run(LAN.remember_patience))
+    assert ("suspected", "b") in events(bed.run(LAN.remembered_timeout))
 
 
 def test_a_node_recognises_itself_behind_a_seed_address() -> None:
@@ -181,7 +181,7 @@ def test_members_on_disk_that_nobody_mentions_are_held_dead() -> None:
     (serf#924)."""
     dead = record("d", 2, Liveness.DEAD)
     bed = newcomer(incarnation=7, seeds=(), remembered=(record("b", 3), dead))
-    bed.run(LAN.remember_patience - 0.1)
+    bed.run(LAN.remembered_timeout - 0.1)
     assert bed.liveness("b") == "unknown"
     bed.silent.add("b")
     bed.run(30)
@@ -250,7 +250,7 @@ def test_a_late_accusation_does_not_turn_a_leave_into_a_failure() -> None:
 
 
 def test_a_new_node_cannot_take_the_name_of_a_live_member() -> None:
-    """The new node waits until the member is dead. After `name_patience` it gives up."""
+    """The new node waits until the member is dead. After `name_conflict_timeout` it gives up."""
     bed = newcomer()
     holder = record("me", 5, identity=9, address="there:1")
     effects = bed.exchange(record("herald"), holder, asked="s:1")
@@ -259,7 +259,7 @@ def test_a_new_node_cannot_take_the_name_of_a_live_member() -> None:
     for _ in range(20):
         assert bed.run(2)
         assert not [e for e in bed.exchange(holder, asked="s:1") if isinstance(e, OperatorNotice)]
-    effects = bed.run(LAN.name_patience)
+    effects = bed.run(LAN.name_conflict_timeout)
     assert GossipStopped("name_taken", None) in effects
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from dynamo.kernel.gossip.swim.effects import Reminded, ReminderEnded
 from dynamo.kernel.gossip.swim.member import Liveness, Update
 from dynamo.kernel.gossip.swim.messages import Ack, Reminder
-from dynamo.kernel.membership.peer_health import PeerHealth, Sign
+from dynamo.kernel.membership.peer_health import Observation, PeerHealth
 from tests.support.swim_machine import Bed, origin, record, sent, told
 
 B = record("b")
@@ -37,7 +37,9 @@ def test_a_member_that_ignores_a_reminder_is_suspected_and_waited_for_only_once(
 
 def test_an_older_release_is_suspected_at_once_and_its_refutation_ends_the_reminder() -> None:
     bed = Bed().know(B)
-    assert B.with_liveness(Liveness.SUSPECT) in told(bed.swim.remind(bed.now, "b", 7, is_deaf=True))
+    assert B.with_liveness(Liveness.SUSPECT) in told(
+        bed.swim.remind(bed.now, "b", 7, is_unsupported=True)
+    )
     bed.hear(Update(record("b", 2)), by=record("b", 2))
     assert ReminderEnded(7) in bed.run(0.11)
 
@@ -48,11 +50,13 @@ def test_a_node_begins_to_catch_up_before_it_answers_a_reminder() -> None:
     assert [(address, ack.number) for address, ack in sent(effects, Ack)] == [(B.address, 7)]
 
 
-@given(st.lists(st.sampled_from(Sign)))
-def test_a_member_that_was_given_up_is_relied_on_only_after_a_handshake(signs: list[Sign]) -> None:
-    health, is_greeted = PeerHealth.AWAY, False
+@given(st.lists(st.sampled_from(Observation)))
+def test_a_member_that_was_given_up_is_relied_on_only_after_a_handshake(
+    signs: list[Observation],
+) -> None:
+    health, is_greeted = PeerHealth.DOWN, False
     for sign in signs:
         health = health.after(sign)
-        is_lost = sign in (Sign.APPEARED, Sign.WENT, Sign.STAYED_SILENT)
-        is_greeted = sign is Sign.GREETED or (is_greeted and not is_lost)
+        is_lost = sign in (Observation.APPEARED, Observation.WENT_DOWN, Observation.TIMED_OUT)
+        is_greeted = sign is Observation.HANDSHAKE_DONE or (is_greeted and not is_lost)
         assert is_greeted or health is not PeerHealth.READY

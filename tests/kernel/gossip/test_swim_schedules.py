@@ -16,7 +16,9 @@ from dynamo.kernel.gossip.swim.settings import LAN, LOCAL
 from tests.support.examples import examples
 from tests.support.swim_network import SwimNetwork
 
-QUICK = attrs.evolve(LOCAL, exchange_interval=3.0, remember_patience=2.0, name_patience=8.0)
+QUICK = attrs.evolve(
+    LOCAL, exchange_interval=3.0, remembered_timeout=2.0, name_conflict_timeout=8.0
+)
 CALM = 45.0
 """Seconds after which a fault must not have any effect. This covers the longest suspicion with
 these settings (3.6 s), the same again for members known from disk, and some exchanges and

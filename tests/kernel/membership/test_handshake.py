@@ -16,7 +16,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import PeerBroke, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.interfaces import MemberStatus
-from dynamo.kernel.membership.handshake import AT_ONCE, REASK_S, RETRY_S, Handshakes
+from dynamo.kernel.membership.handshake import CONCURRENCY, POLL_S, RETRY_S, Handshakes
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -332,9 +332,9 @@ def test_a_peer_with_hints_for_this_node_is_asked_until_it_has_none() -> None:
     assert known.health.is_greeted
     for left in (2, 1):
         assert bench.hint_holders() == ("b",)
-        bench.clock.advance(REASK_S)
+        bench.clock.advance(POLL_S)
         b.says(hints={"me": left})
-    bench.clock.advance(REASK_S)
+    bench.clock.advance(POLL_S)
     b.says(hints={"me": 0})
     assert bench.hint_holders() == ()
     bench.clock.advance(10)
@@ -385,7 +385,7 @@ def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None
     bench.clock.advance(0)
     b.says(hints={"me": 3})
     assert bench.hint_holders() == ("b",)
-    bench.clock.advance(REASK_S)
+    bench.clock.advance(POLL_S)
     b.says(hints={"me": 0})
     assert bench.hint_holders() == ()
     bench.clock.advance(10)
@@ -504,17 +504,17 @@ def test_the_number_of_parallel_handshakes_is_limited() -> None:
     """A new node has to ask all members of a large cluster, and each handshake takes a
     connection."""
     bench = Bench()
-    talks = [bench.take(record(f"m{i}"))[1] for i in range(AT_ONCE + 2)]
-    assert [len(talk.asked) for talk in talks] == [1] * AT_ONCE + [0, 0]
+    talks = [bench.take(record(f"m{i}"))[1] for i in range(CONCURRENCY + 2)]
+    assert [len(talk.asked) for talk in talks] == [1] * CONCURRENCY + [0, 0]
     talks[7].says()
     talks[3].is_silent()
-    assert [len(talk.asked) for talk in talks] == [1] * (AT_ONCE + 2)
+    assert [len(talk.asked) for talk in talks] == [1] * (CONCURRENCY + 2)
     assert bench.settled == ["m7"]
 
 
 def test_a_peer_that_waits_for_its_handshake_is_asked_once() -> None:
     bench = Bench()
-    talks = [bench.take(record(f"m{i}")) for i in range(AT_ONCE + 1)]
+    talks = [bench.take(record(f"m{i}")) for i in range(CONCURRENCY + 1)]
     late, peer = talks[-1]
     told: list[bool] = []
     for _ in range(3):
@@ -529,7 +529,7 @@ def test_a_peer_that_waits_for_its_handshake_is_asked_once() -> None:
 
 def test_a_peer_that_waits_for_its_handshake_is_not_asked_after_a_stop() -> None:
     bench = Bench()
-    talks = [bench.take(record(f"m{i}"))[1] for i in range(AT_ONCE + 1)]
+    talks = [bench.take(record(f"m{i}"))[1] for i in range(CONCURRENCY + 1)]
     bench.handshakes.stop()
     talks[0].says()
     assert talks[-1].asked == []

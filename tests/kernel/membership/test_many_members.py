@@ -17,7 +17,7 @@ from twisted.logger import LogEvent, formatEvent
 
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
-from dynamo.kernel.membership.handshake import DOUBT_S
+from dynamo.kernel.membership.handshake import SUSPECT_S
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.ring.layout.layout import FOLLOWING, Layout, without
@@ -138,7 +138,7 @@ def test_news_of_one_member_does_not_check_all_members() -> None:
         n1.view.report_request("n2", False)
         assert looked == ["n2"]
         assert n1.view.is_doubtful("n2")
-        cluster.pass_time(DOUBT_S + 0.01)
+        cluster.pass_time(SUSPECT_S + 0.01)
         assert n1.view.is_healthy("n2")
         assert len(set(looked)) <= 2
 

@@ -9,7 +9,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
-from dynamo.kernel.membership.handshake import DOUBT_S
+from dynamo.kernel.membership.handshake import SUSPECT_S
 from dynamo.kernel.membership.membership import EVENTS_KEPT
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout, without
@@ -50,12 +50,12 @@ def test_a_member_is_suspect_for_a_second_after_a_failed_request() -> None:
     n1.view.report_request("n2", False)
     assert n1.view.is_doubtful("n2")
     assert n1.view.revision == revision + 1
-    cluster.pass_time(DOUBT_S / 2)
+    cluster.pass_time(SUSPECT_S / 2)
     n1.view.report_request("n2", False)
-    cluster.pass_time(DOUBT_S * 0.9)
+    cluster.pass_time(SUSPECT_S * 0.9)
     assert n1.view.is_doubtful("n2")
     assert n1.view.revision == revision + 1
-    cluster.pass_time(DOUBT_S * 0.2)
+    cluster.pass_time(SUSPECT_S * 0.2)
     assert n1.view.is_healthy("n2")
     assert n1.view.revision == revision + 2
     assert n1.liveness()["n2"] == "alive"
@@ -190,7 +190,7 @@ def test_catching_up_ends_although_rounding_leaves_a_moment(
 
     cluster.schedule.now = 1023.9283554482596
     n1.view.peers.unmet.add("n2")
-    monkeypatch.setattr(n1.view, "_ask", ask)
+    monkeypatch.setattr(n1.view, "_handshake_with", ask)
     cluster.run(n1.view.catch_up())
     assert waits == [1.0]
 

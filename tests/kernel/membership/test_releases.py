@@ -127,14 +127,14 @@ def test_a_member_of_an_old_release_that_is_down_counts_as_the_release_of_the_ot
     """Gossip does not tell the two releases before 0.2.0 apart."""
     cluster = GossipCluster()
     n1, *_ = cluster.form("n1", "n2", "n3")
-    n1.protocol.note_record(MemberRecord("n3", 1, "10.0.0.3:7001"))
+    n1.protocol.update_from_gossip(MemberRecord("n3", 1, "10.0.0.3:7001"))
     assert n1.protocol.version_of("n3") == RESERVED_DOTS
     assert not n1.protocol.has_had_first_release
 
     first = msgspec.structs.replace(
         n1.with_release(n1.identity.info()), name="n2", speaks=(1, 1), version=""
     )
-    cluster.run(n1.protocol.note_hello(MemberRecord("n2", 1, "10.0.0.2:7001"), first))
+    cluster.run(n1.protocol.update_from_hello(MemberRecord("n2", 1, "10.0.0.2:7001"), first))
     assert n1.protocol.members_before(RESERVED_DOTS) == ["n2", "n3"]
     cluster.pass_time(0.1)
     assert cluster.start("n1", "n2").protocol.has_had_first_release

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.errors import StorageFull
-from dynamo.kernel.membership.rollback_detection import AGAIN_S, RollbackDetector
+from dynamo.kernel.membership.rollback_detection import RETRY_S, RollbackDetector
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from tests.support.logs import hearing
@@ -96,9 +96,9 @@ def test_a_new_actor_epoch_that_cannot_be_stored_is_tried_again() -> None:
     assert scene.renews(told)
     lines: list[Any] = []
     with hearing(lines.append):
-        scene.clock.advance(AGAIN_S)
+        scene.clock.advance(RETRY_S)
         scene.renewals[1].errback(StorageFull())
     assert lines == [], "the log has the first failure already"
-    scene.clock.advance(AGAIN_S)
+    scene.clock.advance(RETRY_S)
     scene.renewals[2].callback(None)
     assert scene.went_on == 1

@@ -33,9 +33,9 @@ from twisted.internet.testing import StringTransport
 
 from dynamo.config import build
 from dynamo.config.client_certificates import client_authorities, issue
-from dynamo.http.certificates import LOOK_S, RENEW_S, BadCertificate, FileCertificate
+from dynamo.http.certificates import RELOAD_CHECK_S, RENEW_S, BadCertificate, FileCertificate
 from dynamo.http.connections import Connections
-from dynamo.http.optional_tls import ONLY_TLS, SILENT_S, OptionalTls
+from dynamo.http.optional_tls import FIRST_BYTE_TIMEOUT_S, ONLY_TLS, OptionalTls
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.peers.member_tls import MemberTls, dial_member, member_certificate, takes_plain
 from dynamo.kernel.wire.member_certificates import authority, certified_name
@@ -133,14 +133,14 @@ def test_new_files_are_used_without_a_restart_and_broken_ones_are_not(tmp_path: 
     old, newer = (client_authorities([secret], "demo") for secret in ("old", "newer"))
     talk(made.getContext(), old, "localhost")
     (tmp_path / "key.pem").write_bytes(issue("x", "demo", ["localhost"], NOW).key)
-    clock.advance(LOOK_S)
+    clock.advance(RELOAD_CHECK_S)
     events: list[Any] = []
     with hearing(events.append):
         talk(made.getContext(), old, "localhost")
     assert ["does not belong to" in str(event["why"]) for event in events] == [True]
     store(tmp_path, "newer")
     talk(made.getContext(), old, "localhost")
-    clock.advance(LOOK_S)
+    clock.advance(RELOAD_CHECK_S)
     talk(made.getContext(), newer, "localhost")
 
 
@@ -161,7 +161,7 @@ def test_files_that_could_not_be_read_are_read_again_until_they_work(tmp_path: P
     events: list[Any] = []
     with hearing(events.append):
         for problems[0] in ("not readable", "not readable", "", "not asked"):
-            clock.advance(LOOK_S)
+            clock.advance(RELOAD_CHECK_S)
             made.getContext()
     assert loads == ["", "not readable", "not readable", ""]
     assert [event["log_level"].name for event in events] == ["error", "info"]
@@ -179,7 +179,7 @@ def test_a_new_file_with_the_time_of_the_old_one_is_noticed(tmp_path: Path) -> N
         os.utime(tmp_path / name, ns=(before.st_atime_ns, before.st_mtime_ns))
     assert (tmp_path / "cert.pem").stat().st_mtime_ns == times.st_mtime_ns
     ends = made.expires
-    clock.advance(LOOK_S)
+    clock.advance(RELOAD_CHECK_S)
     assert made.expires - ends == 86400
 
 
@@ -379,7 +379,7 @@ def test_a_running_cluster_gets_certificates_of_its_operator_one_node_at_a_time(
     done = operated(tmp_path, "n3", clock, name="n3")
     trusted = tmp_path / "n3" / "ca.pem"
     trusted.write_bytes(trusted.read_bytes() + authority(SECRET, "demo"))
-    clock.advance(LOOK_S)
+    clock.advance(RELOAD_CHECK_S)
     for one, other, name in (
         (derived, between, "n2"),
         (between, derived, "n1"),
@@ -397,11 +397,11 @@ def test_members_hear_of_new_authorities_but_not_of_a_renewed_certificate(tmp_pa
     present = trusted.read_bytes()
     operated(tmp_path, "n1", name="n1")
     trusted.write_bytes(present)
-    clock.advance(LOOK_S)
+    clock.advance(RELOAD_CHECK_S)
     made.getContext()
     assert not heard.called
     trusted.write_bytes(present + authority(SECRET, "demo"))
-    clock.advance(LOOK_S)
+    clock.advance(RELOAD_CHECK_S)
     made.getContext()
     assert heard.called
 
@@ -471,6 +471,6 @@ def test_silent_connections_are_closed_after_a_while_or_if_there_are_too_many() 
     wires = [connect(listener)[0] for _ in range(12)]
     assert [wire.disconnected for wire in wires[:4]] == [True, True, False, False]
     wires[2].protocol.dataReceived(b"x")
-    clock.advance(SILENT_S)
+    clock.advance(FIRST_BYTE_TIMEOUT_S)
     assert [wire.disconnected for wire in wires].count(False) == 1
     assert listener.connections.open == {}

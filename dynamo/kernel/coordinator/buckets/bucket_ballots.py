@@ -24,13 +24,13 @@ from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, Claims
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply
 
-SILENT_S = 0.3
+CLAIM_TIMEOUT_S = 0.3
 """Timeout after which the lease is requested from the next node."""
 CLAIM_S = 2.0
 """Duration of a lease on a bucket's next change."""
 PAUSE_S = (0.01, 0.2)
 """Range of the random delay before a conflicting update is retried."""
-CHANGE_MARK = ENTRY_MARK + "turn/"
+CHANGE_PREFIX = ENTRY_MARK + "turn/"
 """Prefix of the lease name for a bucket's next change. It collides with no bucket."""
 STAMP_CLASSES = 1024
 """Ballots modulo this number identify the proposing member, which makes them unique."""
@@ -79,7 +79,7 @@ class BucketBallots:
                 # No change, but an earlier request may have reached only some members.
                 await self.register.publish(wanted, until)
                 return wanted
-            claim = BucketClaim(CHANGE_MARK + known.name, known.revision, request)
+            claim = BucketClaim(CHANGE_PREFIX + known.name, known.revision, request)
             if await self.claim(known.name, claim) is not None:
                 ballot = await self.register.fit(known, known.with_ballot(stamp))
                 base = await self.register.spread(ballot, until)
@@ -101,7 +101,9 @@ class BucketBallots:
             if not self.view.is_healthy(node):
                 continue
             try:
-                reply = await self.view.replica(node).call(op).addTimeout(SILENT_S, self.clock)
+                reply = (
+                    await self.view.replica(node).call(op).addTimeout(CLAIM_TIMEOUT_S, self.clock)
+                )
             except TimeoutError:
                 self.view.report_request(node, False)
                 continue

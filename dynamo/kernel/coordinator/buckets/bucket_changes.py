@@ -56,7 +56,7 @@ from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, Buck
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 
-AWAY_S = 1.0
+REVALIDATE_TIMEOUT_S = 1.0
 """Timeout for revalidating a locally known bucket while this node may be stale."""
 
 log = make_logger()
@@ -106,7 +106,9 @@ class BucketCoordinator:
             # The bucket may have been deleted and recreated. Without a majority, use the local
             # state, as any partitioned node does.
             try:
-                bucket = await self.register.latest(name, self.clock.seconds() + AWAY_S)
+                bucket = await self.register.latest(
+                    name, self.clock.seconds() + REVALIDATE_TIMEOUT_S
+                )
             except QuorumNotMet:
                 await self.catch_up()
                 bucket = self.table.get(name)
@@ -172,7 +174,7 @@ class BucketCoordinator:
             if (done := earlier_stamp(known, attempt)) is not None:
                 if not known.is_there:
                     raise Replaced
-                return await self._answer_again(known, done, until)
+                return await self._replay_response(known, done, until)
             if known.is_there:
                 if not change:
                     raise BucketExists(name)
@@ -188,7 +190,7 @@ class BucketCoordinator:
             # Use the hybrid clock, because the local wall clock may be behind.
             date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
             wanted = _remember(intent.create(stamp, date_ms, properties), attempt, stamp)
-            self._require_room(known, wanted)
+            self._check_limits(known, wanted)
             claim = BucketClaim(name, wanted.generation, f"{self.view.name}/{stamp}")
             node = await self.ballots.claim(name, claim)
             if node is not None and (not may_have_rivals or await self._announce(intent, until)):
@@ -245,7 +247,7 @@ class BucketCoordinator:
             # ballot, can change other properties at the same time.
             changed = _remember(state.change(state.stamp, properties), attempt, stamp)
             if CLOSING not in texts:  # Deleting a bucket must work even at the limit.
-                self._require_room(state, changed)
+                self._check_limits(state, changed)
             return changed
 
         return await self._change_by_ballot(known, derive, until, client_left)
@@ -269,7 +271,7 @@ class BucketCoordinator:
         if (done := earlier_stamp(known, attempt)) is not None:
             if known.is_there:
                 raise Replaced
-            return await self._answer_again(known, done, until)
+            return await self._replay_response(known, done, until)
         if not known.is_there:
             raise NoSuchBucket(name)
         require(known)
@@ -335,7 +337,7 @@ class BucketCoordinator:
         if known.is_there or not is_needed(known):
             return known
         restored = known.restore()
-        await self._keep_rights(known.bucket_id, restored.bucket_id)
+        await self._copy_permissions(known.bucket_id, restored.bucket_id)
         if await self._publish_creation(known, restored, until) is None:
             return await self.register.latest(name, until)
         log.warn(
@@ -346,7 +348,7 @@ class BucketCoordinator:
         self.tell(bucket_made(name, self.view.name))
         return restored
 
-    async def _keep_rights(self, gone: bytes, restored: bytes) -> None:
+    async def _copy_permissions(self, gone: bytes, restored: bytes) -> None:
         """Copy permissions from the deleted bucket id `gone` to the recreated one, `restored`.
 
         A permission that already has an entry is skipped, because it may have been revoked.
@@ -359,7 +361,7 @@ class BucketCoordinator:
                 with suppress(BucketExists):
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 
-    def _require_room(self, known: Bucket, wanted: Bucket) -> None:
+    def _check_limits(self, known: Bucket, wanted: Bucket) -> None:
         self.limits.require_room(self.table.live, self.table.sizes, known, wanted)
 
     async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
@@ -367,11 +369,11 @@ class BucketCoordinator:
 
         After a long process pause, an abandoned request must not change newer state.
         """
-        known = await self.register.latest(name, until, asks_all=True)
+        known = await self.register.latest(name, until, queries_all=True)
         require_client(client_left)
         return known
 
-    async def _answer_again(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
+    async def _replay_response(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
         """Republish a change that was applied at timestamp `done`, and repeat its response."""
         await self.register.publish(known, until)
         is_new = known.is_there and wall_ms_of(done) == known.created_ms

@@ -34,7 +34,7 @@ class BucketClosing:
 
     def __init__(self, replicas: Replicas) -> None:
         self.replicas, self.buckets, self.clock = replicas, replicas.buckets, replicas.clock
-        self._met: dict[str, tuple[str, float]] = {}
+        self._blocked_since: dict[str, tuple[str, float]] = {}
         """By bucket name: the pending deletion's marker, and when it first blocked a local
         write."""
 
@@ -116,15 +116,18 @@ class BucketClosing:
             raise NoSuchBucket(bucket.name)
         text = known.properties.document(CLOSING)
         if not text or int(text) < self.replicas.wall_ms() - OLD_MS:
-            self._met.pop(bucket.name, None)
+            self._blocked_since.pop(bucket.name, None)
             return
         now = self.clock.seconds()
-        while self._met and next(iter(self._met.values()))[1] < now - OLD_MS / 1000:
-            del self._met[next(iter(self._met))]  # This bucket was deleted.
-        if self._met.get(bucket.name, ("", 0.0))[0] != text:
-            self._met.pop(bucket.name, None)
-            self._met[bucket.name] = (text, now)
-        if now < self._met[bucket.name][1] + CLOSING_S:
+        while (
+            self._blocked_since
+            and next(iter(self._blocked_since.values()))[1] < now - OLD_MS / 1000
+        ):
+            del self._blocked_since[next(iter(self._blocked_since))]  # This bucket was deleted.
+        if self._blocked_since.get(bucket.name, ("", 0.0))[0] != text:
+            self._blocked_since.pop(bucket.name, None)
+            self._blocked_since[bucket.name] = (text, now)
+        if now < self._blocked_since[bucket.name][1] + CLOSING_S:
             raise NotReady(
                 f"Writes to the bucket {bucket.name!r} are blocked while a delete request checks "
                 "that it is empty. Try again in a moment."

@@ -37,13 +37,13 @@ from dynamo.kernel.wire.peer_messages import (
 
 NAMESPACE = b"buckets!"
 """A pseudo bucket id, used to hash bucket names onto the ring."""
-HERE = ("alive", "suspect")
+LIVE_STATES = ("alive", "suspect")
 RETRY_S = 0.1
-SILENT_S = 0.3
+STRAGGLER_TIMEOUT_S = 0.3
 """Seconds after which a bucket read or write proceeds without an unresponsive member."""
 READ_S = 2.0
 """Timeout of a majority read of bucket metadata."""
-FIRST_TRY_S = 0.5
+FIRST_ATTEMPT_S = 0.5
 """Initial timeout for a member to store bucket metadata. It doubles with each retry."""
 
 _Poll = Poll[str, BucketsReply]
@@ -64,18 +64,18 @@ class BucketRegister:
         """Adapt the new state `wanted` to what members of older releases can store."""
         return wanted if self.older is None else await self.older.fit_bucket(known, wanted)
 
-    async def latest(self, name: str, until: float, *, asks_all: bool = False) -> Bucket:
+    async def latest(self, name: str, until: float, *, queries_all: bool = False) -> Bucket:
         """Read a bucket's metadata from a majority, writing it back if replicas differ.
 
-        `asks_all` queries all members at once, so that an unresponsive one adds no delay. Raises
+        `queries_all` queries all members at once, so that an unresponsive one adds no delay. Raises
         `QuorumNotMet` at `until` or after `READ_S`.
         """
         me, poll, until = self.view.name, _Poll(self.clock), min(until, self._now() + READ_S)
         quorums = self._quorums()
-        there = [n for n in self._members(name) if n != me and not self._is_gone(n)]
-        there.sort(key=self.view.is_healthy, reverse=True)
-        first = len(there) if asks_all else majority(len(there))
-        for asked, seconds in ((there[:first], SILENT_S), (there[first:], READ_S)):
+        live = [n for n in self._members(name) if n != me and not self._is_down(n)]
+        live.sort(key=self.view.is_healthy, reverse=True)
+        first = len(live) if queries_all else majority(len(live))
+        for asked, seconds in ((live[:first], STRAGGLER_TIMEOUT_S), (live[first:], READ_S)):
             for node in asked:
                 call = self.view.replica(node).call(BucketRead(name))
                 poll.ask(node, call.addTimeout(READ_S, self.clock))
@@ -85,7 +85,7 @@ class BucketRegister:
                 break
         else:
             answered = quorums.shortfall({me, *poll.answers})
-            raise _too_few("look-up", name, answered, poll.missing_answers())
+            raise _quorum_error("look-up", name, answered, poll.missing_answers())
         for reply in poll.answers.values():
             self.stamps.observe(reply.stamp)
         states = [self.table.stored(name), *(_state(name, r) for r in poll.answers.values())]
@@ -112,7 +112,7 @@ class BucketRegister:
                 after = reply.buckets[-1].name
 
         for node in self._members(""):
-            if node == self.view.name or not self._is_gone(node):
+            if node == self.view.name or not self._is_down(node):
                 poll.ask(node, Deferred.fromCoroutine(read(node)))
         await poll.wait(max(until - self._now(), 0.0), lambda: quorums.is_met({*poll.answers}))
         if not quorums.is_met({*poll.answers}):
@@ -127,9 +127,9 @@ class BucketRegister:
         """
         self._require_time(bucket, until)
         poll = _Poll(self.clock)
-        lacking = await self._tell_most(bucket, poll, until)
+        lacking = await self._write_majority(bucket, poll, until)
         if lacking is not None:
-            raise _too_few("look-up", bucket.name, *lacking)
+            raise _quorum_error("look-up", bucket.name, *lacking)
         theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
         return _merged([bucket, self.table.get(bucket.name), *theirs])
 
@@ -142,14 +142,14 @@ class BucketRegister:
         bucket = await self.fit(self.table.get(bucket.name), bucket)
         self._require_time(bucket, until)
         poll = _Poll(self.clock)
-        lacking = await self._tell_most(bucket, poll, until)
+        lacking = await self._write_majority(bucket, poll, until)
         if lacking is not None:
             answered, why = lacking
-            raise _too_few(
+            raise _quorum_error(
                 "change", bucket.name, answered, f"{why}; the change may still take effect"
             )
         held = _merged([bucket, *(_state(bucket.name, reply) for reply in poll.answers.values())])
-        await self._leave_behind(poll)
+        await self._notify_stragglers(poll)
         return held
 
     def pass_on(self, op: BucketForward) -> Deferred[BucketsReply]:
@@ -158,8 +158,8 @@ class BucketRegister:
         def late(result: Any, seconds: float) -> Any:
             raise PeerUnreachable(op.to, f"did not respond for {seconds:g} s")
 
-        told = self.view.replica(op.to).call(BucketMerge((op.bucket,)))
-        return told.addTimeout(READ_S, self.clock, late)
+        response = self.view.replica(op.to).call(BucketMerge((op.bucket,)))
+        return response.addTimeout(READ_S, self.clock, late)
 
     def ranking(self, name: str) -> list[str]:
         """Return the voting members in the preference order for this bucket name."""
@@ -170,9 +170,9 @@ class BucketRegister:
         if self._now() >= until:
             # This process may have been stopped for hours, and the client has given up long ago.
             why = "this node took too long, so nothing was changed"
-            raise _too_few("change", bucket.name, self._quorums().shortfall(frozenset()), why)
+            raise _quorum_error("change", bucket.name, self._quorums().shortfall(frozenset()), why)
 
-    async def _tell_most(
+    async def _write_majority(
         self, bucket: Bucket, poll: _Poll, until: float
     ) -> tuple[tuple[int, int], str] | None:
         """Send bucket metadata to all members, and wait until a majority has stored it.
@@ -196,12 +196,15 @@ class BucketRegister:
                 poll.ask(me, self.view.replica(me).call(BucketMerge((bucket,))))
             # This process may have been stopped in the loop. Then the client has given up.
             for name in self._others() if self._now() < until else ():
-                is_told = name in poll.open or name in poll.answers
-                if not is_told and not self._is_gone(name):
+                is_sent = name in poll.open or name in poll.answers
+                if not is_sent and not self._is_down(name):
                     pause = RETRY_S if name in poll.errors else 0.0
-                    poll.ask(name, Deferred.fromCoroutine(self._tell(name, bucket, until, pause)))
+                    poll.ask(
+                        name,
+                        Deferred.fromCoroutine(self._send_with_retries(name, bucket, until, pause)),
+                    )
             if is_met():
-                await self._keep_here(bucket, poll)
+                await self._apply_locally(bucket, poll)
                 return None
             if self._now() >= until:
                 why = poll.missing_answers() or "the other members are down"
@@ -212,68 +215,72 @@ class BucketRegister:
             else:  # Nobody is left to ask until a member comes back.
                 await deferLater(self.clock, pause)  # type: ignore[arg-type]
 
-    async def _keep_here(self, bucket: Bucket, poll: _Poll) -> None:
+    async def _apply_locally(self, bucket: Bucket, poll: _Poll) -> None:
         """Apply committed metadata locally, in memory if the disk fails."""
         held = self.table.get(bucket.name)
         if held.merge(bucket) != held:
-            await poll.wait(SILENT_S, lambda: self.view.name not in poll.open)
+            await poll.wait(STRAGGLER_TIMEOUT_S, lambda: self.view.name not in poll.open)
             self.table.hold([bucket])
 
-    async def _leave_behind(self, poll: _Poll) -> None:
+    async def _notify_stragglers(self, poll: _Poll) -> None:
         """Wait briefly for the remaining members, then notify those that missed the write."""
 
         def awaited() -> list[str]:
             return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
 
         refusing = {*poll.errors, self.view.name}
-        await poll.wait(SILENT_S, lambda: not awaited())
+        await poll.wait(STRAGGLER_TIMEOUT_S, lambda: not awaited())
         for name in awaited():
             self.view.report_request(name, False)
         lacking = [name for name in self._others() if name not in poll.answers]
         # If the client leaves, the reminders are cancelled, and that is no error.
         await DeferredList([self.view.remind(name) for name in lacking], consumeErrors=True)
 
-    async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> BucketsReply:
+    async def _send_with_retries(
+        self, name: str, bucket: Bucket, until: float, pause: float
+    ) -> BucketsReply:
         """After `pause` seconds, send bucket metadata to one member, retrying until `until`.
 
         Every second attempt is relayed through another member, in case the direct route is broken.
         """
-        tries, patience = 0, FIRST_TRY_S
+        attempts, timeout = 0, FIRST_ATTEMPT_S
         if pause:
             await deferLater(self.clock, pause)  # type: ignore[arg-type]
         while True:
             if self._now() >= until:
-                raise PeerUnreachable(name, "did not receive the change in time", sent=tries > 0)
-            told = self._try_to_tell(name, bucket, tries)
+                raise PeerUnreachable(name, "did not receive the change in time", sent=attempts > 0)
+            response = self._send_once(name, bucket, attempts)
             try:
-                return await told.addTimeout(patience, self.clock)
+                return await response.addTimeout(timeout, self.clock)
             except StorageFault:
                 raise
             except (DynamoError, TimeoutError):
-                if self._is_gone(name) or self._now() + RETRY_S >= until:
+                if self._is_down(name) or self._now() + RETRY_S >= until:
                     raise
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
-            tries, patience = tries + 1, patience * 2
+            attempts, timeout = attempts + 1, timeout * 2
 
     def _others(self) -> list[str]:
         """Return the other members that may be up, also those that are not in the ring yet."""
         return [
-            m.name for m in self.view.members() if m.liveness in HERE and m.name != self.view.name
+            m.name
+            for m in self.view.members()
+            if m.liveness in LIVE_STATES and m.name != self.view.name
         ]
 
-    def _try_to_tell(self, name: str, bucket: Bucket, tries: int) -> Deferred[BucketsReply]:
+    def _send_once(self, name: str, bucket: Bucket, attempts: int) -> Deferred[BucketsReply]:
         """Make one attempt to send bucket metadata to a member, directly or through a relay."""
         others = [n for n in self.ranking(bucket.name) if n not in (name, self.view.name)]
         others = [n for n in others if self.view.is_healthy(n)]
-        if tries % 2 and others:
-            way = others[tries // 2 % len(others)]
-            return self.view.replica(way).call(BucketForward(name, bucket))
+        if attempts % 2 and others:
+            relay = others[attempts // 2 % len(others)]
+            return self.view.replica(relay).call(BucketForward(name, bucket))
         return self.view.replica(name).call(BucketMerge((bucket,)))
 
     def _now(self) -> float:
         return self.clock.seconds()
 
-    def _is_gone(self, name: str) -> bool:
+    def _is_down(self, name: str) -> bool:
         return not self.view.is_healthy(name) and not self.view.is_doubtful(name)
 
     def _members(self, name: str) -> list[str]:
@@ -288,7 +295,7 @@ class BucketRegister:
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))
 
 
-def _too_few(what: str, name: str, answered: tuple[int, int], why: str) -> QuorumNotMet:
+def _quorum_error(what: str, name: str, answered: tuple[int, int], why: str) -> QuorumNotMet:
     return QuorumNotMet(f"{what} of {describe_name(name)}", *answered, why)
 
 

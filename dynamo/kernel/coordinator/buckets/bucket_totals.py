@@ -18,7 +18,7 @@ from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.wire.peer_messages import BucketSizes
 
-PATIENCE_S = 0.5
+TIMEOUT_S = 0.5
 """Timeout for fetching a member's bucket counters."""
 FRESH_S = 2.0
 """How long the members' bucket counters are cached."""
@@ -61,7 +61,7 @@ class BucketTotals:
     async def of(self, buckets: Iterable[Bucket]) -> dict[str, BucketTotal]:
         """Return the total of each bucket by name. If no member answers, the result is empty."""
         if self.clock.seconds() >= self._fresh_until:
-            await self._ask_all()
+            await self._refresh()
         ring, sizes = self.view.ring, self._sizes
         if not sizes:
             return {}
@@ -80,13 +80,13 @@ class BucketTotals:
                 round(files / seen), round(size / seen), is_settled and files % copies == 0
             )
             if has_versions(bucket.properties):
-                share_shown, is_counted = self._find_shown(bucket.bucket_id)
+                share_shown, is_counted = self._current_fraction(bucket.bucket_id)
                 shown, is_exact = round(files * share_shown / seen), total.exact and is_counted
                 total = VersionedTotal(shown, total.bytes, is_exact, total.objects)
             totals[bucket.name] = total
         return totals
 
-    def _find_shown(self, bucket_id: bytes) -> tuple[float, bool]:
+    def _current_fraction(self, bucket_id: bytes) -> tuple[float, bool]:
         """Return the fraction of a bucket's object versions that are current, and whether it is
         exact.
 
@@ -101,11 +101,11 @@ class BucketTotals:
             is_exact &= not owned or (counted is not None and counted[1])
         return 1 - hidden / max(versions, 1), is_exact
 
-    async def _ask_all(self) -> None:
+    async def _refresh(self) -> None:
         """Refresh the cached counters from all healthy members."""
         view = self.view
         names = [member.name for member in view.ring.members if view.is_healthy(member.name)]
-        answers, _ = await ask_members(view, self.clock, names, BucketSizes(), PATIENCE_S)
+        answers, _ = await ask_members(view, self.clock, names, BucketSizes(), TIMEOUT_S)
         # Index by bucket id, because quota checks look up one bucket among thousands.
         self._sizes = {n: {row[0]: row[1:] for row in a.sizes} for n, a in answers.items()}
         self._hidden = {n: {row[0]: row[1:] for row in a.hidden} for n, a in answers.items()}

@@ -105,7 +105,7 @@ class DeletedBuckets:
         self.replicas.require_joined()
         buckets = self.replicas.buckets
         until = buckets.clock.seconds() + buckets.defaults.timeout
-        known = await buckets.register.latest(name, until, asks_all=True)
+        known = await buckets.register.latest(name, until, queries_all=True)
         require_client(client_left)
         return known, until
 

@@ -59,8 +59,8 @@ class BroadcastQueue:
         self._items.clear()
         self._heap.clear()
 
-    def take(self, room: int, limit: int) -> list[Update]:
-        """Return the next updates that fit into `room` bytes, and count their transmission."""
+    def take(self, free_bytes: int, limit: int) -> list[Update]:
+        """Return the next updates that fit into `free_bytes`, and count their transmission."""
         taken: list[tuple[_Key, Update]] = []
         misfits: list[_Key] = []
         while self._heap and len(misfits) < MISFITS_MAX:
@@ -69,10 +69,10 @@ class BroadcastQueue:
             # `add` and `forget` leave outdated keys in the heap. They are dropped here.
             if held is None or held[0] != key:
                 continue
-            if -key[2] > room:
+            if -key[2] > free_bytes:
                 misfits.append(key)
                 continue
-            room += key[2]
+            free_bytes += key[2]
             taken.append(held)
         for key in misfits:
             heapq.heappush(self._heap, key)

@@ -51,7 +51,7 @@ class Disseminator:
         self._last = local.now
         if not self.rumours:
             return
-        targets = self._table.sample(local.settings.gossip_fanout, self._listens)
+        targets = self._table.sample(local.settings.gossip_fanout, self._is_gossip_target)
         if not targets:
             # No other member is up, so nobody needs the updates.
             self.rumours.clear()
@@ -85,10 +85,10 @@ class Disseminator:
         if to is not None and self._accused(to):
             updates.append(Update(to.member, to.accuser))
         if is_known and self.rumours and not self._shares_fate(message):
-            room = MESSAGE_BYTES_MAX - HEADER_BYTES - size(message) - sum(map(size, updates))
+            free_bytes = MESSAGE_BYTES_MAX - HEADER_BYTES - size(message) - sum(map(size, updates))
             # Do not repeat the recipient's status, which is already attached.
             subject = to.member.name if updates and to is not None else ""
-            taken = self.rumours.take(room, self.retransmit_limit)
+            taken = self.rumours.take(free_bytes, self.retransmit_limit)
             updates += [update for update in taken if update.member.name != subject]
         if updates:
             message = msgspec.structs.replace(message, updates=tuple(updates))
@@ -107,12 +107,12 @@ class Disseminator:
 
         Such pings come in bursts, and would waste retransmissions on dead members.
         """
-        beside = (
+        same_host = (
             self._table.running_on_same_host(message.target) if isinstance(message, Ping) else ()
         )
-        return any(entry.member.liveness is Liveness.SUSPECT for entry in beside)
+        return any(entry.member.liveness is Liveness.SUSPECT for entry in same_host)
 
-    def _listens(self, entry: Entry) -> bool:
+    def _is_gossip_target(self, entry: Entry) -> bool:
         """Return True for a valid gossip target. Recently dead members qualify, so they can
         refute."""
         name = entry.member.name

@@ -19,7 +19,7 @@ from dynamo.kernel.gossip.swim.state import MachineState
 RELAYS_MAX = 256
 """Maximum number of concurrent relayed probes. Further requests are ignored."""
 
-PATIENCE_MS_MAX = 30_000
+TIMEOUT_MS_MAX = 30_000
 """Upper limit on the requester's timeout."""
 
 
@@ -48,12 +48,12 @@ class IndirectProbes:
             return
         number = local.rng.getrandbits(32)
         self._relays[number] = Relay(message, sender)
-        patience = min(max(message.patience_ms, 1), PATIENCE_MS_MAX) / 1000
+        timeout = min(max(message.patience_ms, 1), TIMEOUT_MS_MAX) / 1000
         if local.settings.lifeguard:
-            nack_at = local.now + patience * local.settings.nack_share
+            nack_at = local.now + timeout * local.settings.nack_share
             local.timers.set((self._nack, number), nack_at)
         # Outlive the timeout, so that a late ack is still forwarded.
-        local.timers.set((self._expire, number), local.now + 2 * patience)
+        local.timers.set((self._expire, number), local.now + 2 * timeout)
         ping = Ping(local.origin, number, message.target, message.identity)
         self._disseminator.send(message.address, ping, self._table.get(message.target))
 

@@ -77,7 +77,7 @@ class Introductions:
     def hear(self, message: Message) -> None:
         """Apply a datagram's trusted updates, and challenge or drop the rest."""
         local, origin = self._local, message.origin
-        is_member, cause = local.trusts_hearsay or self.knows(origin), f"told by {origin.name}"
+        is_member, cause = local.skips_verification or self.knows(origin), f"told by {origin.name}"
         for update in message.updates:
             # Without a secret, an unknown sender may report only its own record.
             if not is_member and update.member.name != origin.name:
@@ -86,7 +86,7 @@ class Introductions:
                 local.add_count("bad_member")
             elif local.stopped:
                 continue
-            elif local.trusts_hearsay or self.accepts(update, cause, member=is_member):
+            elif local.skips_verification or self.accepts(update, cause, member=is_member):
                 self.learn(update, cause)
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:

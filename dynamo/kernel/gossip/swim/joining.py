@@ -72,7 +72,7 @@ class Joiner:
     """Seconds until the next attempt to join."""
     _tried: dict[str, float] = attrs.field(factory=dict)
     """Last reconnect attempt, by name of a down member or by address of an unresponsive seed."""
-    _stranger_at: float = float("-inf")
+    _unknown_sender_at: float = float("-inf")
     """When this node last started a push-pull with an unknown sender, for rate limiting."""
     _is_new: bool = False
     """True if this node has started with an empty disk."""
@@ -91,10 +91,12 @@ class Joiner:
         if local.claimed:
             self._refutation.claim()
         if self._table.remembered:
-            local.timers.set((self._add_unmentioned,), local.now + local.settings.remember_patience)
-        self._found_if_alone()
+            local.timers.set(
+                (self._add_unmentioned,), local.now + local.settings.remembered_timeout
+            )
+        self._bootstrap_if_alone()
         if not self.joined:
-            self._seek()
+            self._attempt_join()
         # Nodes that start together should not exchange their states in step.
         spread = local.rng.uniform(0.5, 1)
         local.timers.set((self._exchange,), local.now + spread * local.settings.exchange_interval)
@@ -108,13 +110,13 @@ class Joiner:
         new = [seed for seed in self._seeds if seed not in before]
         for address in local.rng.sample(new, min(SEEDS_AT_ONCE, len(new))):
             local.effects.append(ExchangeState(address))
-        self._found_if_alone()
+        self._bootstrap_if_alone()
 
     def stop(self) -> None:
-        for step in (self._seek, self._exchange, self._reconnect):
+        for step in (self._attempt_join, self._exchange, self._reconnect):
             self._local.timers.cancel((step,))
 
-    def _seek(self) -> None:
+    def _attempt_join(self) -> None:
         """Start a push-pull with a few seeds or known members, and schedule the next join
         attempt."""
         local = self._local
@@ -126,7 +128,7 @@ class Joiner:
         addresses.pop(local.me.address, None)
         for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
             local.effects.append(ExchangeState(address))
-        local.timers.set((self._seek,), local.now + self._wait * local.rng.uniform(0.75, 1))
+        local.timers.set((self._attempt_join,), local.now + self._wait * local.rng.uniform(0.75, 1))
         # No backoff while this node's name is contested, or if the seed is the local primary.
         if not self._refutation.contested and is_first(local.me.name):
             self._wait = backoff(1, self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
@@ -145,12 +147,12 @@ class Joiner:
             addresses = {m.address for m in remote.members if m.name == local.me.name}
             if addresses - {local.me.address}:
                 # Another process runs on a copy of this node's data directory.
-                self._take_over(remote, asked)
+                self._merge_state(remote, asked)
             elif asked is not None:
                 # The seed at this address is this node itself, so it cannot help to find the
                 # cluster.
                 self._seeds.pop(asked, None)
-                self._found_if_alone()
+                self._bootstrap_if_alone()
             return
         if _is_uninvited(local.origin, remote.members) or _is_uninvited(remote.origin, [local.me]):
             return
@@ -159,7 +161,7 @@ class Joiner:
         # Without a secret, second-hand reports about the name's holder may not be trusted yet.
         named = any(m.name == local.me.name and m.is_running for m in remote.members)
         self._refutation.contested = self._refutation.contested and named
-        self._take_over(remote, asked)
+        self._merge_state(remote, asked)
         if asked is not None and not local.stopped:
             self._answered(remote.origin, asked)
         self.joined = self.joined or (local.claimed and not local.stopped)
@@ -176,14 +178,14 @@ class Joiner:
         base = local.settings.exchange_interval * scale
         local.timers.set((self._exchange,), local.now + base * local.rng.uniform(0.9, 1.1))
         for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
-            self._ask(entry)
+            self._push_pull(entry)
 
     def _reconnect(self) -> None:
         """Contact one dead or stopped member or unresponsive seed, in round-robin order."""
         local = self._local
         local.timers.set((self._reconnect,), local.now + local.settings.reconnect_interval)
-        lost = {e.member.name: e for e in self._table if self._is_lost(e.member)}
-        seeds = [seed for seed, name in self._seeds.items() if self._silent(seed, name)]
+        lost = {e.member.name: e for e in self._table if self._should_reconnect(e.member)}
+        seeds = [seed for seed, name in self._seeds.items() if self._is_seed_down(seed, name)]
         addresses = [*lost, *seeds]
         if not addresses:
             return
@@ -196,7 +198,7 @@ class Joiner:
         self._tried[pick] = local.now
         if pick in lost:
             self._prober.ping(lost[pick])
-            self._ask(lost[pick])
+            self._push_pull(lost[pick])
         else:
             local.effects.append(ExchangeState(pick))
 
@@ -209,8 +211,8 @@ class Joiner:
     def meet(self, origin: MemberId, sender: str) -> None:
         """Start a push-pull with an unknown member or incarnation, at most once per
         `seed_interval`."""
-        if self._local.now - self._stranger_at >= self._local.settings.seed_interval:
-            self._stranger_at = self._local.now
+        if self._local.now - self._unknown_sender_at >= self._local.settings.seed_interval:
+            self._unknown_sender_at = self._local.now
             self._local.effects.append(ExchangeState(sender, origin.name))
 
     def _is_as_new(self, remote: State) -> bool:
@@ -224,21 +226,21 @@ class Joiner:
         has_layout = any(member.name == peer and member.layout for member in remote.members)
         return not has_layout and (is_first(me) or not _is_invited(me, remote.members))
 
-    def _ask(self, entry: Entry) -> None:
+    def _push_pull(self, entry: Entry) -> None:
         self._local.effects.append(ExchangeState(entry.member.address, entry.member.name))
 
-    def _is_lost(self, member: MemberRecord) -> bool:
+    def _should_reconnect(self, member: MemberRecord) -> bool:
         """Return True for a dead or stopped member, unless this node now uses its address."""
         may_return = not member.is_running and not member.has_left
         return may_return and member.address != self._local.me.address
 
-    def _silent(self, seed: str, name: str) -> bool:
+    def _is_seed_down(self, seed: str, name: str) -> bool:
         entry = self._table.get(name)
         return entry is None or not entry.member.is_running
 
-    def _take_over(self, remote: State, asked: str | None) -> None:
+    def _merge_state(self, remote: State, asked: str | None) -> None:
         cause = f"told by {remote.origin.name}"
-        is_trusted = self._local.trusts_hearsay
+        is_trusted = self._local.skips_verification
         # If this node chose to ask this peer, it believes what the peer says of itself.
         is_chosen = not is_trusted and asked is not None and self._is_known(asked)
         is_member = is_chosen or self._introductions.knows(remote.origin)
@@ -281,7 +283,7 @@ class Joiner:
             self._refutation.claim()
             local.effects.append(ExchangeState(asked, origin.name))
 
-    def _found_if_alone(self) -> None:
+    def _bootstrap_if_alone(self) -> None:
         """Bootstrap a cluster if there is no other seed and no known member that could return."""
         is_alone = all(entry.member.has_left for entry in self._table)
         if (

@@ -43,7 +43,7 @@ class LivenessRules:
         heard = update.member
         entry = self._table.get(heard.name)
         if entry is None:
-            self._meet(update, cause, exchange)
+            self._add_member(update, cause, exchange)
             return
         # The peer's verdict may be outdated. As a suspect, the member can still refute it.
         if exchange and heard.liveness is Liveness.DEAD and entry.member.is_running:
@@ -140,7 +140,7 @@ class LivenessRules:
                     self._disseminator.rumours.forget(entry.member.name)
                     self._local.report_change("reaped", entry.member, entry.member, "forgotten")
 
-    def _meet(self, update: Update, cause: str, exchange: bool) -> None:
+    def _add_member(self, update: Update, cause: str, exchange: bool) -> None:
         heard = update.member
         if len(self._table) >= MEMBERS_MAX:
             self._local.add_count("members_full")
@@ -177,9 +177,9 @@ class LivenessRules:
 
     def _limit_tombstones(self, member: MemberRecord) -> None:
         if not member.is_running:
-            most = self._local.settings.tombstone_max
+            limit = self._local.settings.tombstone_max
             # The margin amortizes the table scan.
-            if self._table.count(member.liveness) > most + most // 4:
+            if self._table.count(member.liveness) > limit + limit // 4:
                 self.reap()
 
     def _begin(self, entry: Entry) -> None:

@@ -221,14 +221,16 @@ class SwimMachine:
                 self._prober.probe_soon(entry)
         return self._leave_call()
 
-    def remind(self, now: float, name: str, number: int, *, is_deaf: bool = False) -> list[Effect]:
+    def remind(
+        self, now: float, name: str, number: int, *, is_unsupported: bool = False
+    ) -> list[Effect]:
         """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
 
-        `number` must be positive and unique among pending reminders. `is_deaf` means that the
+        `number` must be positive and unique among pending reminders. `is_unsupported` means the
         member's release does not support reminders.
         """
         if self._enter_call(now):
-            self._reminders.remind(name, number, is_deaf=is_deaf)
+            self._reminders.remind(name, number, is_unsupported=is_unsupported)
         else:
             self._local.effects.append(ReminderEnded(number))
         return self._leave_call()

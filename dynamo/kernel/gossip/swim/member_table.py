@@ -100,7 +100,7 @@ class MemberTable:
                 entry.answered_at, entry.blocked = float("-inf"), False
             entry.member = member
         self._counts[member.liveness] += 1
-        self._note_running(member.name, member.is_running)
+        self._index_running(member.name, member.is_running)
         return entry
 
     def remove(self, name: str) -> None:
@@ -109,9 +109,9 @@ class MemberTable:
         index = self._order.index(name)
         del self._order[index]
         self._next -= index < self._next
-        self._note_running(name, False)
+        self._index_running(name, False)
 
-    def _note_running(self, name: str, is_running: bool) -> None:
+    def _index_running(self, name: str, is_running: bool) -> None:
         host = host_of(name)
         if is_running:
             self._running.setdefault(host, set()).add(name)

@@ -29,7 +29,7 @@ from dynamo.kernel.hosts import host_of, is_first
 PROBES_MAX = 64
 """Maximum number of concurrent probes."""
 
-FURTHER_SLOWER_MIN = 4
+SECONDARY_SLOWDOWN_MIN = 4
 """Minimum factor by which a host's secondary processes probe less often than its primary."""
 
 REFUSED_SHARE = 0.25
@@ -81,7 +81,7 @@ class Prober:
         interval = local.settings.probe_interval
         if not is_first(local.me.name):
             interval *= max(
-                FURTHER_SLOWER_MIN, 1 + len(self._table.running_on_same_host(local.me.name))
+                SECONDARY_SLOWDOWN_MIN, 1 + len(self._table.running_on_same_host(local.me.name))
             )
         local.timers.set((self.probe_next,), local.now + local.awareness.scale(interval))
         # A primary process continues until it has probed a member on another host.
@@ -102,7 +102,7 @@ class Prober:
         entry.asked = local.now
         wait = local.awareness.scale
         local.timers.set(
-            (self._ask_helpers, number), local.now + wait(local.settings.probe_timeout)
+            (self._probe_indirectly, number), local.now + wait(local.settings.probe_timeout)
         )
         local.timers.set((self._fail, number), local.now + wait(local.settings.probe_deadline))
         self.ping(entry, number)
@@ -142,29 +142,29 @@ class Prober:
             entry.told = self._local.now
             self.ping(entry)
 
-    def _ask_helpers(self, number: int) -> None:
+    def _probe_indirectly(self, number: int) -> None:
         """Start indirect and TCP probes after a direct ping has timed out."""
         probe = self._probes[number]
         local, member = self._local, probe.member
         settings = local.settings
-        chosen = self._choose_helpers(member.name)
+        chosen = self._choose_relays(member.name)
         probe.helpers = frozenset(entry.member.name for entry in chosen)
         probe.missing = set(probe.helpers)
-        patience = local.awareness.scale(settings.probe_deadline - settings.probe_timeout)
+        timeout = local.awareness.scale(settings.probe_deadline - settings.probe_timeout)
         request = PingRequest(
             local.origin,
             number,
             member.name,
             member.identity,
             member.address,
-            max(1, int(1000 * patience)),
+            max(1, int(1000 * timeout)),
         )
         for entry in chosen:
             self._disseminator.send(entry.member.address, request, entry)
         if settings.stream_probe and settings.lifeguard:
             local.effects.append(ProbeByStream(member, number))
 
-    def _choose_helpers(self, target: str) -> list[Entry]:
+    def _choose_relays(self, target: str) -> list[Entry]:
         """Choose relays on hosts other than this one and the target's, or else on this host."""
         me, count = self._local.me.name, self._local.settings.indirect_probes
         hosts = (host_of(me), host_of(target))
@@ -172,8 +172,8 @@ class Prober:
             count,
             lambda e: e.member.liveness is Liveness.ALIVE and host_of(e.member.name) not in hosts,
         )
-        beside = [e for e in self._table.running_on_same_host(me) if e.member.name != target]
-        return [*chosen, *(e for e in beside if e.member.liveness is Liveness.ALIVE)][:count]
+        same_host = [e for e in self._table.running_on_same_host(me) if e.member.name != target]
+        return [*chosen, *(e for e in same_host if e.member.liveness is Liveness.ALIVE)][:count]
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it belongs to no probe of this node."""
@@ -254,5 +254,5 @@ class Prober:
 
     def _finish(self, probe: Probe) -> None:
         self._probes.pop(probe.number, None)
-        self._local.timers.cancel((self._ask_helpers, probe.number))
+        self._local.timers.cancel((self._probe_indirectly, probe.number))
         self._local.timers.cancel((self._fail, probe.number))

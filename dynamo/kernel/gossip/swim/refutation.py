@@ -26,7 +26,7 @@ class Refutation:
         self._disseminator = disseminator
         self.contested = False
         """True while this node waits for a live member to release its name."""
-        self._objected = self._looked = float("-inf")
+        self._objected = self._clone_checked_at = float("-inf")
         """When this node last asserted its name, and last checked for a clone (rate limits)."""
 
     def claim(self) -> None:
@@ -40,7 +40,7 @@ class Refutation:
         if heard.incarnation >= INCARNATION_MAX - TAKEOVER_LEAP:
             self._local.add_count("bad_member")
         elif heard.identity == self._local.me.identity:
-            self._hear_of_me(heard, cause)
+            self._refute(heard, cause)
         elif heard.claim > self._local.me.claim:
             self._yield_to(heard)
         elif self._local.claimed:
@@ -48,7 +48,7 @@ class Refutation:
             self._object_to(heard)
 
     def _give_up(self) -> None:
-        """Stop, because another member has held the name for longer than `name_patience`."""
+        """Stop, because another member has held the name beyond `name_conflict_timeout`."""
         if not self._local.claimed:
             self._local.stop(GossipStopped("name_taken"))
 
@@ -59,13 +59,13 @@ class Refutation:
             self._objected = local.now
             self._disseminator.broadcast_self()
             if rival.address != local.me.address:
-                self._tell_of_me(rival.address)
+                self._send_own_record(rival.address)
 
-    def _hear_of_me(self, heard: MemberRecord, cause: str) -> None:
+    def _refute(self, heard: MemberRecord, cause: str) -> None:
         """Refute a record of this node that has a worse liveness or a higher incarnation."""
         local = self._local
         if heard.is_running and heard.address != local.me.address:
-            self._look_for_duplicate(heard)
+            self._check_for_clone(heard)
         if heard.incarnation < local.me.incarnation or not heard.incarnation:
             return
         if heard.incarnation == local.me.incarnation and heard.liveness <= local.me.liveness:
@@ -77,7 +77,7 @@ class Refutation:
             local.add_count("refutations")
             local.effects.append(OperatorNotice("refuted", heard.liveness.word, cause))
 
-    def _tell_of_me(self, address: str) -> None:
+    def _send_own_record(self, address: str) -> None:
         """Send this node's record to a process that uses the same name.
 
         Without a secret, use TCP, since a forged address could be used for UDP amplification.
@@ -88,16 +88,16 @@ class Refutation:
         else:
             local.effects.append(ExchangeState(address, local.me.name))
 
-    def _look_for_duplicate(self, heard: MemberRecord) -> None:
+    def _check_for_clone(self, heard: MemberRecord) -> None:
         """Report that others know this node under another address.
 
         Either this node has moved, or another process runs on a copy of its data directory.
         """
         local = self._local
-        if local.now - self._looked >= local.settings.seed_interval:
-            self._looked = local.now
+        if local.now - self._clone_checked_at >= local.settings.seed_interval:
+            self._clone_checked_at = local.now
             local.effects.append(OperatorNotice("elsewhere", heard.name, heard.address))
-            self._tell_of_me(heard.address)  # Lets a duplicate detect the conflict too.
+            self._send_own_record(heard.address)  # Lets a duplicate detect the conflict too.
 
     def _yield_to(self, heard: MemberRecord) -> None:
         """Handle a higher-precedence record with this node's name: take over, stop or wait."""
@@ -113,7 +113,7 @@ class Refutation:
             self.contested = True
             if local.timers.due_at((self._give_up,)) == NEVER:
                 local.effects.append(OperatorNotice("name_contended", heard.name, heard.address))
-                local.timers.set((self._give_up,), local.now + local.settings.name_patience)
+                local.timers.set((self._give_up,), local.now + local.settings.name_conflict_timeout)
 
     def _announce_claim(self) -> None:
         self.contested = False

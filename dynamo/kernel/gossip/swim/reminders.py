@@ -59,18 +59,18 @@ class Reminders:
     _liveness: LivenessRules
     _waiting: dict[int, Waiting] = attrs.field(factory=dict)
 
-    def remind(self, name: str, number: int, *, is_deaf: bool = False) -> None:
+    def remind(self, name: str, number: int, *, is_unsupported: bool = False) -> None:
         """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
 
         Completes immediately if the member ignored an earlier reminder and has not refuted since.
-        If `is_deaf`, the member does not support reminders, and is suspected immediately.
+        If `is_unsupported`, the member does not support reminders, and is suspected immediately.
         """
         entry = self._table.get(name)
         if entry is not None and entry.ignored == entry.member.order:
             self._send(entry, number)
             self._local.effects.append(ReminderEnded(number))
             return
-        self._waiting[number] = Waiting(name, 0 if is_deaf else SUSPECT_AFTER)
+        self._waiting[number] = Waiting(name, 0 if is_unsupported else SUSPECT_AFTER)
         self._repeat(number)
 
     def complain(self, name: str) -> None:

@@ -79,10 +79,10 @@ class GossipSettings:
     seed_interval: float = 1.0
     """Initial retry delay while no seed has responded. Backs off to 4 times this value."""
 
-    name_patience: float = 60.0
+    name_conflict_timeout: float = 60.0
     """How long a new node waits for a member with the same name to be declared dead."""
 
-    remember_patience: float = 10.0
+    remembered_timeout: float = 10.0
     """Time after startup until a persisted member that no peer has reported is suspected."""
 
     leave_linger: float = 1.0
@@ -141,7 +141,7 @@ WAN = GossipSettings(
     exchange_interval=60.0,
     reconnect_interval=30.0,
     seed_interval=3.0,
-    remember_patience=60.0,
+    remembered_timeout=60.0,
     leave_linger=3.0,
     stall_min=0.5,
 )
@@ -158,7 +158,7 @@ LOCAL = GossipSettings(
     exchange_interval=15.0,
     reconnect_interval=2.0,
     seed_interval=0.25,
-    remember_patience=3.0,
+    remembered_timeout=3.0,
     leave_linger=0.5,
     stall_min=0.05,
 )

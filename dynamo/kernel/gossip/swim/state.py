@@ -134,7 +134,7 @@ class MachineState:
         return self.me.incarnation > 0
 
     @property
-    def trusts_hearsay(self) -> bool:
+    def skips_verification(self) -> bool:
         """True if third-party records need no verification (see the `introductions` module)."""
         return self.secret or not self.me.layout
 

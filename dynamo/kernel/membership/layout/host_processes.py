@@ -83,18 +83,18 @@ class HostMembers:
     def founders(self) -> Sequence[RingMember]:
         """Return the initial members of a new cluster, or () if this node must not bootstrap one
         now."""
-        firsts = self.peers.founders(self.me)
-        if not firsts or self._older_members(NONE):
-            return firsts
+        primaries = self.peers.founders(self.me)
+        if not primaries or self._older_members(NONE):
+            return primaries
         ready: list[RingMember] = []
         wanted = 0
-        for first in firsts:
-            if self._disks_of(first.name) and not self._older_members(NONE, DISK_SIZES):
-                own, absent = self._with_disks(first, NONE)
+        for primary in primaries:
+            if self._disks_of(primary.name) and not self._older_members(NONE, DISK_SIZES):
+                own, absent = self._with_disks(primary, NONE)
                 wanted += len(own) + len(absent)
             else:
-                own = self._ready(first, self._count_of(first.name), NONE)
-                wanted += self._count_of(first.name)
+                own = self._ready(primary, self._count_of(primary.name), NONE)
+                wanted += self._count_of(primary.name)
             ready += own
         has_me = any(member.name == self.me.name for member in ready)
         return ready if self._has_gathered(len(ready), wanted) and has_me else ()
@@ -104,14 +104,20 @@ class HostMembers:
 
         Multi-disk hosts are not included, because they propose their own join.
         """
-        firsts = [first for first, is_ready in self.peers.joiners(layout).items() if is_ready]
+        primaries = [
+            primary for primary, is_ready in self.peers.joiners(layout).items() if is_ready
+        ]
         if layout.has_further_members or any(
-            self._count_of(m.name) > 1 for m in (self.me, *firsts)
+            self._count_of(m.name) > 1 for m in (self.me, *primaries)
         ):
             if self._older_members(layout):
                 return []  # Each host proposes its own join.
-            firsts = [m for m in firsts if self.protocol.version_of(m.name) >= HOSTS_AND_FEEDS]
-        hosts = [self._ready(first, self._count_of(first.name), layout) for first in firsts]
+            primaries = [
+                m for m in primaries if self.protocol.version_of(m.name) >= HOSTS_AND_FEEDS
+            ]
+        hosts = [
+            self._ready(primary, self._count_of(primary.name), layout) for primary in primaries
+        ]
         return [own for own in hosts if len(own) == self._count_of(own[0].name)]
 
     def is_unwanted(self, layout: Layout) -> bool:
@@ -128,12 +134,12 @@ class HostMembers:
 
     def why_fewer(self, layout: Layout) -> str:
         """Return why the ring has fewer members of this host than it is configured for, or ""."""
-        name, there = self.me.name, len(layout.members_of(self.me.name))
+        name, in_use = self.me.name, len(layout.members_of(self.me.name))
         if is_first(name) and self.disks.listed and layout.version:
             return self._why_fewer_disks(layout)
-        if not is_first(name) or not 0 < there < self.count:
+        if not is_first(name) or not 0 < in_use < self.count:
             return ""
-        uses = f"{name} uses {there} of its {self.count} processes"
+        uses = f"{name} uses {in_use} of its {self.count} processes"
         if older := self._older_members(layout):
             return f"{uses} until all members run this release. Upgrade {spoken_names(older)}."
         ready = len(self._ready(self.me, self.count, layout))
@@ -178,22 +184,22 @@ class HostMembers:
         return () if peer is None or peer.info is None else peer.info.disks
 
     def _with_disks(
-        self, first: RingMember, layout: Layout
+        self, primary: RingMember, layout: Layout
     ) -> tuple[tuple[RingMember, ...], list[HostDisk]]:
         """Return a multi-disk host's ready members, and the disks whose processes are not ready."""
 
         def is_ready(disk: HostDisk) -> bool:
-            name = member_name(first.name, disk.index)
+            name = member_name(primary.name, disk.index)
             if disk.fault and disk.index:
                 return layout.in_ring(name)  # Adding a failing disk would block the change.
             return not disk.index or self._is_ready(layout, name)
 
-        disks, present = self._disks_of(first.name), on_host(layout.next_members, first.name)
+        disks, present = self._disks_of(primary.name), on_host(layout.next_members, primary.name)
         absent = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
         # The placement algorithm is chosen at bootstrap, because changing it would move data.
         is_new = not (layout.version or self._older_members(layout, BALANCED_FRAGMENTS))
-        first = replace(first, balances_fragments=is_new or layout.balances_fragments)
-        return members_with_disks(first, disks, present, is_ready), absent
+        primary = replace(primary, balances_fragments=is_new or layout.balances_fragments)
+        return members_with_disks(primary, disks, present, is_ready), absent
 
     def _is_ready(self, layout: Layout, name: str) -> bool:
         """Return True if a secondary process is in the ring or ready to join it."""
@@ -202,11 +208,11 @@ class HostMembers:
             return layout.knows(name)
         return layout.knows(name) or peer.can_join(layout)
 
-    def _ready(self, first: RingMember, count: int, layout: Layout) -> tuple[RingMember, ...]:
+    def _ready(self, primary: RingMember, count: int, layout: Layout) -> tuple[RingMember, ...]:
         """Return a host's members up to the first one that is neither in the ring nor ready."""
-        names = (member_name(first.name, index) for index in range(1, count))
-        further = takewhile(partial(self._is_ready, layout), names)
-        return (first, *(replace(first, name=name) for name in further))
+        names = (member_name(primary.name, index) for index in range(1, count))
+        secondaries = takewhile(partial(self._is_ready, layout), names)
+        return (primary, *(replace(primary, name=name) for name in secondaries))
 
     def _has_gathered(self, ready: int, wanted: int) -> bool:
         """Return True if all members are ready, or if none has become ready for `GATHER_S`."""

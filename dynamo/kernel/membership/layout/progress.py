@@ -19,13 +19,13 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_names
 
-PATIENCE_S = 5.0
+LOG_AFTER_S = 5.0
 """Seconds for which a change must wait for the same reason before the reason is logged."""
 
 FOLLOW_S = 3.0
 """How long a ring change waits for a blocked member, which may still drain its older requests."""
 
-ASK_S = 2.0
+POLL_S = 2.0
 """Polling interval for a member that delays a ring change, per 100 members."""
 
 DISK_BLOCKER = "its disk is full or fails"
@@ -67,20 +67,20 @@ class LayoutProgress:
         self._me = me
         self._host = host
         self._mine = mine
-        self._untaken_of: tuple[object, tuple[str, ...]] = (None, ())
-        """Cache key and result of `_untaken`."""
-        self._left_behind_of: tuple[object, tuple[str, ...]] = (None, ())
+        self._without_data_cache: tuple[object, tuple[str, ...]] = (None, ())
+        """Cache key and result of `_owners_without_data`."""
+        self._left_behind_cache: tuple[object, tuple[str, ...]] = (None, ())
         """Cache key and result of `left_behind`."""
-        self._looked: tuple[int, float] = (0, 0.0)
+        self._checked: tuple[int, float] = (0, 0.0)
         """(layout version, time) of the last check for why the ring change is blocked."""
-        self._why = self._told = ""
+        self._why = self._logged = ""
         self._last = {"use": "", "ready": ""}
         """Per check, the last member that failed it. Testing it first keeps checks cheap."""
         self._began: tuple[int, float] = (0, 0.0)
         """The current layout version, and when this node first observed it."""
         self._overdue = 0
         """The latest layout version for which the wait for blocked members has timed out."""
-        self._asked_at = 0.0
+        self._polled_at = 0.0
 
     def follow(self, layout: Layout, now: float) -> None:
         """Track how long the layout has been pending, and poll the member that delays it."""
@@ -89,8 +89,8 @@ class LayoutProgress:
         if now < self._began[1] + FOLLOW_S:
             return
         self._overdue = layout.version
-        if now >= self._asked_at + ASK_S * max(1, len(layout.members) / 100):
-            self._asked_at = now
+        if now >= self._polled_at + POLL_S * max(1, len(layout.members) / 100):
+            self._polled_at = now
             if not self.is_acked_by_all(layout):
                 self._host.ask_again(self._last["use"])
             elif not self._are_ready(layout):
@@ -149,7 +149,7 @@ class LayoutProgress:
         """Return True if the ring change can advance to its next stage."""
         if not self._are_ready(layout) or self.left_behind(layout):
             return False
-        return not self._untaken(layout)
+        return not self._owners_without_data(layout)
 
     def can_drop_old_ring(self, layout: Layout, gone: str) -> bool:
         """Return True if only down owners block the last stage, and one is on the host `gone`."""
@@ -185,7 +185,7 @@ class LayoutProgress:
                 for name in lacks
                 if layout.leaves_by_itself(name) and not self.is_running(name) and not lacks[name]
             ]
-        untaken = self._untaken(layout)
+        untaken = self._owners_without_data(layout)
         found = {
             "{} must be up to join.": [name for name in absent if not layout.in_ring(name)],
             "{} must hand over data before leaving.": leavers,
@@ -219,15 +219,15 @@ class LayoutProgress:
 
     def log_waiting(self, layout: Layout, now: float) -> None:
         """Log why a ring change is blocked, once the reason has persisted. Call periodically."""
-        if self._looked[0] != layout.version:
-            self._looked, self._why, self._told = (layout.version, now), "", ""
-        if now < self._looked[1] + PATIENCE_S:
+        if self._checked[0] != layout.version:
+            self._checked, self._why, self._logged = (layout.version, now), "", ""
+        if now < self._checked[1] + LOG_AFTER_S:
             return
-        self._looked = (layout.version, now)
+        self._checked = (layout.version, now)
         before, self._why = self._why, " ".join(self.waits_for(layout))
         # Log each reason once, and only if it is unchanged since the last check.
-        if self._why and self._why == before != self._told:
-            self._told = before
+        if self._why and self._why == before != self._logged:
+            self._logged = before
             log.info("The ring change is waiting: {why}", why=before)
 
     def left_behind(self, layout: Layout) -> tuple[str, ...]:
@@ -246,9 +246,9 @@ class LayoutProgress:
             or (going and self.acked_layout(n) >= layout.version)
             or self._follows_while_full(layout, n)
         )
-        # The result is kept for the same reason as in `_untaken`.
+        # The result is kept for the same reason as in `_owners_without_data`.
         case = (layout.version, self._host.copy_counts(), follows)
-        if self._left_behind_of[0] != case:
+        if self._left_behind_cache[0] != case:
             behind = owners_left_behind(
                 mine.second_ring if going else mine.ring,
                 mine.ring if going else mine.second_ring,
@@ -256,8 +256,8 @@ class LayoutProgress:
                 removed=layout.removed,
                 follows=follows.__contains__,
             )
-            self._left_behind_of = case, behind
-        return self._left_behind_of[1]
+            self._left_behind_cache = case, behind
+        return self._left_behind_cache[1]
 
     def _follows_while_full(self, layout: Layout, name: str) -> bool:
         """Return True if the ring can switch without waiting for this member's full disk.
@@ -291,7 +291,7 @@ class LayoutProgress:
         uses, synced = self.acked_layout(name), self.synced_layout(name)
         return missing_step(layout, name, there=there, uses=uses, synced=synced)
 
-    def _untaken(self, layout: Layout) -> tuple[str, ...]:
+    def _owners_without_data(self, layout: Layout) -> tuple[str, ...]:
         """Return the pending owners of a partition whose data none of them has pulled yet. The
         change waits until one of them is up."""
         mine = self._mine
@@ -303,7 +303,7 @@ class LayoutProgress:
         full = frozenset([n for n in names if self._follows_while_full(layout, n)])
         # Comparing two rings is slow, so the result is kept until one of these values changes.
         case = (layout.version, copy_counts, synced, there, full)
-        if self._untaken_of[0] != case:
+        if self._without_data_cache[0] != case:
             missed = owners_without_data(
                 mine.ring,
                 mine.second_ring,
@@ -313,8 +313,8 @@ class LayoutProgress:
                 synced=synced.__contains__,
                 full=full,
             )
-            self._untaken_of = case, missed
-        return self._untaken_of[1]
+            self._without_data_cache = case, missed
+        return self._without_data_cache[1]
 
     def _any(self, what: str, layout: Layout, holds: Callable[[str], bool]) -> bool:
         """Return True if any member satisfies the predicate. The previous match is tested first."""

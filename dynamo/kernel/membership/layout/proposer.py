@@ -30,9 +30,9 @@ from dynamo.kernel.wire.control_messages import (
 )
 from dynamo.kernel.wire.message import PeerRequest
 
-ANSWER_S = 1.5
+TIMEOUT_S = 1.5
 """Timeout of a request to a Paxos acceptor."""
-LISTEN_S = 0.5
+EXTRA_PROMISES_S = 0.5
 """Extra wait for promises beyond a majority, which may prove an earlier value was never chosen."""
 BACKOFF_S = 0.2
 """Base delay after a failed ballot. It grows with each further failure."""
@@ -74,8 +74,8 @@ class Proposer:
             return asked.newer
         return chosen if mine.decided else None
 
-    def ask_within_limit(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
-        return self.view.replica(name).call(op).addTimeout(ANSWER_S, self.clock)
+    def call_with_timeout(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
+        return self.view.replica(name).call(op).addTimeout(TIMEOUT_S, self.clock)
 
 
 @attrs.define(eq=False)
@@ -102,14 +102,14 @@ class BallotRound:
             return (proposal.is_free if is_prepare else proposal.decided) or self.newer is not None
 
         for name in sorted(proposal.acceptor_names):
-            asked = self._proposer.ask_within_limit(name, op)
-            poll.ask(name, asked.addCallback(self._take, name, is_prepare))
+            asked = self._proposer.call_with_timeout(name, op)
+            poll.ask(name, asked.addCallback(self._handle_reply, name, is_prepare))
         await poll.wait(inf, lambda: is_over() or (is_prepare and proposal.heard))
-        await poll.wait(LISTEN_S, is_over)
+        await poll.wait(EXTRA_PROMISES_S, is_over)
         for name, error in poll.errors.items():
             self.faults[name] = str(error) if isinstance(error, DynamoError) else "no answer"
 
-    def _take(self, reply: LayoutReply, name: str, is_prepare: bool) -> None:
+    def _handle_reply(self, reply: LayoutReply, name: str, is_prepare: bool) -> None:
         if reply.layout.order > (self.newer or self._base).order:
             if not reply.layout.members:
                 self.faults[name] = "belongs to another cluster, which was bootstrapped separately"
@@ -127,7 +127,7 @@ class BallotRound:
         # The acceptor has missed a layout, so send it the present one.
         if reply.layout.order < self._base.order:
             self.faults[name] = f"still uses layout {reply.layout.version}"
-            told = self._proposer.ask_within_limit(name, LayoutLearn(self._base))
-            told.addErrback(lambda f: None)
+            sent = self._proposer.call_with_timeout(name, LayoutLearn(self._base))
+            sent.addErrback(lambda f: None)
         else:
             self.faults[name] = "cannot vote for it now"

@@ -25,7 +25,7 @@ from dynamo.kernel.ring.layout.layout import (
 )
 from dynamo.kernel.storage.bucket_table import BucketTable
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """Timeout for reaching consensus on an operator's ring change."""
 
 
@@ -41,11 +41,11 @@ class RingChanges:
         `force` allows fewer than N hosts to remain. Raises `Refused` if the change is not possible
         now, and `NotReady` if there is no consensus in time.
         """
-        return await self._take_out("leave", host_of(self.layouts.me.name), force)
+        return await self._propose_removal("leave", host_of(self.layouts.me.name), force)
 
     async def remove(self, name: str, *, force: bool = False) -> Layout:
         """Like `leave`, but for a host that is permanently down. Also raises `NoSuchMember`."""
-        return await self._take_out("remove", name, force)
+        return await self._propose_removal("remove", name, force)
 
     async def cancel_leave(self) -> Layout:
         """Cancel a `leave` that is not complete yet."""
@@ -61,9 +61,11 @@ class RingChanges:
             own = on_host(base.next_members, host) or on_host(base.members, host)
             return base.change(with_member(base.next_members, *own))
 
-        return await self.layouts.propose(self._as_it_was(host, make), PATIENCE_S)
+        return await self.layouts.propose(self._guard_role(host, make), TIMEOUT_S)
 
-    async def _take_out(self, kind: Literal["leave", "remove"], name: str, force: bool) -> Layout:
+    async def _propose_removal(
+        self, kind: Literal["leave", "remove"], name: str, force: bool
+    ) -> Layout:
         def make(base: Layout) -> Layout | None:
             if kind == "remove" and self.layouts.progress.can_drop_old_ring(base, name):
                 if not base.in_ring(name):
@@ -81,9 +83,9 @@ class RingChanges:
                 raise Refused("change_under_way", _too_many_leave(name, base))
             return base.change(staying, removed=name if kind == "remove" else "")
 
-        return await self.layouts.propose(self._as_it_was(name, make), PATIENCE_S)
+        return await self.layouts.propose(self._guard_role(name, make), TIMEOUT_S)
 
-    def _as_it_was(self, name: str, make: Make) -> Make:
+    def _guard_role(self, name: str, make: Make) -> Make:
         """Wrap a layout builder to raise `Refused` if the member's ring role changes meanwhile."""
         asked = last = self.layouts.layout
         proposed: Layout | None = None

@@ -55,13 +55,13 @@ from dynamo.runtime.worker_threads import Run
 
 TICK_S = 0.5
 """Interval at which a node checks whether it should propose a new layout."""
-REST_S = 10.0
+IDLE_TICK_S = 10.0
 """Layout polling interval of a host's secondary processes while the ring is stable."""
 LATE_S = 3.0
 """If a proposal overruns its deadline by this much, the process was paused and abandons it."""
-TRY_S = 3.0
+PROPOSE_TIMEOUT_S = 3.0
 """Timeout of a layout proposal that the node makes on its own initiative."""
-ASK_S, ASK_MAX_S = 1.0, 10.0
+JOIN_STAGGER_S, JOIN_STAGGER_MAX_S = 1.0, 10.0
 """Delay per rank, and its maximum, by which concurrently joining nodes stagger their proposals."""
 YIELD_S = 3.0
 """Delay per rank by which hosts stagger their proposals for the next stage."""
@@ -83,7 +83,7 @@ class LayoutHost(ClusterView, ProgressHost, Protocol):
     peers: PeerTable
     processes: HostMembers
 
-    def may_take_part(self) -> bool:
+    def may_propose(self) -> bool:
         """Return True if this node has finished startup and may propose layouts."""
 
     def is_reached(self) -> bool:
@@ -147,7 +147,7 @@ class LayoutService:
         """The members of the latest pending ring for which this node has received all its data."""
         self._ready_since: tuple[int, float] = (0, 0.0)
         """A layout version, and when it became ready to advance to the next stage."""
-        self._asks_since: tuple[int, float] = (0, 0.0)
+        self._joining_since: tuple[int, float] = (0, 0.0)
         """A layout version, and when this node began waiting to propose its join under it."""
         self._timer: IDelayedCall | None = None
         self._busy = self._fetching = self._stopped = self._poked = False
@@ -162,7 +162,7 @@ class LayoutService:
         `min_layout` is the latest version that all live members have acknowledged. Requests routed
         by an older layout are rejected, because they could miss some owners.
         """
-        self._take(layout_store.layout)
+        self._apply(layout_store.layout)
         self._own_decision = decided_alone(me.name, layout_store.layout, layout_store.last_vote)
         """A layout decided by this node's vote alone but not applied before a crash, or None. Other
         members may already use it."""
@@ -225,7 +225,7 @@ class LayoutService:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
             return succeed(LayoutReply(self.layout, yes=False))
         voted = self._layout_store.vote(version, change)
-        return voted.addCallback(lambda said: vote(self.layout, *said))
+        return voted.addCallback(lambda outcome: vote(self.layout, *outcome))
 
     def _learn(self, op: LayoutLearn) -> Deferred[PeerReply]:
         adopted = Deferred.fromCoroutine(self.adopt(op.layout))
@@ -269,8 +269,10 @@ class LayoutService:
             return
         same = layout.continues(old)
         gains = bool(old.version) and layout.in_ring(me) and not self._is_prepared_for(layout)
-        goes_on = layout.version == old.version + 1 and layout.second_members == self._synced_for
-        if layout.members != self._synced_for and not goes_on:
+        is_same_change = (
+            layout.version == old.version + 1 and layout.second_members == self._synced_for
+        )
+        if layout.members != self._synced_for and not is_same_change:
             self._synced_for = ()  # Another change of the ring may come to the same members.
         out = same and old.knows(me) and not layout.knows(me)
         try:
@@ -279,13 +281,13 @@ class LayoutService:
             forgot = is_new and layout.knows(me)
             if self._storing_since is None:
                 self._storing_since = self._clock.seconds()
-            news = await self._layout_store.adopt(layout, refill=gains, out=out, forgot=forgot)
+            is_stored = await self._layout_store.adopt(layout, refill=gains, out=out, forgot=forgot)
             self._storing_since = None
         except Exception as error:
             raise NotReady(f"{me} cannot store a layout of the ring: {error}") from error
-        if news and not self._stopped:
+        if is_stored and not self._stopped:
             self._is_replacement = me in layout.removed and (forgot or self._is_replacement)
-            self._take(layout)
+            self._apply(layout)
             self.advance_progress()
             self._host.layout_changed(self._layout_store.out, old.has_handed_over(me))
             self.check_soon()
@@ -327,11 +329,11 @@ class LayoutService:
     def waits_for(self) -> list[str]:
         return self.progress.waits_for(self.layout)
 
-    async def propose(self, make: Make, patience: float) -> Layout:
+    async def propose(self, make: Make, timeout: float) -> Layout:
         """Reach consensus on `make(current layout)`, and return the layout then in force.
 
         `make` returns None if there is nothing to do. Raises `NotReady` if there is no majority
-        within `patience` seconds, or a live member lags behind. The error says if the change may
+        within `timeout` seconds, or a live member lags behind. The error says if the change may
         still take effect.
         """
         voted_on = 0
@@ -343,15 +345,15 @@ class LayoutService:
             return value
 
         try:
-            return await self._propose(make, make_for_vote, patience)
+            return await self._propose(make, make_for_vote, timeout)
         except DynamoError as error:
             if voted_on > self.layout.version:
                 error.args = (f"{error} {MAY_FOLLOW}",)
             raise
 
-    async def _propose(self, make: Make, make_for_vote: Make, patience: float) -> Layout:
+    async def _propose(self, make: Make, make_for_vote: Make, timeout: float) -> Layout:
         """Retry ballots until the timeout. `make_for_vote` runs just before each accept phase."""
-        until, tries = self._clock.seconds() + patience, 0
+        until, attempts = self._clock.seconds() + timeout, 0
 
         def in_time(make: Make, base: Layout) -> Layout | None:
             if self._clock.seconds() >= until + LATE_S:
@@ -385,14 +387,14 @@ class LayoutService:
                     "A ring change needs a majority of the members, and too few agreed: "
                     f"{self._proposer.why}."
                 )
-            tries += 1
+            attempts += 1
             if decided is None:
-                wait = self._rng.uniform(0.5, 1) * min(tries, 5) * BACKOFF_S
+                wait = self._rng.uniform(0.5, 1) * min(attempts, 5) * BACKOFF_S
                 await deferLater(self._clock, wait)  # type: ignore[arg-type]
 
     # Proposals that this node makes by itself.
 
-    def _take(self, layout: Layout) -> None:
+    def _apply(self, layout: Layout) -> None:
         self.layout = layout
         self.ring = self.rings.get(layout.members)
         self.second_ring = self.rings.get(layout.second_members) if layout.second_members else None
@@ -418,14 +420,16 @@ class LayoutService:
         self.progress.follow(self.layout, self._clock.seconds())
         self.advance_progress()
         if not (is_first(self.me.name) or self._poked) and self._is_at_rest:
-            self._timer.reset(REST_S)
+            self._timer.reset(IDLE_TICK_S)
         self._host.invite_processes()
         self.progress.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
             Deferred.fromCoroutine(self._try_change(self.adopt(self._own_decision)))
-        make = None if self._busy or not self._host.may_take_part() else self._wanted()
+        make = None if self._busy or not self._host.may_propose() else self._wanted()
         if make is not None:
-            proposed = Deferred.fromCoroutine(self._try_change(self.propose(make, TRY_S)))
+            proposed = Deferred.fromCoroutine(
+                self._try_change(self.propose(make, PROPOSE_TIMEOUT_S))
+            )
             proposed.addBoth(self._proposed)
 
     @property
@@ -467,13 +471,15 @@ class LayoutService:
             return None
         if not layout.version:
             founders = self._host.processes.founders()
-            return partial(self._found_cluster, founders) if founders else None
+            return partial(self._bootstrap, founders) if founders else None
         mine = on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.
         leaving = layout.in_ring(me.name) and not mine and not self._is_replacement
         own = mine if leaving else self._host.processes.own_members(layout)
         if layout.stage != "going" and set(own) != set(mine):
-            may = self._may_ask_now(layout) and (layout.knows(me.name) or self._host.is_reached())
+            may = self._may_propose_join(layout) and (
+                layout.knows(me.name) or self._host.is_reached()
+            )
             return (lambda base: self._with_own_host(base, layout.version)) if may else None
         lost = self._host.processes.lost_members()
         if lost and layout.stage == "coming" and self._without_lost(layout, layout.version):
@@ -490,7 +496,7 @@ class LayoutService:
             return None
         return lambda base: self._next_step(base, layout.version)
 
-    def _found_cluster(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
+    def _bootstrap(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
         # If two separately bootstrapped clusters meet, the one that began with more hosts wins.
         birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._birth
         return None if base.version else base.found_cluster(founders, birth, self._key)
@@ -517,7 +523,7 @@ class LayoutService:
         lost = self._host.processes.lost_members()
         return base.change(base.next_members, lost=lost) if base.version == version else None
 
-    def _may_ask_now(self, layout: Layout) -> bool:
+    def _may_propose_join(self, layout: Layout) -> bool:
         """Return True if it is this node's turn to propose its join.
 
         Of several joining nodes, the first by name proposes for all. The others wait in case it
@@ -527,27 +533,27 @@ class LayoutService:
         joiners = {} if layout.knows(self.me.name) else self._host.peers.joiners(layout)
         if joiners:
             rank = 1 + sum(m.name < self.me.name for m, ready in joiners.items() if ready)
-        if self._asks_since[0] != layout.version:
-            self._asks_since = (layout.version, now)
-        return now >= self._asks_since[1] + min(ASK_S * rank, ASK_MAX_S)
+        if self._joining_since[0] != layout.version:
+            self._joining_since = (layout.version, now)
+        return now >= self._joining_since[1] + min(JOIN_STAGGER_S * rank, JOIN_STAGGER_MAX_S)
 
     def _is_next_proposer(self) -> bool:
         """Return True if it is this host's turn, by name order, to propose the next stage."""
         now, version = self._clock.seconds(), self.layout.version
         if self._ready_since[0] != version:
             self._ready_since = (version, now)
-        there = [host for host in self.layout.hosts if self.is_awaited(host)]
-        if self.me.name not in there:
+        live = [host for host in self.layout.hosts if self.is_awaited(host)]
+        if self.me.name not in live:
             return False
-        return now >= self._ready_since[1] + YIELD_S * there.index(self.me.name)
+        return now >= self._ready_since[1] + YIELD_S * live.index(self.me.name)
 
     def _announce(self, base: Layout, layout: Layout) -> None:
         """Send a decided layout to all live members, old and new. Gossip covers any that miss
         it."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
             if self.progress.is_running(name):
-                told = self._host.replica(name).call(LayoutLearn(layout))
-                told.addErrback(lambda f: f.trap(DynamoError) and None)
+                sent = self._host.replica(name).call(LayoutLearn(layout))
+                sent.addErrback(lambda f: f.trap(DynamoError) and None)
 
     async def _try_change(self, change: Awaitable[object]) -> None:
         self._busy = True

@@ -122,7 +122,7 @@ class DotReserver:
         min_counter: int,
     ) -> tuple[str, int]:
         actor = self.actor()
-        self._require_given(actor, min_counter, join_contexts(held.context, context or {}))
+        self._require_issued(actor, min_counter, join_contexts(held.context, context or {}))
         if len(self.reservations) > OPEN_MAX // 2:
             self.renew()
         dot = self.reservations.reserve(
@@ -133,10 +133,10 @@ class DotReserver:
             actor_epoch=actor_epochs.actor_epoch_of(self.records.engine.view(), actor),
             min_counter=min_counter,
         )
-        self._gives(dot[1])
+        self._record_issued(dot[1])
         return dot
 
-    def _require_given(self, actor: str, min_counter: int, context: Context) -> None:
+    def _require_issued(self, actor: str, min_counter: int, context: Context) -> None:
         """Raise `Disowned` if a context contains a dot that this node never issued."""
         view = self.records.engine.view()
         last = max(min_counter, actor_epochs.highest_counter(view, actor, context))
@@ -160,14 +160,14 @@ class DotReserver:
             lambda txn, _: actor_epochs.note_no_open_dots(txn), frees_space=True
         )
 
-    def _gives(self, counter: int) -> None:
+    def _record_issued(self, counter: int) -> None:
         """Record `counter` in the high-water mark of issued dots."""
         self._last = max(self._last, counter)
         if counter > actor_epochs.given_counter(self.records.engine.view()):
-            noted = self.records.submit(
+            stored = self.records.submit(
                 lambda txn, _: actor_epochs.note_given(txn, counter), frees_space=True
             )
-            noted.addErrback(
+            stored.addErrback(
                 lambda f: log.error(
                     "Could not persist a reserved vector clock counter. If necessary, this node "
                     "starts a new actor epoch after its next restart: {why}",
@@ -186,10 +186,10 @@ class DotReserver:
             begun = self.records.submit(
                 lambda txn, _: actor_epochs.next_actor_epoch(txn), frees_space=True
             )
-            begun.addCallbacks(self._renewed, self._not_renewed).addCallback(self._tell)
+            begun.addCallbacks(self._renewed, self._not_renewed).addCallback(self._notify_waiters)
         return done
 
-    def _tell(self, _: object) -> None:
+    def _notify_waiters(self, _: object) -> None:
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             done.callback(None)

@@ -97,15 +97,15 @@ class LayoutStore:
                 note_forgot(txn, layout.version + 1)
             return True
 
-        def take(news: bool) -> bool:
-            if news:
+        def apply(is_newer: bool) -> bool:
+            if is_newer:
                 self.layout = layout
                 if refill:
                     self.node_state.begin_refill()
                 self.out = self.out or out
                 if forgot:
                     self.forgot_until = max(self.forgot_until, layout.version + 1)
-            return news
+            return is_newer
 
         def landed(outcome: Any) -> Any:
             self.node_state.refills_coming -= refill
@@ -113,9 +113,9 @@ class LayoutStore:
 
         self.node_state.refills_coming += refill
         # The caller gets a Deferred of its own, because cancelling must not run `landed` early.
-        told: Deferred[bool] = Deferred()
-        self.committer.submit(job, take).addBoth(landed).chainDeferred(told)
-        return told
+        result: Deferred[bool] = Deferred()
+        self.committer.submit(job, apply).addBoth(landed).chainDeferred(result)
+        return result
 
     def forget(self) -> Deferred[None]:
         """Record that this node may have lost its vote on the next layout."""
@@ -125,10 +125,10 @@ class LayoutStore:
             note_forgot(txn, _layout(txn).version + 1)
             return _forgot(txn)
 
-        def take(version: int) -> None:
+        def apply(version: int) -> None:
             self.forgot_until = version
 
-        return self.committer.submit(job, take)
+        return self.committer.submit(job, apply)
 
     def vote(
         self, version: int, change: Callable[[AcceptorState], AcceptorState | None]
@@ -160,10 +160,10 @@ def _forgot(view: View) -> int:
 
 
 def _vote(view: View) -> AcceptorState:
-    said = read_fact(view, PROMISE_ROW)
-    return PROMISE.decode(said) if said is not None else AcceptorState()
+    data = read_fact(view, PROMISE_ROW)
+    return PROMISE.decode(data) if data is not None else AcceptorState()
 
 
 def _layout(view: View) -> Layout:
-    said = read_fact(view, LAYOUT_ROW)
-    return LAYOUT.decode(said) if said is not None else NONE
+    data = read_fact(view, LAYOUT_ROW)
+    return LAYOUT.decode(data) if data is not None else NONE

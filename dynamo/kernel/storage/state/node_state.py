@@ -151,10 +151,10 @@ class NodeState:
             self._write_fact(txn, INCARNATION, incarnation.to_bytes(8))
             self._write_store_epoch(txn)
 
-        def take(_: None) -> None:
+        def apply(_: None) -> None:
             self.number, self.incarnation = number, incarnation
 
-        return self.committer.submit(job, take)
+        return self.committer.submit(job, apply)
 
     def save_remembered(self, members: Iterable[MemberRecord]) -> Deferred[None]:
         """Persist the gossip member list for the next start."""
@@ -182,10 +182,10 @@ class NodeState:
             if actor_epoch:
                 actor_epochs.start_actor_epoch(txn, actor_epoch)
 
-        def take(_: None) -> None:
+        def apply(_: None) -> None:
             self.actor, self.cluster, self.refilling = actor, cluster, refill
 
-        return self.committer.submit(job, take)
+        return self.committer.submit(job, apply)
 
     def start_actor_epoch(self, actor_epoch: int, *, refill: bool) -> Deferred[None]:
         """Start a previously unused actor epoch, and also data recovery if `refill`."""
@@ -227,10 +227,10 @@ class NodeState:
         if self.refills_coming:
             return succeed(None)
 
-        def take(_: None) -> None:
+        def apply(_: None) -> None:
             self.refilling = False
 
-        return self.committer.submit(frees_space(lambda txn: txn.delete("meta", REFILL)), take)
+        return self.committer.submit(frees_space(lambda txn: txn.delete("meta", REFILL)), apply)
 
     def save_actors(self) -> Deferred[None]:
         """Persist each member's last known actor, which it requests after losing its disk."""
@@ -239,6 +239,6 @@ class NodeState:
             frees_space(lambda txn: self._write_fact(txn, ACTORS_KEY, data))
         )
 
-    def _write_fact(self, txn: Transaction, key: bytes, said: bytes) -> None:
+    def _write_fact(self, txn: Transaction, key: bytes, value: bytes) -> None:
         raise_format(txn, USUAL)
-        write_fact(txn, key, said)
+        write_fact(txn, key, value)
