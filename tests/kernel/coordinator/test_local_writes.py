@@ -103,8 +103,8 @@ def test_a_job_that_a_full_disk_runs_again_takes_no_dot_that_was_sent(cluster: T
     txn, record = object(), Record({"n1": 1})
     for write, signer in ((first, "n1"), (second, "n1~1~2")):
         writes.watch(write)
-        writes.note_record(write, txn, record, signer)
+        writes.save_record(write, txn, record, signer)
     cluster.schedule.run_while(lambda: not sent, cluster.schedule.now + 5)
     assert (first.has_failed_over, second.has_failed_over) == (True, False)
     with pytest.raises(DiskStalled):
-        writes.note_record(second, object(), record, "n1")
+        writes.save_record(second, object(), record, "n1")
