@@ -23,7 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from dynamo.text.pem import CertificateWithKey
 
 VALID_DAYS = 397
-"""Browsers refuse certificates that are valid for much longer than a year."""
+"""Certificate lifetime. Browsers reject certificates that are valid for much more than a year."""
 
 CURVE = ec.SECP256R1()
 CURVE_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
@@ -36,10 +36,10 @@ _NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
 
 
 def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
-    """Return the CA certificates of these secrets in PEM, in reverse order.
+    """Return the PEM CA certificates derived from the given secrets, in reverse order.
 
     Java's keytool imports only the first certificate of a file. That must be the newest CA, which
-    stays valid when the others are dropped.
+    stays valid when the others are retired.
     """
     return b"".join(_authority(secret, cluster) for secret in reversed(secrets))
 
@@ -74,10 +74,10 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
 def issue_chain(
     secrets: Sequence[str], cluster: str, hosts: Iterable[str], now: float
 ) -> CertificateWithKey:
-    """Return a new certificate under the CA of the first secret, valid under each of the CAs.
+    """Issue a server certificate chain that validates against the CA of any given secret.
 
-    Each CA is cross-signed by the next (RFC 4210 §4.4.1, "old with new"). They form a single chain,
-    because OpenSSL does not try alternative intermediates.
+    The first secret's CA signs the certificate. Each CA is cross-signed by the next (RFC 4210
+    §4.4.1, "old with new") in one chain, because OpenSSL does not try alternative intermediates.
     """
     made = issue(secrets[0], cluster, hosts, now)
     links = (_authority(old, cluster, signed_with=new) for old, new in pairwise(secrets))

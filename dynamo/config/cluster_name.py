@@ -1,7 +1,7 @@
 """Generates and discovers default cluster names.
 
-An unnamed configuration means the cluster `demo`, so `dynamo init` writes any other name into the
-file. As an exception, a new node adopts and stores its seeds' generated name.
+`cluster.name` defaults to `demo`, so `dynamo init` writes a generated name into the file. A new
+node without this setting adopts and stores its seeds' generated name.
 
 The name is derived from the cluster secret. Members never reveal it to unauthenticated peers, but a
 joining node can derive it and verify it against a member's certificate.

@@ -1,9 +1,8 @@
 """Environment variables that override the configuration file.
 
-So one file, or one container image, can serve all nodes of a cluster. The variable of the key
-`listen.api` is DYNAMO_LISTEN_API, and so on. DYNAMO_EVENTS_WEBHOOKS_NAME_URL is the URL of a
-webhook, and DYNAMO_EVENTS_WEBHOOKS has all of them in JSON or YAML. An empty variable counts as not
-set.
+They let all nodes share one file or container image. For example, DYNAMO_LISTEN_API sets
+`listen.api`. DYNAMO_EVENTS_WEBHOOKS_NAME_URL sets one webhook's URL, and DYNAMO_EVENTS_WEBHOOKS
+defines all webhooks in JSON or YAML. An empty variable is treated as unset.
 """
 
 from __future__ import annotations
@@ -25,11 +24,14 @@ from dynamo.text.decoding import unquote
 SOURCE = "environment"
 PREFIX = "DYNAMO_"
 SECRETS = "DYNAMO_CLUSTER_SECRETS"
-"""A list of secrets needs its own variable, because a secret may contain commas and brackets."""
+"""The variable for a list of cluster secrets.
+
+The single-secret variable is never parsed as a list: a secret may contain commas and brackets.
+"""
 
 
 def variable_of(key: str) -> str:
-    """Return the name of the variable that sets a key."""
+    """Return the name of the environment variable that overrides a setting."""
     return PREFIX + re.sub("[.-]", "_", key).upper()
 
 
@@ -41,7 +43,7 @@ VARIABLES = {
     "DYNAMO_METRICS_TOKEN": "cluster.metrics_token",
     SECRETS: "cluster.secret",
 }
-"""The key that each variable sets. Some keys have a short name too."""
+"""Maps each environment variable, including short aliases, to the setting that it overrides."""
 
 _OF_WEBHOOK = re.compile(
     rf"{variable_of(webhooks.SECTION)}_([\w.-]+?)_({'|'.join(webhooks.KEYS).upper()})"
@@ -50,12 +52,12 @@ _NOT_SETTINGS = re.compile(
     r"DYNAMO_(NODE|KEY|CA|(REMOTE|BACKUP)_\w+|WEBHOOK_(TOKEN|SECRET)"
     r"|(\w+_)?(SERVICE_HOST|SERVICE_PORT|PORT)(_\w+)?)"
 )
-"""Variables of the command `dynamo`, and those that Kubernetes sets in every container if a service
-has a name such as `dynamo`."""
+"""Matches DYNAMO_* variables that are not node settings: CLI options and Kubernetes service
+links."""
 
 
 def key_of(variable: str) -> str:
-    """Return the key that a variable sets, or ""."""
+    """Return the setting that an environment variable overrides, or ""."""
     if match := _OF_WEBHOOK.fullmatch(variable):
         name = match[1].lower() if match[1].isupper() else match[1]
         return f"{webhooks.SECTION}.{name}.{match[2].lower()}"
@@ -125,9 +127,9 @@ def _value(variable: str, key: str, text: str) -> object:
 
 
 def is_exact(key: str) -> bool:
-    """Return True if whitespace and quotes in this key's variable are part of the value.
+    """Return True if a setting's environment variable retains its whitespace and quotes.
 
-    An existing node may depend on such a name or secret. Such an input file path never worked.
+    Stripping them could change an existing node's name or secret. Input file paths are stripped.
     """
     return is_text(key) and (key == "log.audit" or not is_file(key))
 
@@ -168,7 +170,7 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
 
 
 def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the key that each variable in `environ` sets."""
+    """Map each configuration variable in `environ` to the setting that it overrides."""
     given: dict[str, str] = {}
     for variable in sorted(environ):
         if environ[variable] and (key := key_of(variable)):

@@ -1,4 +1,4 @@
-"""The configuration changes that open a node to other machines, with a secret, TLS and keys.
+"""Reconfigures a local-only node for remote access, with a cluster secret, TLS and access keys.
 
 No file is re-encrypted. The node only rewraps the cluster's sealing key with the new secret.
 """
@@ -19,7 +19,7 @@ from dynamo.kernel.settings import Address
 from dynamo.runtime.atomic_file import replace_file
 
 PORTS = ("api", "cluster", "s3")
-"""The ports that other machines use. `listen.admin` stays as the operator has set it."""
+"""The `listen` settings that are opened to other machines. `listen.admin` is left unchanged."""
 
 
 def is_reachable(config: Config) -> bool:

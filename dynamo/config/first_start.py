@@ -44,8 +44,10 @@ class Preparation:
     config: Config
 
     certificate_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
-    """The secrets from which certificates for clients are derived, the present one first. Empty if
-    clients need no TLS, or the node has a certificate from its operator."""
+    """The secrets from which client-facing TLS certificates are derived, active secret first.
+
+    Empty if clients need no TLS, or if the operator has configured a certificate.
+    """
 
     starts_cluster: bool = False
     """True if the configuration names no other node that this one could join."""
@@ -57,7 +59,7 @@ class Preparation:
     """The admin token to use if the cluster turns out to have none. It is not stored yet."""
 
     folder: SecretFolder | None = None
-    """Where the first access key is stored. None for a node without a real disk."""
+    """The secrets directory that receives the first access key. None without a real disk."""
 
     rotated: RotatedSecrets = attrs.field(factory=RotatedSecrets)
 
@@ -143,7 +145,7 @@ def store_member_authorities(folder: SecretFolder, secrets: Iterable[str], clust
 
 
 def _is_new(where: Path) -> bool:
-    """Return True if no node has used this data directory. Its store may have a disk of its own."""
+    """Return True if no node has used this data directory. A mounted but empty store is unused."""
     store = where / "store"
     is_blank = store.is_mount() and not os.path.exists(store / "data.mdb")
     return (is_blank or not store.exists()) and not os.path.exists(where / "chunks" / "tmp")
@@ -227,7 +229,7 @@ def _certificate_secrets(
     rotated: RotatedSecrets,
     random_bytes: Callable[[int], bytes],
 ) -> tuple[str, ...]:
-    """Return the secrets for certificates, and store the certificate authority for clients."""
+    """Write the client-facing CA file, and return the secrets from which its CAs are derived."""
     if not config.is_exposed or config.tls.cert is not None:
         return ()
     secrets = rotated.certificate_secrets(config.cluster.secrets)

@@ -68,7 +68,7 @@ def is_free(address: Address) -> bool:
 
 
 def check_twistd_paths(options: Mapping[str, Any]) -> None:
-    """Raise `ConfigError` for a path among twistd's options that would end it with a traceback."""
+    """Raise `ConfigError` if a path option is unusable, before twistd fails with a traceback."""
     folder = options.get("rundir") or "."
     if not os.path.isdir(folder):
         raise ConfigError(

@@ -15,8 +15,10 @@ from dynamo.kernel.hosts import member_name
 from dynamo.kernel.settings import Address
 
 PORT_STEP = 10
-"""The distance between the cluster ports of a host. The ports between them stay free for other
-nodes on the same machine, which people number 7001, 7002, 7003."""
+"""The spacing between the cluster ports of a host's processes.
+
+The gaps leave consecutive ports (7001, 7002, 7003) free for other nodes on the same machine.
+"""
 
 
 def member_directory(data_dir: Path, index: int) -> Path:
@@ -30,10 +32,10 @@ def shift_port(address: Address, steps: int) -> Address:
 
 
 def member_config(host: Config, index: int, steps: int | None = None) -> Config:
-    """Return the configuration of the process `index` of a host, counted from 0.
+    """Return the configuration of the host's process with the given 0-based index.
 
-    The member gets its part of the host's limits. Its cluster port is `steps` above that of the
-    host, or `index` steps if that is None.
+    The process receives a share of the host's resource limits. Its cluster port is the host's plus
+    `steps * PORT_STEP`; `steps` defaults to `index`.
     """
     node, limits, count = host.node, host.limits, host.node.processes
     steps = index if steps is None else steps

@@ -38,7 +38,7 @@ from dynamo.text.decoding import has_variable
 from dynamo.text.values import Misread, describe_type, read_values
 
 PROCESS_BYTES = 100 * 1024**2
-"""The memory that `auto` budgets per process and for the supervisor, excluding request bodies."""
+"""The memory budget per process and supervisor for `processes: auto`, excluding request bodies."""
 
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))
@@ -289,9 +289,9 @@ def _advise_address(key: str, value: object) -> str:
 
 
 def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> ConfigError:
-    """Return an error that names the key in question.
+    """Convert a msgspec type error into a `ConfigError` for the offending setting.
 
-    msgspec's message ends with its path, such as "... - at `$.cluster.partitions`".
+    msgspec's message ends with the setting's path, such as "... - at `$.cluster.partitions`".
     """
     match = re.search(r"`\$\.((?:\w+\.)+)(\w+)", message)
     if match is None:

@@ -22,7 +22,7 @@ def is_restart_requested(data_dir: Path) -> bool:
 
 
 def take_restart_request(data_dir: Path) -> bool:
-    """Delete the request, and return True if there was one."""
+    """Delete the restart marker file, and return True if it existed."""
     try:
         (data_dir / "restart").unlink()
     except OSError:

@@ -24,7 +24,7 @@ class RotatedSecrets(msgspec.Struct, frozen=True):
     """The secret of the CA that clients trust, or "" if it is the active secret."""
 
     linked: tuple[str, ...] = ()
-    """The secrets between `for_clients` and the active one. Clients may trust their CAs."""
+    """Secrets of the rotations since `for_clients`, retained as clients may trust their CAs."""
 
     def __repr__(self) -> str:
         return "RotatedSecrets(...)"

@@ -1,7 +1,7 @@
-"""A node's whole configuration: the kernel's sections (`dynamo.kernel.settings`), and the others.
+"""The configuration schema, which extends the kernel's sections (`dynamo.kernel.settings`).
 
-`dynamo.config.parsing` makes and checks it. Each key has a default, except the addresses in
-`ListenConfig` and what follows from them. `conf/node.yaml` explains the keys to operators.
+`dynamo.config.parsing` builds and validates it. Every setting has a default, except the listen
+addresses and values derived from them. `conf/node.yaml` documents the settings.
 """
 
 from __future__ import annotations
@@ -27,8 +27,10 @@ class ConfigError(DynamoError):
     code = "bad_configuration"
 
     def __init__(self, key: str, problem: str, source: str = UNKNOWN_SOURCE, line: int = 0) -> None:
-        """`key` has its section in front, as in "node.name". It is "" for the file as a whole.
-        `line` counts from 1, and is 0 if it is not known."""
+        """`key` is a dotted setting name such as "node.name", or "" for the whole file.
+
+        `line` is 1-based, or 0 if unknown.
+        """
         place = f"{source}, line {line}" if line else source
         text = ": ".join(part for part in (place, key, problem) if part)
         # A path from a variable may have a line break, which would hide the cause.
@@ -58,7 +60,7 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     """CA certificates in PEM that replace the system trust store."""
 
     records_per_request: int = 1
-    """Many receivers read only the first record, because S3 never sends a second one."""
+    """Maximum event records per request. S3 sends only one, so many receivers ignore the rest."""
 
     requests_at_once: int = 8
     """The maximum concurrent requests per member, across all buckets. Slow receivers get fewer."""
@@ -135,11 +137,13 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     bootstrap: BootstrapConfig = BootstrapConfig()
 
     access: Literal["open", "keys"] | None = None
-    """Everybody may do everything ("open"), or clients need an access key ("keys"). None means that
-    keys are needed if other machines can reach the node (`is_exposed`)."""
+    """The access mode: "open" disables authentication, and "keys" requires an access key.
+
+    With None, keys are required if other machines can reach the node (`is_exposed`).
+    """
 
     proxies: Proxies = Proxies()
-    """The proxies for webhooks and mirrors. This and the following fields are not settings."""
+    """The proxies for webhooks and mirrors. Fields from here on cannot be set in the file."""
 
     file_with_secrets: Path | None = None
     """The configuration file, if it contains a literal secret."""

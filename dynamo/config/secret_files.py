@@ -75,8 +75,8 @@ def read_secret(
 ) -> str | tuple[str | None, ...]:
     """Return the secret in a file, or a tuple if there are several.
 
-    With `keeps_mark`, a byte order mark is part of the secret (`dynamo.config.verbatim`).
-    Raise `OSError` if the file cannot be read, and `ValueError` if it is no text with secrets.
+    With `keeps_mark`, a byte order mark is part of the secret (`dynamo.config.verbatim`). Raise
+    `OSError` if the file cannot be read, and `ValueError` if its content is invalid.
     """
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX)

@@ -64,9 +64,9 @@ class SecretFolder:
         return self.data_dir / "needs_secret"
 
     def read(self, name: str) -> str | tuple[str | None, ...] | None:
-        """Return the secret in a file, a tuple if there are several, or None without the file.
+        """Return the secret in a file, a tuple if there are several, or None if it is missing.
 
-        Raise `ConfigError` if the file cannot be used.
+        Raise `ConfigError` if the file is unreadable or invalid.
         """
         path = self.where / name
         try:
@@ -100,7 +100,7 @@ class SecretFolder:
             raise ConfigError("", problem) from None
 
     def write_rotated(self, rotated: RotatedSecrets) -> None:
-        """Write the file `rotated` and, when a rotation completes, the file `cluster`."""
+        """Persist the secret rotation state and, once complete, the new cluster secret."""
         if (
             len(rotated.secrets) == 1
         ):  # This comes first, because a step recorded in `rotated` is not repeated after a crash.

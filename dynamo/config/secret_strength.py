@@ -13,7 +13,7 @@ BITS_MIN = 128
 """A secret with less entropy than this is weak."""
 
 DIFFERENT_CHARS_MIN = 8
-"""A text with fewer different characters than this is a pattern and not random."""
+"""A secret with fewer distinct characters than this is treated as non-random."""
 
 BITS_PER_LETTER_OF_WORDS = 2.3
 """The entropy per letter of a Diceware passphrase (7776 words)."""

@@ -52,7 +52,7 @@ def open_cluster_name(seeds: Iterable[Address]) -> str | None:
 
 
 def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
-    """Return True if a seed claims to be the node of this name. Nothing proves the claim."""
+    """Return True if a seed identifies itself by this node name. The identity is not verified."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     mark = certified_name(name).encode()

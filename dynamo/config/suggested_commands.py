@@ -1,6 +1,6 @@
-"""Commands that a new user can copy: to add a node, and to use the cluster.
+"""Builds ready-to-paste shell commands for adding a node and for accessing the cluster.
 
-`dynamo invite` and the log of a cluster's first node show them.
+They appear in the output of `dynamo invite` and in the log of a cluster's first node.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ _OF_OPTIONAL = ((r"(?i)^(none|nil|null)$", "is read as literal text; for no valu
 _OF_VARIABLES = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
 
 _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
-"""The durations after which data is deleted."""
+"""The (section, key) of each retention setting, where a typo could delete data early."""
 
 
 def find_suspicious_values(

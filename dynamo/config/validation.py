@@ -1,7 +1,7 @@
-"""The rules for the values in the configuration.
+"""Validation rules for configuration values.
 
-`RULES` has one rule for each key. Its texts make up the error line: "VALUE is not WHAT; use HINT".
-`check_relations` finds values that are valid alone but do not go together.
+`RULES` defines one rule per setting, and supplies the error "VALUE is not WHAT; use HINT".
+`check_relations` detects values that are individually valid but conflict with each other.
 """
 
 from __future__ import annotations
@@ -333,7 +333,8 @@ def check_relations(config: Config) -> None:
 
 
 def _check_bootstrap(wanted: BootstrapConfig) -> None:
-    """Raise `ConfigError` unless the key has an id and one secret, or neither."""
+    """Raise `ConfigError` unless the bootstrap key is unset, or has an ID and exactly one
+    secret."""
     if wanted.key_secret and wanted.key_secret_file:
         problem = "conflicts with bootstrap.key_secret; keep one"
         raise ConfigError("bootstrap.key_secret_file", problem)
@@ -343,7 +344,7 @@ def _check_bootstrap(wanted: BootstrapConfig) -> None:
 
 
 def _check_processes(config: Config) -> None:
-    """Raise `ConfigError` if the memory, the ports or the name do not suffice for all processes."""
+    """Raise `ConfigError` if the process count exceeds the memory, port or name length limits."""
     count, memory = config.node.processes, config.limits.memory_bytes
     if memory < count * MEMORY_BYTES_MIN:
         raise ConfigError(
@@ -364,10 +365,7 @@ def _check_processes(config: Config) -> None:
 
 
 def _check_ranges(config: Config) -> None:
-    """Raise `ConfigError` for a number that would make the node useless.
-
-    With an interval that is too short, for example, the node would do nothing else.
-    """
+    """Raise `ConfigError` for an out-of-range number, such as an interval that would busy-loop."""
     for key, rule in RULES.items():
         value = attrgetter(key)(config)
         low, high = _RANGES.get(key, SECONDS_RANGE if rule.what == _SECONDS else (-inf, inf))

@@ -1,7 +1,7 @@
-"""Variables inside the value of a setting: `${NAME}`, or `${NAME:-default}`.
+"""Expands `${NAME}` and `${NAME:-default}` in configuration values.
 
-A value in single quotes has none. A variable that is empty counts as not set. What a variable holds
-is never read as YAML, so it may have any character.
+Single-quoted values are not expanded, and an empty variable is treated as unset. A variable's value
+is never parsed as YAML, so it may contain any character.
 """
 
 from __future__ import annotations

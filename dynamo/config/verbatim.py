@@ -35,9 +35,9 @@ def is_verbatim(data_dir: Path, key: str) -> bool:
 def find_verbatim(
     values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
 ) -> set[str]:
-    """Return the keys whose variables must not be expanded.
+    """Return the settings whose variables must not be expanded, for pre-0.4.0 compatibility.
 
-    Keys outside `_IDENTITY` are included only if their variable is unset, which would fail startup.
+    Settings outside `_IDENTITY` are included only if an unset variable would prevent startup.
     """
     doubtful = {
         key

@@ -109,9 +109,9 @@ def read_text(path: str) -> str:
 
 
 def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
-    """Return the mapping in a YAML text, and its keys by their full names.
+    """Parse YAML into a mapping, and the source location of each dotted key.
 
-    Raise `ConfigError` also for a key that is given twice, because PyYAML would use the second.
+    Raise `ConfigError` for invalid YAML, and for duplicate keys, which PyYAML silently accepts.
     """
     keys: dict[str, Written] = {}
     try:
@@ -148,7 +148,7 @@ def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
 
 
 def write_text(values: Mapping[Any, Any]) -> str:
-    """Return the YAML text that `parse` reads as these values."""
+    """Serialize configuration values as YAML; the inverse of `parse`."""
     return yaml.dump(dict(values), Dumper=_Dumper, sort_keys=False)
 
 

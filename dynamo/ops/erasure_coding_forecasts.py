@@ -37,8 +37,6 @@ class Forecast:
 
 
 class CodeForecasts:
-    """Provides erasure coding forecasts."""
-
     async def forecast(self) -> Forecast | None:
         """Collect statistics from the members. Return None if erasure coding was never used."""
         return None

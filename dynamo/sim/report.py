@@ -40,7 +40,7 @@ class Report:
         self.crashes: dict[int, str] = {}
         """Error messages of the seeds that crashed or hung."""
         self.excused: Counter[str] = Counter()
-        """See `Outcome.excused`."""
+        """Number of exempted anomalies over all seeds, by reason."""
         self._operations = 0
         self._virtual = 0.0
         self._node_seconds = 0.0

@@ -49,10 +49,9 @@ READ_REPAIR_SHARE = 0.5
 REBORN_SHARE = 0.15
 PROCESSES_SHARE = 0.25
 DISKS_SHARES = {False: 0.3, True: 0.7}
-"""Fraction of multi-process runs that use one process per disk, keyed by whether the ring
-changes."""
+"""Fraction of multi-process runs with one process per disk. The key is True for ring changes."""
 SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
-"""Multi-process runs have fewer hosts and are shorter, to keep their CPU cost the same."""
+"""Choices for the host count and duration of multi-process runs, reduced to limit CPU time."""
 CODES_SHARE = 0.12
 SIZES_WITH_CODES, SECONDS_WITH_CODES = (4, 4, 5, 5, 6), (45.0, 65.0)
 """Cluster sizes (with one disk per host) and durations for erasure coding runs."""
@@ -229,7 +228,7 @@ def _operations(
 def _add_ring_changes(
     stage: _RunStage, drawn: tuple[PlannedFault, ...]
 ) -> tuple[PlannedFault, ...]:
-    """Generate ring changes, and merge in all, half or none of the faults in `drawn`."""
+    """Generate ring changes, and combine them with all, half or none of the given faults."""
     rng = stage.dice("changes")
     kept = tuple([fault for fault in drawn if rng.random() < 0.5])
     drawn = rng.choice((drawn, kept, kept, ()))
@@ -246,7 +245,7 @@ def changes(seed: int) -> bool:
 
 def has_processes(seed: int) -> bool:
     """Return whether hosts have several processes in this run."""
-    # This salt leaves unchanged the single-process seeds that mutation tests rely on.
+    # The salt is chosen so that the seeds that mutation tests rely on stay single-process.
     return Random(f"{seed}:hosts:356").random() < PROCESSES_SHARE
 
 
@@ -257,7 +256,7 @@ def has_disks(seed: int) -> bool:
 
 def has_codes(seed: int) -> bool:
     """Return whether this seed's default plan uses erasure coding."""
-    # This salt leaves unchanged the seeds that tests and mutants rely on.
+    # The salt is chosen so that the seeds that tests rely on do not use erasure coding.
     return Random(f"{seed}:codes:585").random() < CODES_SHARE
 
 
@@ -277,7 +276,7 @@ def hints_only(seed: int) -> bool:
 def checks_read_repair(seed: int) -> bool:
     """Return whether the final checks test read repair rather than anti-entropy.
 
-    Each mechanism would mask a failure of the other.
+    A run tests only one of the two, because each would mask a failure of the other.
     """
     share = Random(f"{seed}:reads mend").random()
     return share < READ_REPAIR_SHARE and not hints_only(seed)

@@ -29,7 +29,7 @@ from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import World
 
 BUCKET = "b"
-"""The bucket that all calls use."""
+"""The bucket that all `Cluster` methods use."""
 PATIENCE_S = 15.0
 """Request timeout."""
 START_S = 10.0
@@ -100,8 +100,8 @@ class Cluster:
         """Store a file. Raise `RequestFailed` on error.
 
         `at` is the coordinator, by default the first running node. With a read's `context`, the
-        write supersedes exactly that read's siblings; without one, all that the storing node knows.
-        `options` are query parameters, such as `w=1` or `quorum="strict"`.
+        write supersedes exactly that read's siblings. Without one, it supersedes all siblings on
+        the node that stores it. `options` are query parameters, such as `w=1` or `quorum="strict"`.
         """
         content = body.encode() if isinstance(body, str) else body
         self._ask(at, self._on(b"PUT", key, options, context, content))
@@ -187,12 +187,12 @@ class Cluster:
     def _paths(self, names: Iterable[str]) -> list[Any]:
         ip = {name: host.machine.ip for name, host in self.world.hosts.items()}
         some, every = [ip[n] for name in names for n in self._members(name)], list(ip.values())
-        # If these are all nodes, take the links among them.
+        # If every node was selected, use the links between the selected nodes.
         others = [address for address in every if address not in some] or every
         return self.world.network.paths_both_ways(some, others)
 
     def _make_bucket(self) -> None:
-        # The nodes refuse requests until they have found each other.
+        # Nodes reject requests until they have discovered each other.
         end = self.world.schedule.now + START_S
         while True:
             try:

@@ -35,7 +35,7 @@ _FIELDS = (
 
 
 class StoreKey(NamedTuple):
-    """An access key of another store."""
+    """Credentials for a remote object store."""
 
     id: str
     secret: str

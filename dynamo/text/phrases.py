@@ -16,7 +16,7 @@ MISSING = "–"
 """The placeholder for a value that a node does not report."""
 
 _TIMES = ((86400, "days", "days"), (3600, "h", "hours"), (60, "min", "min"))
-"""(seconds, short name, long name) of each time unit. A unit is used from a value of 2."""
+"""(seconds, short name, long name) of each time unit, used for durations of at least two units."""
 
 _SIZES = ((1e15, "PB"), (1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
 
@@ -57,7 +57,7 @@ def spoken_count(count: int, one: str, many: str = "") -> str:
 
 
 def spoken_names(names: Iterable[str]) -> str:
-    """Return names as a list, such as "n1, n2 and n3". If there are many, the rest is counted."""
+    """Format names as "n1, n2 and n3". Long lists end with the number of omitted names."""
     listed = sorted(names)
     if len(listed) > NAMES_MAX:
         listed = [*listed[: NAMES_MAX - 1], f"{len(listed) - NAMES_MAX + 1} others"]
@@ -101,8 +101,7 @@ def latency(seconds: float | None) -> str:
 
 
 def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
-    """Return an ISO time in the local time zone, such as "today 15:37". `now` is the time since the
-    epoch."""
+    """Format an ISO timestamp in local time, such as "today 15:37". `now` is Unix time."""
     seconds = epoch(iso)
     if seconds is None:
         return MISSING
@@ -132,7 +131,7 @@ def author_words(author: Mapping[str, str] | None) -> str:
 
 
 def key_words(key_id: str, name: str) -> str:
-    """Return an access key with its name, if it has one."""
+    """Format an access key as "NAME (ID)", or as its ID if it is unnamed."""
     return f"{name} ({key_id})" if name and name != key_id else key_id
 
 

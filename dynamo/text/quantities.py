@@ -179,7 +179,7 @@ def _unsigned(text: str) -> str:
 def _read_amount(
     text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_whole: bool = False
 ) -> Fraction:
-    """Parse a number and multiply it by its unit. With `is_whole`, base units are integral."""
+    """Parse a number and multiply it by its unit. Set `is_whole` for counts, such as bytes."""
     match = _WITH_UNIT.fullmatch(_tidy(text))
     if match is None:
         raise NoQuantity(refusal)
@@ -190,7 +190,7 @@ def _read_amount(
 
 
 def _read_digits(text: str, refusal: str, *, is_whole: bool = False) -> Fraction:
-    """Return a number that may have a decimal comma, or separators between its thousands."""
+    """Parse a number that may contain a decimal comma or thousands separators."""
     text = text.lower().replace("_", "")
     if groups := _GROUPS.fullmatch(text):
         is_grouped = groups[2] or groups[1] in " '" or (groups[1] == "," and is_whole)

@@ -27,10 +27,10 @@ _NAMED_DAY = re.compile(
 
 
 def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
-    """Parse a time into the first and last Unix millisecond that it covers.
+    """Parse a timestamp into an inclusive range of Unix milliseconds.
 
-    Output omits fractions, so a time in whole seconds covers that entire second. A minute or a day
-    means its start. `now` is Unix time. A time zone is required unless `is_local`.
+    A time in whole seconds covers that entire second, since displayed times omit fractions. A
+    minute or a date means its start. `now` is Unix time. A time zone is required unless `is_local`.
     """
     if len(text) > CHARS_MAX:
         raise NoQuantity(_REFUSAL)

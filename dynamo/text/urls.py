@@ -21,7 +21,7 @@ class TargetUrl(NamedTuple):
 
     @property
     def host_and_port(self) -> str:
-        """HOST:PORT, including a default port."""
+        """HOST:PORT, with an explicit port even if it is the scheme's default."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
@@ -36,7 +36,7 @@ class TargetUrl(NamedTuple):
 
 
 def parse_url(text: str) -> TargetUrl:
-    """Parse a URL. The message of a `ValueError` continues after "the URL"."""
+    """Parse a URL, or raise `ValueError` with a message that completes "The URL ..."."""
     if re.search(r"[\x00-\x20\x7f]", text):
         raise ValueError("has a space or a control character; write a space as %20")
     try:

@@ -35,7 +35,7 @@ _EXACT_MAX = 2**53
 """Floats represent all integers up to this value exactly."""
 
 describe_type: Callable[[Any], inspect.Type] = cache(inspect.type_info)
-"""A cached `type_info`, which takes up to a millisecond per call."""
+"""A cached `msgspec.inspect.type_info`. Uncached calls take up to a millisecond."""
 
 
 class Misread(ValueError):

@@ -128,9 +128,9 @@ class ConditionValues:
 
     @cached_property
     def _requested_tags(self) -> dict[str, str]:
-        """The tags in `x-amz-tagging`, or none if there are too many.
+        """Parse the tags in `x-amz-tagging`. Return no tags if they exceed the per-object limit.
 
-        Such an upload is rejected later, and evaluating all its tags could take seconds.
+        The upload is then rejected later anyway, and evaluating all its tags could take seconds.
         """
         text = self._header(b"x-amz-tagging") or ""
         if sum(map(bool, text.split("&"))) > OBJECT_TAGS_MAX:

@@ -87,7 +87,7 @@ class Credentials:
     keys: AccessKeys
     wall_clock: Callable[[], float]
     admin_token: str | None = None
-    """An admin token that this node accepts besides that of the cluster."""
+    """A node-local admin token, accepted in addition to the cluster-wide token."""
 
     metrics_token: str | None = None
     requires_tls: bool = False
@@ -202,7 +202,7 @@ class Credentials:
         return METRICS if _equal(token, self.metrics_token) else None
 
     def _find_key(self, text: str, mark: str) -> Principal | None:
-        """Authenticate an ID and a secret joined by `mark`, which both may also contain.
+        """Authenticate a key ID and secret joined by a separator, which may also occur in either.
 
         Return None if no key has the ID. Raise `AccessDenied` if the secret is wrong.
         """

@@ -155,7 +155,7 @@ class AccessGate:
                 await rest
 
     def _check_now(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
-        """Authorize a request from local state. Return an awaitable if a read is still needed."""
+        """Authorize a request from local state. Return an awaitable if it needs a cluster read."""
         try:
             return self._check(self._identify(request, None, ""), request, arguments)
         except AccessDenied as denied:
@@ -450,7 +450,7 @@ def _taken(key_id: str) -> AccessDenied:
 
 
 def _require(allowed: bool, client: Principal, what: str, credential: str = AN_ACCESS_KEY) -> None:
-    """Raise `AccessDenied` unless `allowed`. `what` and `credential` go into the message."""
+    """Raise `AccessDenied` unless allowed, naming the operation and the required credential."""
     if allowed:
         return
     if client is NOBODY:

@@ -69,7 +69,7 @@ async def import_key(
 
 
 async def disable_key(keys: AccessKeys, key_id: str, secret: str | None) -> None:
-    """Disable a key that was imported, or has this secret. Raise `KeyExists` for another one."""
+    """Disable a key that was imported or whose secret matches. Otherwise raise `KeyExists`."""
     keys.require_policies()
 
     def edit(old: StoredKey) -> StoredKey:

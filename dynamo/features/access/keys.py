@@ -202,13 +202,13 @@ class AccessKeys:
         return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
 
     def choose_secret(self, given: str | None) -> str:
-        """Return the given secret if it is valid, or a random one for None."""
+        """Validate and return a user-supplied secret, or generate one if none was supplied."""
         if given is not None and not is_key_secret(given):
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
         return given or _token(self.random_bytes(32))
 
     async def create(self, made: NewKey, entry: StoredKey) -> None:
-        """Store a key with its secret, or raise `BucketExists`. `entry` has everything else."""
+        """Encrypt a new key's secret and store the key. Raise `BucketExists` if its ID is taken."""
         stored = msgspec.structs.replace(
             entry, secret=await self.sealing.seal(made.id, made.secret)
         )
@@ -217,7 +217,8 @@ class AccessKeys:
 
     @property
     def lacks_first(self) -> bool:
-        """True if the cluster has no first key, or this node is still creating it."""
+        """True if the cluster's initial access key is missing, or this node is still creating
+        it."""
         is_new = not self.table.keys and not self.table.first_key
         return is_new or self._coming_first is not None
 

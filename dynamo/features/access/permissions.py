@@ -45,13 +45,16 @@ class RequestAccess(ClientPermissions):
 
     @property
     def secret(self) -> str:
-        """The secret used to authenticate. Presigned URLs use it, so that they expire with it."""
+        """The secret that the client authenticated with, which also signs its presigned URLs.
+
+        The URLs therefore become invalid when that secret does.
+        """
         return ""
 
     def require(
         self, action: str, bucket: str, key: str = "", stored: ObjectPermissions | None = None
     ) -> None:
-        """Raise `AccessDenied` unless `is_allowed`. An administrator may also change buckets."""
+        """Raise `AccessDenied` unless the action is allowed, or is a bucket change by an admin."""
 
     def is_allowed(
         self, action: str, bucket: str, key: str = "", stored: ObjectPermissions | None = None
@@ -104,10 +107,10 @@ class RequestAccess(ClientPermissions):
         """Raise `AccessDenied` if the policy of the client's key denies everything."""
 
     def require_listing(self) -> None:
-        """Require the permission to list buckets. `sees` filters the listing."""
+        """Require permission to list buckets. The result must still be filtered with `sees()`."""
 
     def require_all(self, action: str, bucket: str, prefix: str) -> None:
-        """Require a permission for all objects with a prefix, if they are not checked singly."""
+        """Require a permission on a whole prefix, for operations that do not check each object."""
 
 
 _EVERYTHING = RequestAccess()

@@ -97,7 +97,7 @@ class PoliciesApi:
 
     keys: AccessKeys
     gate: AccessGate | None
-    """None on a node with `access: open`."""
+    """The authorization hook, or None on a node with `access: open`."""
 
     wall_clock: Callable[[], float]
 

@@ -70,7 +70,7 @@ class AccessSetup:
     """True if the cluster got its admin token from this process."""
 
     _deleted_file: bool = False
-    """True if this process deleted a replaced token, whose successor may still be delivered."""
+    """True if this process deleted an outdated token file, and may still receive the new token."""
 
     _shown_key: str = ""
     """ID of the first key as logged by this node, or ""."""
@@ -218,7 +218,7 @@ class AccessSetup:
 
 
 def tell_cluster(preparation: Preparation) -> None:
-    """Log that a cluster is new, how to add nodes, and the token for its operators."""
+    """Log the creation of a cluster, with the command for adding nodes and the admin token."""
     config = preparation.config
     log.info(
         "This node starts empty and on its own, because {where} has no data and cluster.seeds "

@@ -53,8 +53,7 @@ class UsageHistory:
     samples: tuple[UsageSample, ...] = ()
 
     steady_since: int = 0
-    """The last time of rebalancing. That is not growth, so the disk's rate ignores older
-    samples."""
+    """When rebalancing was last active. Earlier samples are excluded from the disk growth rate."""
 
     def until(self, now: float) -> list[UsageSample]:
         return [sample for sample in self.samples if sample.at <= now]
@@ -100,7 +99,7 @@ class UsageHistory:
 
 
 def _start(samples: Sequence[UsageSample], now: float, seconds: float) -> UsageSample | None:
-    """Return the sample whose age is nearest to `seconds`. It is at least an hour old."""
+    """Return the sample whose age is closest to `seconds`, among those at least an hour old."""
     old = (sample for sample in samples if now - sample.at >= HOUR_S)
     return min(old, key=lambda sample: abs(now - sample.at - seconds), default=None)
 

@@ -22,8 +22,10 @@ from dynamo.log import make_logger
 from dynamo.ops.capacity.rules import GrowthRate, UsageHistory, UsageSample
 
 ROOM = b"room:1"
-"""The key in `meta`. The value is `steady_since` followed by the samples. A format change needs a
-new suffix."""
+"""Key of the usage history in the `meta` table. A format change needs a new suffix.
+
+The value is `steady_since` followed by the samples.
+"""
 
 _STEADY_SINCE = struct.Struct(">q")
 _SAMPLE = struct.Struct(">qqq")
@@ -32,10 +34,10 @@ log = make_logger()
 
 
 def usable_bytes(space: DiskSpace) -> int:
-    """Return the bytes that new replicas can take. A node keeps a reserve for deletes.
+    """Return the free bytes available for new replicas, excluding the reserve for deletes.
 
-    A free inode holds one chunk at most. Once half of the inodes are used, it is expected to hold
-    as much as the used ones do.
+    Free inodes also limit the result, at one chunk each. Once half of the inodes are used, the
+    average size per used inode is assumed instead.
     """
     free, used = max(space.free - RESERVE_BYTES, 0), space.inodes - space.inodes_free
     if not space.inodes:

@@ -49,7 +49,8 @@ class CapacityWatch:
     """The (name, totals) of each bucket at the last count, largest first."""
 
     _file_systems: dict[str, str] = attrs.field(factory=dict)
-    """The last known file system of each member. A member that is down keeps its share of it."""
+    """Each member's last known file system ID, so that down members still count toward its
+    usage."""
 
     _counted_at: float | None = None
     _is_sampling: bool = False

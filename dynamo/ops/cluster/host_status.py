@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 _LIVENESSES = ("alive", "suspect", "dead", "left")
 _ROLES = ("active", "leaving", "joining")
-"""In order of precedence: a host gets the first value that any of its processes has."""
+"""Ring roles by precedence. A host reports the first one that any of its processes has."""
 
 
 def group_by_host(members: Iterable[MemberStatus]) -> dict[str, list[MemberStatus]]:
@@ -54,7 +54,7 @@ def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
 
 
 def _storing(processes: Sequence[MemberStatus]) -> Sequence[MemberStatus]:
-    """Return the processes, omitting the primary if its directory is not a listed disk."""
+    """Return the processes that store data. The primary is omitted if it serves no listed disk."""
     disks = processes[0].disks
     return processes[1:] if disks and all(disk.index for disk in disks) else processes
 

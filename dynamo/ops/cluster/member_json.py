@@ -1,4 +1,4 @@
-"""The JSON of nodes, which `GET /v1/cluster` and `GET /v1/events` both send."""
+"""The JSON representation of nodes in `GET /v1/cluster` and `GET /v1/events`."""
 
 from __future__ import annotations
 

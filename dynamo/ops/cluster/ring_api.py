@@ -52,7 +52,7 @@ MOVES_LISTED = 1000
 """The default `limit` on the moves listed in a plan."""
 MOVES_LISTED_MAX = 2**20 * 16
 NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
-"""A joining node that no member knows yet, with the default zone and weight."""
+"""The default zone and weight for planning the join of a node that has not announced itself."""
 
 _DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?")
 

@@ -69,7 +69,8 @@ class RingOverviewApi:
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 
     def _state(self) -> tuple[Ring, Ring | None, frozenset[str]]:
-        """Return the ring, the next ring, and the down members (none if all rows are shown)."""
+        """Return the current ring, the pending ring, and the down members (for large rings
+        only)."""
         view = self._view
         ring = view.ring
         coming = view.second_ring if view.layout.stage == "coming" else None
@@ -105,7 +106,7 @@ class RingOverviewApi:
 
 
 def _rows(ring: Ring, partitions: Sequence[int], numbers: dict[str, int]) -> list[list[int]]:
-    """Return the numbers of the nodes that own each partition."""
+    """Return the owners of each partition, as indexes into the response's member list."""
     return [[numbers[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]
 
 

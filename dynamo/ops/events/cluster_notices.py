@@ -23,7 +23,7 @@ from dynamo.text.timestamps import timestamp
 
 
 class ClusterNotices:
-    """Adds the notices of all nodes, and of ring changes, to `events`."""
+    """Collects the notices of all nodes and of ring changes in the local event log."""
 
     def __init__(self, view: Membership, clock: IReactorTime) -> None:
         self.events = EventLog()
@@ -41,7 +41,7 @@ class ClusterNotices:
         self.hear(self._view.peers.infos())
 
     def hear(self, infos: Iterable[NodeInfo]) -> None:
-        """Add what other nodes have reported since the last call."""
+        """Add the notices that peers have reported since the last call to the event log."""
         for info in infos:
             boot, number = self._heard.get(info.name, ("", 0))
             for report in info.happened:

@@ -43,7 +43,8 @@ class ClusterWatch:
 
     clock: Any
     _members: dict[str, MemberStatus] = attrs.field(factory=dict)
-    """The last status of each member, without the time since the last message from it."""
+    """The last published status of each member, excluding its constantly changing last-heard
+    age."""
 
     _hosts: dict[str, MemberJson] = attrs.field(factory=dict)
     """The JSON of each node."""
@@ -52,7 +53,7 @@ class ClusterWatch:
     """The revision of `view.peers` up to which the members were compared."""
 
     _layout: tuple[Any, ...] = ()
-    """The layout's `order` at the last comparison."""
+    """The ring layout's ordering key at the last poll, used to detect layout changes."""
 
     _to_ask: list[tuple[str, ...]] = attrs.field(factory=list)
     """The processes of each host still to be queried in this round."""

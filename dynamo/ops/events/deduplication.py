@@ -33,5 +33,5 @@ class Repeats:
 
 
 def without_measures(text: str) -> str:
-    """Return a text without its times and sizes, which each process measures differently."""
+    """Strip durations and sizes from a notice, since they differ between processes."""
     return _MEASURE.sub("", text)

@@ -29,7 +29,7 @@ REST = 100
 
 REST_MAX_S = 5.0
 LOOKS = 3
-"""The cost of a poll is the minimum of this many samples, which excludes preemption."""
+"""Number of recent poll durations whose minimum estimates the polling cost without preemption."""
 
 HEARTBEAT_S = 15.0
 """The idle time before a heartbeat, which detects dead clients and prevents proxy timeouts."""
@@ -163,13 +163,13 @@ class EventStreams:
                 stream.sent_at = now
 
     def _number(self, known: str) -> int:
-        """Return the number in the id of an event, or -1 if it is not from this process."""
+        """Return the sequence number in an event ID, or -1 if this process did not issue the ID."""
         boot, _, number = known.rpartition(".")
         mine = boot.encode("latin-1") == self._boot and number.isascii() and number.isdecimal()
         return int(number) if mine and len(number) < 20 else -1
 
     def _missed(self, seen: int) -> bytes:
-        """Return the events after `seen` or, if some were evicted, a `reset` and all states."""
+        """Encode the events after sequence number `seen`, or a full resync if some were evicted."""
         events = self._log.after(seen)
         if events is None:
             return b"event: reset\ndata: {}\n\n" + self._states()

@@ -21,7 +21,7 @@ SIZE_MIN = 1_000_000
 
 
 class RingNotices:
-    """Calls `tell` when a ring change starts or ends. `layout` is the layout at startup."""
+    """Emits a notice when a ring change starts or ends. `layout` is the layout at startup."""
 
     def __init__(self, tell: Tell, layout: Layout) -> None:
         self._tell = tell
@@ -29,7 +29,7 @@ class RingNotices:
         """The last layout passed to `follow`."""
 
         self._settled = layout.members
-        """The members of the last ring that was complete."""
+        """The ring members as of the last completed ring change."""
 
         self._began: float | None = None
         """The start time of the current change, or None."""
@@ -74,7 +74,7 @@ class RingNotices:
             self._began, self._moved, self._size = None, 0, 0.0
 
     def _change(self, members: Iterable[RingMember]) -> MembersChange:
-        """Return how these members differ from those of the last complete ring."""
+        """Compare the given members with the membership after the last completed ring change."""
         old, new = _by_host(self._settled), _by_host(members)
         gone = sorted(old.keys() - new.keys())
         changed = sorted(n for n in new.keys() & old.keys() if new[n] != old[n])
@@ -143,7 +143,7 @@ _CHANGES = (
         ),
     ),
 )
-"""For each `MembersChange` field: (kind, singular, plural) during and after the change."""
+"""Notice templates (kind, singular, plural) for the start and end of each type of ring change."""
 
 
 def cluster_founded(names: Sequence[str]) -> Notice:
@@ -172,7 +172,7 @@ def ring_change_cancelled(node: str) -> Notice:
 
 
 def _members_changed(change: MembersChange, done: Literal[0, 1]) -> tuple[str, str, str]:
-    """Return the kind of a change, its first node, and one sentence for each kind of change."""
+    """Return the event type, the first affected node and the message for a ring change notice."""
     found = []
     for names, words in zip(attrs.astuple(change, recurse=False), _CHANGES, strict=True):
         kind, one, many = words[done]

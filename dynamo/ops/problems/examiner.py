@@ -51,7 +51,8 @@ UDP_BLOCKED_S = 10.0
 class Examiner:
     """Takes snapshots of a node's state, and tracks how long each condition has lasted.
 
-    `certificate` is the one that clients see. `asks_for_keys` is True if they need an access key.
+    `certificate` is the client-facing TLS certificate. `asks_for_keys` is True if clients need an
+    access key.
     """
 
     def __init__(
@@ -79,7 +80,7 @@ class Examiner:
         self._away: dict[str, float] = {}
         """The time at which each down member went down."""
         self._waits: dict[str, float] = {}
-        """Since when each kind of work has been waiting."""
+        """The start time of each ongoing condition, such as a blocked ring change."""
         self._asked_disk: float | None = None
         """The start time of the disk check in progress, or None."""
 
@@ -236,7 +237,7 @@ class Examiner:
         return count if now - since >= WAITS_S else handoff.undeliverable().get(name, 0)
 
     def _releases(self) -> dict[str, tuple[str, ...]]:
-        """Return the nodes that run each release, if they have differed for over a day."""
+        """Return the nodes by release, if the cluster has run mixed releases for over a day."""
         found: dict[str, list[str]] = {__version__: [self._view.name]}
         for known in self._view.peers.by_name.values():
             if known.is_running and known.info is not None:
@@ -275,7 +276,7 @@ class Examiner:
         return filter(None, (self._lasting("change", why, LOOK_S if is_blocked else WAITS_S),))
 
     def _lasting(self, what: str, why: str, seconds: float = WAITS_S) -> str:
-        """Return `why` once the condition `what` has persisted for `seconds`, otherwise ""."""
+        """Return the given reason once its condition has persisted for `seconds`, otherwise ""."""
         if not why:
             self._waits.pop(what, None)
             return ""
@@ -284,10 +285,7 @@ class Examiner:
 
 
 def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
-    """Return a snapshot of the members, from which the rules decide if this node can serve.
-
-    `defaults` has the quorum that the node must be able to reach.
-    """
+    """Return a membership-only snapshot for the readiness check, using the default quorum."""
     me = host_of(view.name)
     if not view.joined:
         why = view.why_not_joined()

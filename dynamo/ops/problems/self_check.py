@@ -56,7 +56,7 @@ class SelfCheck:
     features: Sequence[ProblemSource] = ()
 
     on_look: Callable[[Problem | None], None] = attrs.field(default=lambda why: None, kw_only=True)
-    """Called after each regular check with what `why_not_ready` would return."""
+    """Called after each periodic check with the problem that fails readiness, or None."""
 
     is_stopping: bool = attrs.field(default=False, init=False)
     """True during shutdown, when load balancers should stop sending clients."""
@@ -106,10 +106,10 @@ class SelfCheck:
         return next((problem for problem, _ in self.problems() if problem.stops), None)
 
     def why_host_not_ready(self) -> Problem | None:
-        """Like `why_not_ready`, but also wait for all processes of the host at startup.
+        """Return the problem that makes the host fail its readiness check, or None.
 
-        Rolling restarts rely on this. A process that exits later is restarted, and is no reason to
-        take the host out of a load balancer.
+        At startup, all of the host's processes must be up; rolling restarts rely on this. A process
+        that exits later is restarted, and does not fail the check.
         """
         if self.is_stopping:
             says = (

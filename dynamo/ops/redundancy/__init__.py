@@ -1,1 +1,1 @@
-"""Redundancy for operators: its problems (`rules`), the last survey (`watch`), and its route."""
+"""Reports data redundancy to operators through problems, metrics and `/v1/redundancy`."""

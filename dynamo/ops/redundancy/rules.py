@@ -31,14 +31,14 @@ def list_reasons(survey: Survey) -> list[str]:
 
 
 def is_settled(survey: Survey) -> bool:
-    """Return True if the cluster is healthy, apart from hints in transit and older releases."""
+    """Return True if redundancy is healthy, ignoring hints in transit and older-release nodes."""
     return survey.grade.state == "healthy" or not (
         survey.down or any((*_gaps(survey), *_missing_fragments(survey), *_doubts(survey)))
     )
 
 
 def find_problems(survey: Survey) -> Iterator[Problem]:
-    """Yield the problems of a survey. Members that are down have problems of their own."""
+    """Yield the problems found by a redundancy survey. Down members are reported separately."""
     if survey.grade.state == "healthy":
         return
     lost = list(_lost_files(survey))

@@ -1,6 +1,6 @@
 """Caches the last redundancy survey for problems, the log, the console and the metrics.
 
-A survey queries every member, so it runs only on request or while something seems wrong.
+A survey queries every member, so it runs only on request or while the cluster may be degraded.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dynamo.ops.problems.rules.snapshot import Partitions, Problem
 from dynamo.ops.redundancy.rules import find_problems
 
 INTERVAL_S, INTERVAL_PER_MEMBER_S = 2.0, 0.1
-"""The minimum interval between background surveys."""
+"""The interval between background surveys: a fixed minimum, and its scaling with cluster size."""
 
 log = make_logger()
 
@@ -38,7 +38,7 @@ class RedundancyWatch:
     """The revision of the membership that `_survey` reflects."""
 
     _began: float = -inf
-    """The start of the survey in `_survey`."""
+    """The start time of the cached survey."""
 
     _running: int = 0
 
@@ -67,7 +67,7 @@ class RedundancyWatch:
             )
 
     def look(self) -> None:
-        """Keep the survey up to date while something is wrong. The self-check calls this."""
+        """Refresh the redundancy survey while the cluster may be degraded. Called periodically."""
         view, locator = self.redundancy.view, self.redundancy.locator
         watches_holders = is_first(view.name) and bool(locator.coded.schemes())
         is_short = watches_holders and not all(view.is_healthy(m.name) for m in view.ring.members)
@@ -100,7 +100,7 @@ class RedundancyWatch:
         yield Gauge("redundancy_spare", {(): survey.grade.spare})
 
     def _age(self) -> float:
-        """Return the age of the last survey, in intervals."""
+        """Return the age of the last survey as a multiple of the refresh interval."""
         members = len(self.redundancy.view.ring.members)
         interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * members)
         return (self.clock.seconds() - self._began) / interval_s
@@ -110,7 +110,10 @@ class RedundancyWatch:
         self._problems = list(find_problems(survey))
 
     def _current(self) -> Survey:
-        """Return the last reports with the present liveness. Without any, the rest is unknown."""
+        """Return the cached survey, updated with the members' current liveness.
+
+        Without a cached survey, redundancy that liveness does not determine is reported as unknown.
+        """
         revision = self.redundancy.view.revision
         if self._survey is None or self._revision != revision:
             reports = {} if self._survey is None else dict(self._survey.reports)

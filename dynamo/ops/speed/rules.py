@@ -17,13 +17,13 @@ from dynamo.kernel.wire.speed import SpeedReport
 
 WINDOW_S = 30.0
 BEAT_S_MAX = 10.0
-"""The cap on one sample, so that a single long pause (a laptop sleeping) is not slowness."""
+"""Upper bound on one timer sample, so that a single long suspend is not reported as slowness."""
 
 LATE_S = 0.01
-"""A timer sample counts as late from this much lost time."""
+"""A timer is late if its delay, excluding the process's own CPU time, reaches this threshold."""
 
 SLOW_SHARE, RECOVERED_SHARE = 0.5, 0.3
-"""The fractions of the window with late timers at which slowness starts and ends."""
+"""Thresholds for marking a process slow and recovered, as fractions of time with late timers."""
 
 BUSY_SHARE = 0.35
 """Above this CPU utilization, a process counts as busy rather than slow."""
@@ -33,13 +33,14 @@ STARVED_DELAY_S, STARVED_SHARE = 0.05, 0.8
 that share CPUs always wait a little."""
 
 STALLING_SHARE, STALLING_S = 0.25, 2.0
-"""The fraction and the amount of lost time from which a process may have caused timeouts."""
+"""Stall thresholds (fraction of time, seconds) above which a process may have caused timeouts."""
 
 SLOW_SYNC_S = 0.25
-"""The sync latency from which a disk is always slow."""
+"""The sync latency at which a disk is reported as slow, regardless of other nodes' disks."""
 
 UNLIKE_SYNC_S, UNLIKE_FACTOR = 0.08, 10
-"""A disk is also slow if its sync latency reaches this time and this multiple of the median."""
+"""A disk is a slow outlier if its sync latency reaches both this time and this multiple of the
+other nodes' median."""
 
 
 class Beat(NamedTuple):

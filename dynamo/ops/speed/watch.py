@@ -85,7 +85,7 @@ class SpeedWatch:
         return peer.info.speed if peer.info is not None and is_recent else SpeedReport()
 
     def round_trip_s(self, peer: PeerState) -> float | None:
-        """Return a member's minimum recent round trip, or None if it is slow but unconfirmed."""
+        """Return a member's minimum recent round-trip time, or None until slowness is confirmed."""
         trips = self._round_trips.get(peer.member.name, ())
         times = [ended - began for began, ended in trips if self._now() - ended < KEPT_S]
         shortest = min(times, default=SLOW_ANSWER_S)

@@ -39,7 +39,7 @@ class SimulatedClient:
         return self._caller.ask(self._world.address(node, port), request, seconds=seconds, **how)
 
     async def request(self, operation: Operation, request: bytes) -> Response:
-        """Send a request and record its outcome. On failure, retry on `operation.again` if set."""
+        """Send a request and record its outcome. Retry a failure on the node `operation.again`."""
         answer = await self._request(operation, request)
         if not operation.again or (answer.status and answer.status < 500):
             return answer
@@ -119,10 +119,7 @@ class SimulatedClient:
         return read
 
     def named(self, operation: Operation, etag: str) -> str:
-        """Return the id of the write whose bytes have this ETag.
-
-        If no write to this key has it, report a violation and return "".
-        """
+        """Return the id of the write with this ETag, or report a violation and return ""."""
         write = self.history.by_etag.get(etag)
         if write is None or write.file != operation.file:
             of = f"{write.id} of {write.file}" if write is not None else "unknown data"

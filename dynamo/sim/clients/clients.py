@@ -30,8 +30,6 @@ SETUP_S = 60.0
 
 
 class Clients:
-    """All clients of a run."""
-
     def __init__(self, world: World, plan: Plan, history: History) -> None:
         self._world = world
         self._plan = plan
@@ -71,7 +69,6 @@ class Clients:
         self._clients[operation.client % len(self._clients)].perform(operation)
 
     def idle(self) -> bool:
-        """Return whether no operation is in progress."""
         return not any(client.busy for client in self._clients)
 
     def ask(self, node: str, request: bytes) -> Deferred[Response]:
@@ -146,6 +143,6 @@ class PlannedClient(SimulatedClient):
         return result
 
     def _go_on(self, operation: Operation) -> None:
-        """Begin the operations that waited for this one."""
+        """Start the operations that were blocked on the given operation."""
         for following in self._next.pop(operation.number):
             self.perform(following)

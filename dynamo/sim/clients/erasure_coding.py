@@ -13,7 +13,7 @@ from dynamo.sim.clients.workload import BUCKETS, CHURN, REBORN
 from dynamo.sim.world.plan import Operation, Plan, Script, in_order
 
 CHUNK_BYTES = 401
-"""Just above the size of the workload's small bodies, so that those remain inline."""
+"""Chunk size in erasure coding runs; just large enough that small bodies are stored inline."""
 
 LARGE, LARGE_SHARE = (CHUNK_BYTES, 6 * CHUNK_BYTES), 0.25
 AGES_S = (0, 0, 1, 4)

@@ -50,7 +50,7 @@ class ReceivedChange(msgspec.Struct, frozen=True):
     key: str
     order: int
     etag: str = ""
-    """"" if the file is deleted."""
+    """The file's new ETag, or "" if the change is a delete."""
 
 
 class _Page(msgspec.Struct):

@@ -20,7 +20,7 @@ from dynamo.sim.world.reactor import Reactor
 
 LOOK_S = 0.25
 HELD_S = 30.0
-"""How long a timed-out connection stays open in "hold" mode."""
+"""How long a timed-out connection stays open if the client does not close it immediately."""
 
 Ending = Literal["reset", "close", "hold"]
 """What to do with a timed-out connection: send RST, send FIN, or leave it open for `HELD_S`."""
@@ -39,7 +39,7 @@ class Response:
     """The HTTP status, or 0 without a response."""
 
     headers: dict[bytes, bytes]
-    """Keyed by lower-case name."""
+    """Response headers, by lower-case name."""
 
     body: bytes
 
@@ -56,7 +56,7 @@ class Response:
     """True if an earlier, failed attempt may also have reached a node."""
 
     farewell: Disconnect | None = None
-    """The client's disconnect, if it timed out."""
+    """Tracks when the node received the client's disconnect. Set only after a client timeout."""
 
     def header(self, name: bytes) -> str:
         return self.headers.get(name, b"").decode("utf-8", "replace")

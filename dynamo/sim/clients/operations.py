@@ -30,8 +30,8 @@ from dynamo.sim.world.plan import Operation
 PAGE = 7
 PAGES_MAX = 50
 DELIMITERS = ("", "", "/", "h", "k")
-"""Listing delimiters. The letters yield small common prefixes, whose files are often all
-deleted."""
+"""Choices for the listing delimiter. Letters yield small common prefixes that often become
+empty."""
 
 
 async def read_key(
@@ -173,7 +173,7 @@ async def _write_if(client: SimulatedClient, operation: Operation) -> None:
 async def _send_write(
     client: SimulatedClient, operation: Operation, memory: Memory | None, needs: str | None = None
 ) -> None:
-    """Send a write with the context in `memory`, or with a condition (`Write.needs`)."""
+    """Send a write with the causal context cached in `memory`, or with the precondition `needs`."""
     deletes = operation.kind in ("delete", "erase", "delete_if")
     write = Write(
         f"w{operation.number}",

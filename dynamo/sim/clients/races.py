@@ -51,7 +51,7 @@ SPREADS_S = (0.001, 0.01, 0.01, 0.1)
 """Choices for the window in which a race's requests start."""
 
 PATIENCES_S = (0.0, 0.0, 0.002, 0.005, 0.01, 0.03, 0.3, 1.5)
-"""Choices for the client timeout. Short ones make attempts overlap."""
+"""Choices for the client timeout. Short timeouts make a retry overlap the first attempt."""
 
 OWN_FAULTS = ("kill", "power_cut", "pause", "pause")
 OWN_FAULTS_SHARE = 0.2
@@ -63,7 +63,7 @@ class Races(Script):
     """Builds a run's races. Repeat a node in `names` to give it more requests."""
 
     def draw(self, faults: Sequence[PlannedFault], seconds: float, *, links: bool) -> None:
-        """Generate races around `faults`. If `links`, add no process faults."""
+        """Generate races that coincide with `faults`. If `links` is set, add no process faults."""
         rng = self.rng
         buckets = rng.choices(list(EXACT), SHARES, k=rng.randint(1, 4))
         files = [(bucket, f"f/race{number}") for number, bucket in enumerate(buckets)]
@@ -82,7 +82,7 @@ class Races(Script):
             self._race_with_purge(rng.uniform(0.0, seconds), buckets[0], f"f/fresh{number}")
 
     def _race(self, at: float, bucket: str, key: str) -> str:
-        """Add a race. Return the node that gets its first request."""
+        """Add concurrent operations on one key, and return the coordinator of the first."""
         rng, first = self.rng, len(self.operations)
         spread = rng.choice(SPREADS_S)
         for kind in rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=rng.randint(*RACERS)):
@@ -90,8 +90,10 @@ class Races(Script):
         return self.operations[first].entry
 
     def _race_with_purge(self, at: float, bucket: str, key: str) -> None:
-        """Race to recreate a deleted file. Without idempotency keys, its tombstone is purged
-        soon."""
+        """Add writes that recreate a deleted file while its tombstone is being purged.
+
+        The requests carry no idempotency keys, which would delay the purge.
+        """
         self._add(at, "put", bucket, key, is_hasty=False)
         self._add(at + 0.1, "delete", bucket, key, is_hasty=False)
         at += self.rng.uniform(0.2, 5.0)

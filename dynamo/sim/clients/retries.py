@@ -122,7 +122,7 @@ class _Drawing(Script):
         self._add(at, "versions" if bucket == "versioned" else "get", others, after=last, **file)
 
     def _repeat(self, at: float, file: dict[str, Any], between: int, kind: str = "repeat") -> None:
-        """Add a write that is acknowledged, and then resent after `between` other writes."""
+        """Add a write that is resent after its acknowledgement and `between` intervening writes."""
         last = self._add_repeatable(at, "put", **file)
         first = self.rng.choice(("put", "put", "delete"))
         repeated = last = self._add_repeatable(at, first, after=last, **file)

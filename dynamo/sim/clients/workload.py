@@ -77,7 +77,7 @@ KNOWN = "c/"
 ODD = ("ü/☃", "a//b", "..", "%2e%2e/x", "q?a=b&c+d #", "k" * 600, " ", "a/b/c/")
 HOT, COLD = 3, 5
 OFTEN = ("f/h0", f"{KNOWN}h1", f"{KNOWN}h2")
-"""The hot keys that each bucket has, except "latest"."""
+"""The hot keys of every bucket except the last-write-wins bucket ("latest")."""
 COLD_KEYS = tuple(f"/k{number}" for number in range(COLD))
 HOT_SHARE = 0.7
 AGAIN = 4
@@ -159,7 +159,8 @@ def around(
         elif fault.kind == "clock_jump":
             for _ in range(CLOCK_WRITES):
                 drawing.write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
-            # The node's timestamps may be further ahead than other nodes' clocks will follow.
+            # The node's timestamps may be too far ahead for its peers' hybrid logical clocks to
+            # adopt.
             for _ in range(CLOCK_WRITES):
                 drawing.write(end + rng.uniform(0.1, 5.0), rng.choice(rest), "latest")
         elif fault.kind in ("kill", "stop", "power_cut"):
@@ -206,7 +207,7 @@ class _Around(Script):
         self.add(at, kind, client=client, entry=entry, bucket=bucket, key=key, **more)
 
     def loss(self, fault: PlannedFault, node: str) -> None:
-        """Use a node just before it loses its disk, and right after."""
+        """Add requests to a node just before and just after it loses its disk."""
         rng, end = self.rng, fault.at + fault.seconds
         last, span = end, min(6.0, fault.seconds)
         if fault.kind == "wipe":

@@ -51,8 +51,8 @@ DAMAGED_PART = 0.4
 class Disks:
     """Injects disk faults.
 
-    It prefers to corrupt records whose replicas differ (`Watched.lags`), since a repair that
-    consults too few owners then loses data.
+    Corruption preferably targets records that have a stale replica (`Watched.lags`). A repair that
+    reads too few replicas then loses data, which the oracle detects.
     """
 
     def __init__(self, world: World, processes: Processes, oracle: Watched) -> None:
@@ -101,7 +101,7 @@ class Disks:
             self._follow(host)
 
     def may_damage(self, name: str) -> bool:
-        """Return True if this node's disk may lose data now, and remember the node if so."""
+        """Select a node for data loss. Return False if another node's loss is not yet repaired."""
         if self._spoiled not in ("", name) and not self._oracle.settled():
             return False
         self._spoiled = name
@@ -118,7 +118,8 @@ class Disks:
                     return
 
     def _flip(self, host: Host, kind: str) -> str:
-        """Flip a bit in data that another running node can restore. Return "", or why skipped."""
+        """Flip a bit in data that a running peer can restore. Return "", or the reason for
+        skipping."""
         others = self._other_drives(host)
         if kind == "chunk_flip":
             held = {drive: _held_chunks(drive.view()) for drive in others}

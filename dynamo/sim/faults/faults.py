@@ -52,8 +52,10 @@ LAST = ("partition", "partition", "isolate", "kill", "power_cut")
 LAST_S = (8.0, 20.0)
 """How long before the end of the run the final fault starts (minimum, maximum)."""
 APART_S, THEN_S = 8.0, 18.0
-"""Durations of the partitions before and after a bit flip. The second is long enough for the
-isolated peers to be declared dead."""
+"""Durations of the network partitions before (`APART_S`) and after (`THEN_S`) a bit flip.
+
+`THEN_S` is long enough for the isolated peers to be declared dead.
+"""
 HOLD_S = 0.01
 """Polling interval for nodes returning from a partition."""
 
@@ -101,9 +103,9 @@ def draw(
 def draw_changes(
     rng: Random, *, names: Sequence[str], founders: int, seconds: float, links: bool
 ) -> tuple[PlannedFault, ...]:
-    """Generate sequential or overlapping ring changes for a ring of initially `founders` nodes.
+    """Generate sequential or overlapping ring changes. `founders` is the initial ring size.
 
-    If `links`, generate only joins and graceful decommissions.
+    If `links` is set, generate only joins and graceful decommissions.
     """
     kinds = ("join", "join", "rejoin", "leave", "leave", "remove", "remove", "replace", "reweigh")
     frail, spare = rng.choice(names[:founders]), list(names[founders:])
@@ -230,9 +232,9 @@ class Faults:
         self._numbers = count()
         self._healed = False
         self._back: list[str] = []
-        """Nodes that were partitioned until `heal`, and that no peer has seen return yet."""
+        """Nodes whose network partition has healed, but which no peer has marked as up yet."""
         self._held: list[SimulatedDrive] = []
-        """Disks that are stalled from `heal` until `release`."""
+        """Disks that `heal()` has stalled to delay hinted handoff. `release()` resumes them."""
         self.injected: Counter[str] = Counter()
         """The number of faults that had an effect, by kind."""
 
@@ -343,7 +345,8 @@ class Faults:
         self._look()
 
     def _look(self) -> None:
-        """Update `World.calm_since` and `only_crashes_since`. A stalled disk counts as a fault."""
+        """Update the start times of the fault-free and crash-only periods. Disk stalls are
+        faults."""
         if not self.calm or self._back or self._held:
             self._world.calm_since = None
         elif self._world.calm_since is None:

@@ -36,7 +36,7 @@ MEMBERS_MAX = 4
 """Maximum number of members on a multi-disk host."""
 
 PERMANENT = -1
-"""A pseudo fault number for a disk that has failed permanently."""
+"""Placeholder fault id for a disk that has failed permanently."""
 
 
 def draw(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
@@ -136,7 +136,8 @@ class DiskChanges:
         return False
 
     def _add(self, host: str, rng: Random, old: HostDisk | None = None) -> bool:
-        """Add a disk, in the slot of `old` if given. Return False if the host cannot take one."""
+        """Add a disk, reusing the slot of the disk `old` if given. Return False if none can be
+        added."""
         world = self.world
         listed = self._listed(host) or tuple(HostDisk(i, 2, i) for i in range(world.counts[host]))
         free = [

@@ -139,7 +139,7 @@ class SimulatedSupervisor:
                     del self.processes.owner[name]
 
     def _forget_if_out(self, name: str, is_wanted: bool) -> None:
-        """Stop tracking a terminated process that is out of the ring and will not rejoin as is."""
+        """Stop tracking a terminated process that has left the ring and will not reuse its data."""
         is_used_up = self.world.hosts[name].drive.view().get("meta", OUT_ROW) is not None
         if not self.oracle.layout.knows(name) and (is_used_up or not is_wanted):
             self.oracle.goes(name)

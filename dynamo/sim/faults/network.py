@@ -139,7 +139,8 @@ class Links:
     # Connections.
 
     def _break(self, fault: PlannedFault) -> str:
-        """Break the connections between two nodes. With "half_open", only the first notices."""
+        """Break the connections between two nodes. A half-open fault notifies only the first
+        node."""
         network = self._world.network
         here, there = (self._world.hosts[name].machine for name in fault.targets)
         ends = network.between(here, there)

@@ -14,14 +14,15 @@ class Watched(Protocol):
         """Return True if every replica has all the data that it should have."""
 
     def spoiled(self, name: str, knowing: bool = False) -> None:
-        """Report that a disk lost data. `knowing` means that checksums reveal the damage."""
+        """Report that a disk lost data. Set `knowing` if the node can detect the loss by
+        checksum."""
 
     def lags(self, row: bytes) -> bool:
         """Return True if an owner's replica of this record is stale."""
 
     @property
     def layout(self) -> Layout:
-        """Return the newest layout that was decided."""
+        """The newest ring layout that the cluster has agreed on."""
 
     def joins(self, name: str) -> None:
         """Report a node that is about to join."""
@@ -30,4 +31,4 @@ class Watched(Protocol):
         """Report that a node is permanently out of the ring."""
 
     def serves(self, text: str) -> None:
-        """Report a violation by a removed node that is still active."""
+        """Report the violation that a removed node is still serving requests."""

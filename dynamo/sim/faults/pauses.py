@@ -48,7 +48,7 @@ KEY_BUCKETS = ("plain", "latest", "latest", "strict", "single", "fast")
 BEFORE_S = 1.5
 """Maximum lead time for creating keys and buckets before a pause."""
 LAST_S = 8.0
-"""No pause starts this close to the end of a run."""
+"""Length of the final period of a run, in which no new pause starts."""
 REPEATED = ("put", "delete")
 """Operation types that can be retried with an idempotency key."""
 
@@ -168,7 +168,10 @@ class _Story(Script):
         return self.rng.choice(others), self.rng.choice((0.0, *PATIENCE_S))
 
     def _key(self, bucket: str, prefix: str, first: str) -> tuple[str, list[str]]:
-        """Return a new key with primary owner `first`, and its non-owners, or else other owners."""
+        """Return a new key whose primary owner is the node `first`, and candidate coordinators.
+
+        The candidates are the key's non-owners, or its other owners if every node is an owner.
+        """
         bucket_id = Bucket(bucket, generation=1).bucket_id
         while True:
             key = f"{prefix}nap{next(self._stems)}"
@@ -178,7 +181,7 @@ class _Story(Script):
                 return key, strangers or list(ranking[1:])
 
     def _bucket(self, first: str) -> str:
-        """Return the name of a new bucket whose changes `first` coordinates."""
+        """Return a new bucket name whose changes are coordinated by the node `first`."""
         while True:
             name = f"{NAPPING}{next(self._stems)}"
             if self._ranking(NAMESPACE, name)[0] == first:

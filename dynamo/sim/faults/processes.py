@@ -38,14 +38,14 @@ class Processes:
         self._world = world
         self._changed = changed
         self.owner: dict[str, int] = {}
-        """The number of the fault that keeps a node down, by the node's name."""
+        """Maps each node that a fault holds down to the id of that fault."""
         self.rising: dict[str, None] = {}
         """The nodes that should run but have not started yet."""
         self._on: dict[int, PlannedFault] = {}
         self._starts: dict[tuple[int, str], int] = {}
-        """The value of `Host.starts` when a fault began, which identifies the process it hit."""
+        """Each node's start count when a fault began, which identifies the affected process."""
         self._asked: dict[str, int] = {}
-        """The value of `Host.starts` when each node was asked to stop."""
+        """Each node's start count when its graceful shutdown was requested."""
 
     def free(self, fault: PlannedFault) -> list[Host]:
         """Return a fault's targets that are running and not being stopped by another fault."""
@@ -85,7 +85,7 @@ class Processes:
                 schedule.callLater(again, self._come_back, number, host.name, fault.amount)
 
     def take_down(self, number: int, name: str, how: str, amount: float = 1.0) -> None:
-        """Terminate a node by the fault type `how`, and keep it down until the fault ends."""
+        """Terminate a node and hold it down until the fault ends. `how` is the fault type."""
         self.owner[name] = number
         if how == "stop":
             self._asked[name] = self._world.hosts[name].starts
@@ -96,7 +96,8 @@ class Processes:
             self._world.cut_power(name)
 
     def _come_back(self, number: int, name: str, seconds: float) -> None:
-        """Start a node in the middle of a "relapse", and cut its power again after `seconds`."""
+        """Restart a node during a repeated power failure, and cut its power again after
+        `seconds`."""
         if self.owner.get(name) == number and self._world.start(name):
             starts = self._world.hosts[name].starts
             self._world.schedule.callLater(seconds, self._go_again, number, name, starts)

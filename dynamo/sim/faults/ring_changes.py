@@ -185,8 +185,7 @@ class Rings:
         return ""
 
     def _is_going(self, name: str) -> bool:
-        """Return True if a member is leaving or being removed, or a delayed request may cause
-        it."""
+        """Return True if a member's decommission or removal is in progress or may still start."""
         now = self._world.schedule.now
         return any(
             change.fault.kind in GOING

@@ -17,7 +17,7 @@ from dynamo.sim.faults.ring_changes import STAYING_MIN
 from dynamo.sim.world.plan import Script, rounded_fault
 
 RETURNING_SHARE = 0.25
-"""Probability of the "returning" scenario in runs with a fixed ring."""
+"""Probability that a run without ring changes uses the scenario `SITUATIONS["returning"]`."""
 SHARES = {"absent": 0.3, "follower": 0.1, "rivals": 0.1}
 """Scenario probabilities in runs with ring changes."""
 STAGED_SHARES = {"orphans": 0.03, "stalled": 0.03}
@@ -39,9 +39,9 @@ SITUATIONS = {
 
 ALL = ("plain", "strict", "wide", "fast", "single")
 LAST_S = 34.0
-"""The "absent" scenario starts no new round this close to the end of a run."""
+"""Length of the final period of a run, in which the "absent" scenario starts no new round."""
 KEYS, MANY_KEYS = 8, 40
-"""Number of distinct keys per round."""
+"""Default and increased number of distinct keys per scenario round."""
 ZONE, COPIES = "z1", 3
 """The zone and replication factor in every simulated node's configuration."""
 AGREEING_MIN = 5
@@ -49,7 +49,7 @@ AGREEING_MIN = 5
 
 
 def situation(seed: int, changes: bool) -> str:
-    """Return the scenario of a seed, or "". `changes`: whether the ring changes in its run."""
+    """Return the name of a seed's scenario, or "". Set `changes` for a run with ring changes."""
     rng = Random(f"{seed}:situation")
     if not changes:
         return "returning" if rng.random() < RETURNING_SHARE else ""
@@ -178,9 +178,9 @@ class _Stage(Script):
             self._round += 1
 
     def _unconcerned(self) -> list[tuple[str, ...]]:
-        """Return (leaver, bystander) pairs in which the bystander's N=1 partitions do not change.
+        """Return node pairs (a, b) where decommissioning a does not change b's partitions at N=1.
 
-        The ring change then does not wait for the bystander.
+        The ring change then completes without waiting for b.
         """
         now = self._firsts(self._inside)
         found: list[tuple[str, ...]] = []

@@ -43,10 +43,10 @@ class Setup:
     """Number of nodes in the source site."""
 
     way: str
-    """`offers` (native protocol), `both ways` (bidirectional) or `labels` (generic S3 target)."""
+    """Mirroring mode: `offers` (native protocol), `both ways` or `labels` (generic S3 target)."""
 
     bucket: str
-    """`plain`, `versions` or `siblings`."""
+    """Bucket type: `plain`, `versions` (versioned) or `siblings` (retains concurrent writes)."""
 
     def __str__(self) -> str:
         return f"{self.size} nodes, {self.way}, {self.bucket}"
@@ -161,8 +161,10 @@ class MirrorRun:
     def _is_replaced(
         self, etag: str, key: str, site: MirrorSite, had: list[tuple[str, str, str]]
     ) -> bool:
-        """Return True if changing `key` supersedes the body `etag`. `had` lists the site's
-        versions."""
+        """Return True if a change to `key` on `site` supersedes the body with this ETag.
+
+        `had` lists the site's object versions.
+        """
         owed_key, text = self._owed[etag]
         if owed_key != key or any(etag == each[2] for each in had):
             return owed_key == key

@@ -28,7 +28,7 @@ class MirrorViolation(Exception):
 
 
 class TwoClusters(World):
-    """The first `size` machines form one cluster, and the last machine another."""
+    """A simulated world with two clusters: one of `size` nodes, and one of a single node."""
 
     def __init__(self, seed: int, size: int) -> None:
         self._last = f"n{size + 1}"
@@ -43,7 +43,7 @@ class TwoClusters(World):
 
 @attrs.define(eq=False)
 class MirrorSite:
-    """A cluster, and its client."""
+    """One of the two mirrored clusters, with an HTTP client for it."""
 
     world: World
     names: list[str]
@@ -123,7 +123,7 @@ class MirrorSite:
         return {etag for _, _, etag in self.list_versions()}
 
     def mirror_to(self, other: MirrorSite) -> None:
-        """Configure the bucket to be mirrored to `other`. May be repeated."""
+        """Configure mirroring of the bucket to the other site. Idempotent."""
         self.call("PUT", "/v1/remotes/other", {"url": other.url})
         self.call("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})
 

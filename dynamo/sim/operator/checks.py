@@ -34,7 +34,7 @@ class Checks:
             self._tally.held(invariant)
 
     def start(self) -> None:
-        """Check the drives now, and whenever they have changed."""
+        """Check the drives for data loss now, and periodically whenever their contents change."""
         self._world.schedule.callLater(CHECK_S, self.start)
         revisions = [drive.revision for drive in self._cluster.drives.values()]
         if revisions != self._checked:
@@ -63,7 +63,7 @@ class Checks:
     def check_report(self) -> bool:
         """Check the redundancy that a node reports. Return True if it is healthy.
 
-        Members answer at different moments, so the report may match the drives before or after it.
+        The report is not atomic, so it may match the drives' state before or after the request.
         """
         world, host = self._world, self._cluster.pick_host()
         if (node := world.hosts[host].node) is None:

@@ -102,7 +102,7 @@ class OperatedCluster:
         self.supervise()
 
     def supervise(self) -> None:
-        """Start, end and retire processes as the ring, the disk lists and the faults require."""
+        """Start and stop processes to match the ring, the disk lists and the active faults."""
         world = self.world
         layouts = (world.node(name).layout_store.layout for name in world.running())
         self.layout = max((self.layout, *layouts), key=lambda layout: layout.order)
@@ -126,7 +126,7 @@ class OperatedCluster:
             self.world.kill(name)
 
     def erase(self, name: str) -> None:
-        """End a member's process, and replace its drive by an empty one."""
+        """Kill a member's process, and replace its drive with an empty one."""
         self.kill(name)
         self.before_erasing(name)
         self.drives[name].wipe()

@@ -26,7 +26,7 @@ class File:
 
     bucket: PlannedBucket
     key: str
-    """Unique among all buckets."""
+    """The file's key, which is unique across all buckets."""
 
     body: bytes
     state: Literal["uncertain", "stored", "damaged", "deleted"] = "uncertain"

@@ -35,7 +35,7 @@ KINDS = {
 """The step types. Unless stated otherwise, `amount` selects one of the host's disks."""
 
 CHUNK_BYTES = 8192
-"""Large enough that chunks, and not rows, fill a disk."""
+"""Chunk size in operator runs; large enough that chunks, not metadata, dominate disk usage."""
 
 SHAPES = {(1, 1): 5, (2, 1): 2, (3, 2): 5, (3, 3): 1, (4, 0): 5, (5, 0): 2}
 """Selection weights of cluster shapes, keyed by (hosts, multi-disk hosts)."""
@@ -44,7 +44,7 @@ MEMBERS_MAX = 5
 DISK_SIZES = (SIZE_MIN, SIZE_MIN, 2 * SIZE_MIN)
 
 UNTIL_FIXED = 0.0
-"""Marks a fault that lasts until the cluster tells the operator to fix it."""
+"""Special duration for a fault that lasts until the cluster advises the operator to fix it."""
 
 DETECTION_S = 9.0
 """Delay before removing a failed host, so that the failure has usually been detected."""

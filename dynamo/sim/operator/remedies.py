@@ -23,7 +23,7 @@ from dynamo.sim.world.monitored_disk import READ_ERROR
 POLL_S = 6.0
 
 STALLED_S = 24.0
-"""Time without an applicable fix after which the operator also reads all nodes' problems."""
+"""How long a change may stall before the operator also queries every node's problem list."""
 
 STUCK_S = 120.0
 """Time without an applicable fix after which a change counts as stuck."""

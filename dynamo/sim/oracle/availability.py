@@ -18,7 +18,7 @@ BUCKETS = ("plain", "strict", "latest")
 """The buckets with N=3, R=2 and W=2."""
 
 DETECTION_S = 8.0
-"""Time that gossip may need to declare a machine dead. Shorter request timeouts may expire."""
+"""Maximum failure detection time. Requests with a shorter timeout are allowed to time out."""
 
 
 @attrs.define(eq=False)
@@ -28,7 +28,7 @@ class AvailabilityChecks:
     world: World
     live: OperationChecks
     _ready: dict[str, tuple[int, float]] = attrs.field(factory=dict)
-    """For each node, the `Host.starts` of its last ready process, and when that became ready."""
+    """For each node, its start count and the time at which it last became ready."""
     _ring_changed_at: float = float("-inf")
 
     def look(self) -> None:

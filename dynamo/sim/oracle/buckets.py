@@ -28,7 +28,7 @@ class BucketChecks(FinalChecks):
         self._read_files(known)
 
     def _holds(self, last: BucketChange) -> bool:
-        """Return True if every node knows the bucket's last change."""
+        """Return True if every node has stored the bucket's last creation or deletion."""
         there = {
             host: last.bucket in mirror.buckets and mirror.buckets[last.bucket].is_there
             for host, mirror in self.registry.mirrors.items()

@@ -69,7 +69,7 @@ def deleted(writes: Sequence[Write]) -> dict[str, Write]:
 def together(
     shown: Iterable[str], writes: Sequence[Write], uncovered: Uncovered
 ) -> tuple[Write, Write] | None:
-    """Return a (newer, older) pair wrongly read as siblings, or None."""
+    """Return (newer, older) if a read returned a write together with one it superseded, or None."""
     ids = frozenset(shown)
     by_id = {write.id: write for write in writes}
     for name in sorted(ids):
@@ -117,7 +117,10 @@ def stale(
 
 
 def surely_there(writes: Sequence[Write], begun: float, ended: float) -> Write | None:
-    """Return the last write acknowledged before `begun` that no delete can cover by `ended`."""
+    """Return the latest write that proves that the key existed throughout a read, or None.
+
+    The write was acknowledged before the read began, and cannot have been deleted before it ended.
+    """
     for v in reversed(writes):
         if v.outcome != "acked" or v.deletes or v.ended >= begun:
             continue

@@ -21,7 +21,7 @@ class Mirror:
     """The records that the node holds as a fallback, by row."""
 
     hints: dict[bytes, bool] = attrs.field(factory=dict)
-    """Hints by row, mapped to True if ever written while the target was considered down."""
+    """Maps each hint row to whether it was ever written while its target was considered down."""
 
     buckets: dict[str, Bucket] = attrs.field(factory=dict)
     """The state of each bucket, by name."""
@@ -55,7 +55,7 @@ class Mirror:
             self.hints.pop(row, None)
 
     def seems(self, row: bytes) -> Record:
-        """Return an owned record, or its value before corruption."""
+        """Return the record in an owned row. For a corrupt row, return its last intact value."""
         return self.rotten.get(row, self.records.get(row, EMPTY))
 
     def holds(self, row: bytes, actor: str, counter: int) -> bool:

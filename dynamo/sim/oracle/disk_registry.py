@@ -30,8 +30,10 @@ from dynamo.sim.world.schedule import START_S
 from dynamo.sim.world.tally import Tally
 
 RESERVED = 3
-"""Number of "~" in the actor names of reserved dots (`dynamo.kernel.model.reservations`). A node
-uses them for writes that other nodes coordinate."""
+"""Number of "~" characters in an actor name that identifies a dot as reserved.
+
+Nodes reserve dots for writes that other nodes coordinate (`dynamo.kernel.model.reservations`).
+"""
 
 
 class DiskRegistry:
@@ -216,7 +218,8 @@ class DiskRegistry:
                 if not found.is_corrupt or covers(record.context, old.context):
                     self._check_history(name, table, row, old, record)
                 else:
-                    # The row was corrupt. From now on it holds only what was merged since.
+                    # The row was corrupt, and now contains only the versions merged into it
+                    # afterwards.
                     self.losses.record_loss(row, old, record)
         self.noted.committed(name, changes)
         self.coded.committed(name, mirror, changes)

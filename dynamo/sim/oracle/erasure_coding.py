@@ -33,7 +33,7 @@ class ErasureCodingChecks(FinalChecks):
         return True
 
     def faults(self) -> Iterator[str]:
-        """Describe each missing, surplus or damaged fragment, and each unconverted replica."""
+        """Describe each missing, surplus or corrupt fragment, and each replica not yet encoded."""
         coded, allowed = self.registry.coded, dict[RowContent, set[Place]]()
         for name, row, plan, key, version in self._large_versions():
             content, told = (row, content_id(version.chunks)), self.registry.told(row)

@@ -77,7 +77,10 @@ class FeedChecks(FinalChecks):
             self._broken(reader, f"{wrong}; {self.rest.records(file)}")
 
     def _was_lost(self, file: FileId, write: Write | None) -> bool:
-        """Return True if a write (None: a delete) or its successor existed only on a lost disk."""
+        """Return True if a write, or the write that superseded it, existed only on a lost disk.
+
+        If `write` is None, check the file's deletes instead.
+        """
         return self.rest.has_lost_delete(file) if write is None else self.rest.forgotten(write)
 
     def _is_owed(self, reader: SimulatedReader, write: Write | None) -> bool:

@@ -31,7 +31,7 @@ RowContent = tuple[bytes, bytes]
 """A record's row key and the content id of one of its bodies."""
 
 Place = tuple[str, int, int]
-"""A fragment's location: (node, k, index)."""
+"""A fragment's location: (node name, number of data fragments k, fragment index)."""
 
 
 class CodedDrives(Drives, Protocol):

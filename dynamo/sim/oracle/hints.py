@@ -60,10 +60,10 @@ class HintChecks:
 
     registry: Drives
     _notes: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
-    """Keyed by (node, hint row)."""
+    """The pending hints, by (node, hint row)."""
 
     def committed(self, name: str, changes: Changes) -> None:
-        """Track a commit's new hints and check its deleted ones. Update the shadow copies first."""
+        """Track a commit's new hints and check its deleted ones. Requires updated shadow copies."""
         for hint, (_, new) in changes.get("hints", {}).items():
             if new is not None:
                 self._note(name, hint, new)
@@ -123,9 +123,9 @@ class HintChecks:
         return True
 
     def lacking(self, row: bytes, context: Context, target: str) -> str:
-        """Describe which node still lacks a context hinted for `target`, or return "".
+        """Describe which node has not yet received a hinted write, or return "".
 
-        If the target no longer owns the key, each owner must have the context or a pending hint.
+        If `target` no longer owns the key, each owner must store the write or have a pending hint.
         """
         registry, owners = self.registry, self.registry.owners(row)
         if registry.losses.was_lost(row, context) or covers(self._known(target, row), context):

@@ -34,8 +34,11 @@ class ClientCall:
     """The state after a success, or None if the request changes nothing."""
 
     answer: Literal["done", "differs", "unknown"] = "done"
-    """"differs": the file exists but fails the precondition. "unknown": the operation may take
-    effect at any time after it began, or never."""
+    """The result that the client observed.
+
+    "differs": the file exists but fails the precondition. "unknown": the operation may take effect
+    at any time after it began, or never.
+    """
 
     def after(self, state: str) -> str | None:
         """Return the state after this call, or None if it cannot happen in `state`."""
@@ -103,7 +106,7 @@ class _Search:
         self._needed = {ABSENT, *(call.needs for call in calls)}
         self._seen: dict[tuple[int, str], list[int]] = {}
         self._earliest = [inf]
-        """Suffix minima of the start times in `answered`."""
+        """Element i is the earliest start time of the operations in `answered[i:]`."""
         for call in reversed(self.answered):
             self._earliest.append(min(call.begun, self._earliest[-1]))
         self._earliest.reverse()
@@ -131,8 +134,7 @@ class _Search:
         yield from self._with_unknown(prefix, until)
 
     def _with_unknown(self, prefix: _Prefix, until: float) -> Iterator[_Prefix]:
-        """Extend `prefix` by an indeterminate operation, trying only the first of equivalent
-        ones."""
+        """Yield extensions of `prefix` by one operation of unknown outcome, skipping duplicates."""
         tried = set()
         for number, call in enumerate(self._unknown):
             if call.begun > until:
@@ -144,7 +146,10 @@ class _Search:
                 yield _Prefix(prefix.answered, prefix.unknown | 1 << number, state)
 
     def is_new(self, prefix: _Prefix) -> bool:
-        """Memoize `prefix`. Return False if already reached with a subset of its unknown calls."""
+        """Memoize a partial linearization, and return False if it is redundant.
+
+        It is redundant if the same state was reached with a subset of its indeterminate operations.
+        """
         earlier = self._seen.setdefault((prefix.answered, prefix.state), [])
         if any(used & prefix.unknown == used for used in earlier):
             return False

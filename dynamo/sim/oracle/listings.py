@@ -90,7 +90,7 @@ class ListingChecks(FinalChecks):
     ) -> dict[str, str] | None:
         """Return a bucket's ETags by key, with "" for common prefixes.
 
-        Return None if a page fails, which is a violation if `must`.
+        Return None if a request fails. If `must` is set, also report the failure as a violation.
         """
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
         if delimiter:

@@ -1,4 +1,4 @@
-"""Tracks whether all nodes are up and see each other, which some guarantees require."""
+"""Tracks whether all nodes are running and consider each other up, as some guarantees require."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ class NodeViews:
 
     world: World
     all_up_since: float | None = None
-    """Since when `is_well` has been continuously true, or None."""
+    """Start of the current period in which all nodes consider each other up, or None."""
     recovered_since: float | None = None
-    """Since when `is_whole` has been continuously true, or None."""
+    """Start of the current period in which all nodes are up and none is in disk recovery, or
+    None."""
 
     def look(self) -> None:
         """Poll the nodes' views. Call periodically."""
@@ -28,18 +29,18 @@ class NodeViews:
         self.recovered_since = (self.recovered_since or now) if self.is_whole() else None
 
     def is_well(self, entry: str = "") -> bool:
-        """Return True if all nodes are up and see each other, even during disk recovery.
+        """Return True if all nodes are running and consider each other up, even in disk recovery.
 
-        The coordinator `entry` must see them too; it may have left the ring without knowing.
+        `entry` names a coordinator whose view is checked too, since it may have left the ring.
         """
         names = self.world.present()
         nodes = [self.world.hosts[name].node for name in ([*names, entry] if entry else names)]
         return all(n and n.view.joined and all(map(n.view.is_healthy, names)) for n in nodes)
 
     def is_whole(self, away: Sequence[str] = ()) -> bool:
-        """Return True if all nodes are up, see each other, and have finished disk recovery.
+        """Return True if all nodes consider each other up and have finished disk recovery.
 
-        The nodes in `away` are excluded, and must be seen as down.
+        The nodes in `away` are excluded, and must be considered down.
         """
         names = self.world.present()
         return all(

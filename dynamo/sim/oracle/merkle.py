@@ -39,7 +39,7 @@ class TreeChecks:
     """The records that differed between healthy nodes at the last check."""
 
     _told: set[Pair] = attrs.field(factory=set)
-    """The pairs that have been reported."""
+    """The (row, owner, owner) combinations already reported as violations."""
 
     def look(self) -> None:
         """Compare trees and records, at most once per `AGAIN_S`."""
@@ -102,7 +102,7 @@ class TreeChecks:
         return data != b"" and record_rows.decode(RECORDS, row, data).is_corrupt
 
     def _compare(self, pair: Pair, found: Located, at_work: dict[str, MerkleIndex]) -> None:
-        """Report a pair with different records if its trees do not differ."""
+        """Report a violation if two owners' records differ but their Merkle trees match."""
         row, one, other = pair
         live = self.rings.live
         mine, theirs = [_leaf(at_work[name], found) for name in (one, other)]

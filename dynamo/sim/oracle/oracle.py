@@ -37,8 +37,10 @@ SETTLE_S = 120.0
 """Timeout for convergence."""
 
 STEP_S, SOON_S = 1.0, 0.02
-"""Polling intervals for convergence, and for all nodes to see each other. The latter is short,
-because hinted handoff follows soon after."""
+"""`STEP_S` is the polling interval for convergence, and `SOON_S` the one for node liveness.
+
+`SOON_S` is short so that checks can run after nodes are marked up but before hinted handoff.
+"""
 
 WHOLE_S = 15.0
 """Timeout for liveness views to converge. If it expires, dependent checks are skipped."""
@@ -95,9 +97,9 @@ class Oracle:
         world.schedule.callLater(POLL_S, self._look)
 
     def spoiled(self, name: str, knowing: bool = False) -> None:
-        """Record that a drive was corrupted, wiped or rolled back, and exempt data only it had.
+        """Record that a drive was corrupted, wiped or rolled back. Exempt data stored only there.
 
-        `knowing` means that checksums reveal the damage, so stale reads remain violations.
+        Set `knowing` if checksums reveal the damage; stale reads then remain violations.
         """
         if name not in self.registry.mirrors:
             return  # The node has left the ring, so its data does not matter any more.

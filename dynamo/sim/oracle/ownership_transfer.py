@@ -51,8 +51,7 @@ class OwnershipTransferChecks:
 
     rings: AdoptedLayouts
     before: float = float("-inf")
-    """When a live node last used a layout older than the pending one. All earlier data must
-    move."""
+    """The last time that a live node used an outdated layout. Data written before it must move."""
 
     _debts: dict[str, list[MissedWrite]] = attrs.field(factory=dict)
     """Writes that nodes missed while they were down, by node."""
@@ -63,7 +62,8 @@ class OwnershipTransferChecks:
     # During the change.
 
     def look(self, unseen: set[str]) -> None:
-        """Poll the transfer, and check nodes that have caught up. `unseen` nodes have been down."""
+        """Poll the transfer, and check nodes that have caught up. `unseen` lists nodes that were
+        down."""
         rings = self.rings
         behind = [] if rings.latest.stage == "steady" else self._behind(rings.latest, unseen)
         if rings.latest.stage == "coming" and behind:
@@ -86,9 +86,9 @@ class OwnershipTransferChecks:
         ]
 
     def followed(self, before: Layout, layout: Layout, unseen: set[str], waited_s: float) -> None:
-        """Check that a ring change advanced only after all live members adopted `before` (I16).
+        """Check that a ring change advanced only after all live members adopted the prior layout.
 
-        Members with an unwritable disk are exempt once `waited_s` reaches `FOLLOW_S`.
+        Members with an unwritable disk are exempt from this check (I16) after `FOLLOW_S` seconds.
         """
         hindered, self._hindered = self._hindered, set()
         if layout.version != before.version + 1:

@@ -127,8 +127,10 @@ class PendingHintChecks(FinalChecks):
         return 0 < sum(owner not in away for owner in owners) < len(owners)
 
     def _is_there(self, v: Write, away: Sequence[str], began: float, r: int) -> bool:
-        """Return True if, at `began`, a reachable owner had the write and fewer than `r` lacked
-        it."""
+        """Return True if a read that started at the time `began` must return the write `v`.
+
+        It must if a reachable owner stored the write, and fewer than R reachable owners lacked it.
+        """
         if v.ended + OVER_S > began:
             return False
         arrivals, spoiled = self.registry.arrivals, self.live.spoiled
@@ -179,7 +181,7 @@ class PendingHintChecks(FinalChecks):
         return found
 
     def _lacking(self, shown: Shown, due: Callable[[Write], bool]) -> Write | None:
-        """Return a write that is required according to `due` but missing from `shown`, or None."""
+        """Return a write that satisfies the predicate `due` but is not in the response, or None."""
         writes = self._writes(shown.file)
         lost = self.registry.losses.lost_writes
         owed = [v for v in causality.owed(writes) if v.id not in lost and due(v)]

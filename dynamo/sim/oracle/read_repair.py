@@ -58,7 +58,7 @@ class RepairChecks(FinalChecks):
                 self.broken("I15", f"{node} did not resume its paused background tasks")
 
     def mended(self, rows: Sequence[bytes]) -> None:
-        """Read some diverged rows, and check that they are repaired (I6). Requires `pause`."""
+        """Read diverged rows, and check that read repair fixes them (I6). Call `pause()` first."""
         nodes = self._nodes()
         due = [row for row in rows if self._is_due(row)][:KEYS_MAX] if self.paused else []
         asked = [self._asked(row, nodes[n % len(nodes)]) for n, row in enumerate(due)]

@@ -27,7 +27,7 @@ from dynamo.sim.world.history import Write, path
 from dynamo.sim.world.world import World
 
 MARGIN_S = 0.3
-"""A write is checked against a layout only if that was adopted at least this long before."""
+"""Minimum time between a layout's adoption and a write for the write to be checked against it."""
 
 
 @attrs.define(eq=False)
@@ -95,7 +95,7 @@ class RingChecks:
             self._changed(before, layout, waited_s)
 
     def _changed(self, before: Layout, layout: Layout, waited_s: float) -> None:
-        """Check a newly decided layout, which follows `before` by `waited_s`."""
+        """Check a newly decided layout. `waited_s` is the time since the previous layout."""
         if layout.has_disks or any(disks.listed for disks in self.world.disks.values()):
             ring = self._ring(layout.next_members)
             for text in (*uneven_shares(ring), *unasked_changes(self.world, before, layout)):
@@ -215,7 +215,7 @@ class RingChecks:
 
         The read ring is always checked, since peers reject writes with a much older layout. The
         second ring is checked only if all nodes had the latest layout before the write. `excused`
-        drives may have lost the write.
+        is the number of drives that may have lost the write.
         """
         if write.quorum not in (None, "strict") or BUCKETS[write.bucket].quorum != "strict":
             return
@@ -348,13 +348,12 @@ class RingChecks:
                 self.live.tally.held("I16")
 
     def cleared(self, drive: str, row: bytes, old: Record) -> bool:
-        """Return True if a drive may delete a record that it no longer owns.
+        """Return True if a node may delete a record that it no longer owns.
 
-        By the drive's own layout, it must own the key in neither ring, and every owner must have
-        the record. If an owner is leaving, pending owners count too, and removed ones do not. A
-        corrupt row counts with its original value, since it will be repaired.
-
-        A cleanup in progress may finish under the previous layout until the node acks the new one.
+        According to its own layout, the node must own the key in neither ring, and every owner must
+        store the record. If an owner is leaving, pending owners count too, and removed ones do not.
+        A corrupt row counts with its original value, since it will be repaired. A cleanup in
+        progress may finish under the previous layout until the node acknowledges the new one.
         """
         layouts, node = [self._held.get(drive, NONE)], self.world.hosts[drive].node
         if node is not None and node.view.layouts.acked_version < layouts[0].version:

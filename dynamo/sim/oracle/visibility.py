@@ -15,7 +15,7 @@ from dynamo.sim.oracle.disk_mirror import Mirror, dots_of, knows
 from dynamo.sim.world.history import History
 
 Dot = tuple[bytes, str, int]
-"""Row, actor and counter."""
+"""Identifies a stored version: (row key, actor, counter)."""
 
 
 @attrs.define(eq=False)
@@ -23,7 +23,7 @@ class Visibility:
     """When each version last arrived on each owner's drive."""
 
     _at: dict[Dot, dict[str, float]] = attrs.field(factory=dict)
-    """Virtual seconds, by dot and node."""
+    """Arrival times in virtual seconds, by dot and node."""
 
     def note(self, dot: Dot, name: str, now: float) -> None:
         """Record that the drive `name` has received a version that it did not have."""
@@ -41,9 +41,10 @@ class Visibility:
     def everywhere(
         self, dot: Dot, owners: Sequence[str], since: float, spoiled: Mapping[str, float]
     ) -> bool:
-        """Return True if all owners had the version by `since`, and one has lost no data since.
+        """Return True if a version must be visible at any read quorum from the time `since`.
 
-        The others must detect their loss, and consult that owner.
+        All owners must have stored it by then, and one must have lost no data afterwards. The
+        others are required to detect their loss and query that owner.
         """
         at = self._at.get(dot, {})
         if not owners or any(at.get(owner, since + 1.0) > since for owner in owners):
@@ -88,7 +89,7 @@ class Losses:
     def record_rollback(self, name: str, row: bytes, old: Record, now: Record) -> None:
         """Record the versions restored by a disk rollback, and exempt those already purged.
 
-        `was_revived` covers purges that the drive agreed to earlier, but that complete later.
+        `was_revived` handles tombstone purges that began before the rollback and complete after it.
         """
         self._revived.setdefault((name, row), set()).update({*dots_of(now)} - {*dots_of(old)})
         for version in now.versions:
@@ -110,7 +111,8 @@ class Losses:
         return True
 
     def record_loss(self, row: bytes, old: Record, now: Record) -> None:
-        """Record the data lost when a record regressed from `old` to `now`, unless replicated."""
+        """Record the causal history lost when a record regressed, unless another drive stores
+        it."""
         self._note_undone(row, old)
         gone = {a: c for a, c in old.context.items() if c > now.context.get(a, 0)}
         if not gone:

@@ -1,8 +1,8 @@
-"""One run: buckets are deleted, a node is killed, another joins, and the buckets are undeleted.
+"""Checks that deleted buckets can be restored after a node is killed and another joins.
 
-Versioning excludes siblings, so there are two buckets. Both have encrypted, erasure-coded and
-deleted files. Every read must return what it did before. Finally an undelete races with a purge and
-a crash, after which the bucket must be either complete or freed.
+One bucket is versioned and one retains siblings. Both contain encrypted, erasure-coded and deleted
+files, which must read the same after the undelete. Finally an undelete races with a purge and a
+crash, after which the bucket must be either complete or freed.
 """
 
 from __future__ import annotations

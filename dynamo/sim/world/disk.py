@@ -38,7 +38,7 @@ class DriveSnapshot:
     chunks: Mapping[bytes, bytes]
 
     number: int
-    """The number of the last commit."""
+    """The sequence number of the last commit in the snapshot."""
 
 
 class SimDisk:
@@ -184,9 +184,9 @@ class SimulatedDrive:
     def flip_chunk(
         self, rng: random.Random, may: Callable[[bytes], bool] = lambda digest: True
     ) -> str | None:
-        """Flip a bit in a random chunk for which `may` returns True.
+        """Flip a bit in a random chunk whose digest satisfies the given predicate.
 
-        Return a description of the bit, or None if there is no such chunk.
+        Return a description of the bit, or None if no chunk is eligible.
         """
         digests = sorted(d for d, data in self._shelves.live.items() if data and may(d))
         if not digests:
@@ -203,9 +203,9 @@ class SimulatedDrive:
         may: Callable[[str, bytes, bytes], bool] = lambda table, row, value: True,
         rather: Callable[[bytes], bool] = lambda row: True,
     ) -> str | None:
-        """Flip a bit in a random record that `may` allows, preferring keys that `rather` selects.
+        """Flip a bit in a random eligible record, choosing a preferred row if there is one.
 
-        Return a description, or None if there is no candidate. Open snapshots see the flip too.
+        Return a description, or None if no record is eligible. Open snapshots are corrupted too.
         """
         tables = self._store.tables
         places = [
@@ -223,18 +223,17 @@ class SimulatedDrive:
         return f"bit {bit} of the value at {key.hex()} in {name}"
 
     def wipe(self) -> None:
-        """Delete the data directory. No node may use the drive."""
+        """Delete the data directory. The drive must be closed."""
         self._restore(DriveSnapshot(Store().tables, {}, 0))
         self.counts["wiped"] += 1
 
     def snapshot(self) -> DriveSnapshot:
-        """Copy the data directory, including changes that are not synced. No node may use the
-        drive."""
+        """Copy the data directory, including unsynced changes. The drive must be closed."""
         self._check_closed()
         return DriveSnapshot(self._store.copy(), dict(self._shelves.live), self._store.number)
 
     def roll_back(self, snapshot: DriveSnapshot) -> None:
-        """Replace the data directory by a copy, durably. No node may use the drive."""
+        """Durably restore the data directory from a snapshot. The drive must be closed."""
         self._restore(snapshot)
         self.counts["rolled_back"] += 1
 
@@ -258,13 +257,12 @@ class SimulatedDrive:
 
     @property
     def chunks_durable(self) -> Mapping[bytes, bytes]:
-        """The chunks that a power cut would leave now if all unsynced changes were lost."""
+        """The content of all synced chunks, by digest."""
         return MappingProxyType(self._shelves.durable)
 
     @property
     def chunks_flipped(self) -> Set[bytes]:
-        """The chunks in which a bit was flipped since they were last written, deleted ones
-        included."""
+        """Digests of the chunks corrupted since their last write, even if deleted afterwards."""
         return self._shelves.flipped
 
     @property

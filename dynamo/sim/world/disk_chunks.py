@@ -36,7 +36,7 @@ GROUP_CHUNKS = 4
 """The number of staged chunks that triggers a flush. Simulated files have few chunks."""
 
 OVERDUE_S = 5.0
-"""Seconds after which a staged chunk is flushed although its record has not arrived."""
+"""Maximum time that a staged chunk waits for its record before it is flushed anyway."""
 
 Call = Generator[float, None, Any]
 """A blocking call in a simulated thread. It yields the length of each of its waits in seconds."""
@@ -52,7 +52,7 @@ class ChunkChange:
     when: float
     digest: bytes
     data: bytes | None
-    """The new bytes, or None if the name was deleted."""
+    """The file's new content, or None if it was deleted."""
 
 
 class ChunkFiles:
@@ -62,7 +62,7 @@ class ChunkFiles:
         self.live: dict[bytes, bytes] = {}
         """The chunk files that exist now, including those whose names are not synced."""
         self.durable: dict[bytes, bytes] = {}
-        """The chunks that a power cut would leave if all unsynced changes were lost."""
+        """The content of all synced chunks, by digest."""
         self.unsynced: dict[int, list[ChunkChange]] = {}
         """The changes that are not durable yet, in order, by directory."""
         self.temps: dict[str, bytes | None] = {}
@@ -128,7 +128,7 @@ class ChunkFiles:
             _apply(self.durable, change)
 
     def crash(self, rng: random.Random, counts: Counter[str]) -> None:
-        """Cut the power. Decide at random how many unsynced changes of each name survive."""
+        """Simulate a power cut: a random prefix of each file's unsynced changes survives."""
         self._write_back(self._seconds())
         for directory in sorted(self.unsynced):
             by_name: dict[bytes, list[ChunkChange]] = {}
@@ -149,7 +149,7 @@ class ChunkFiles:
         self.replace(self.durable)
 
     def replace(self, stored: Mapping[bytes, bytes]) -> None:
-        """Replace all chunks by these, durably."""
+        """Durably replace all chunk files with the given ones."""
         stored = dict(stored)
         for place in (self.durable, self.live):
             place.clear()
@@ -186,7 +186,7 @@ class SimChunks:
     """
 
     is_doubted = False
-    """A simulated drive only loses its store and its chunks together."""
+    """Always False: a simulated drive never loses its chunks separately from its metadata."""
 
     before_compressing: Callable[[], Deferred[None]] | None = None
     """Simulated drives do not compress."""

@@ -21,9 +21,9 @@ from dynamo.sim.world.memory_tables import (
 class SimEngine(DriveReader):
     """An `Engine` on an in-memory `Store`.
 
-    `room` returns the free bytes, or None if unlimited. While it is negative, only `frees_space`
-    jobs run, and they may only change rows if `has_reserve()`. After `hold`, a commit stays
-    invisible and volatile until `settle`.
+    The callback `room` returns the free bytes, or None if unlimited. A negative value means a full
+    disk: only jobs that free space run, and they may change rows only if `has_reserve()` is true.
+    After `hold()`, the next commit is neither visible nor durable until `settle()`.
     """
 
     def __init__(

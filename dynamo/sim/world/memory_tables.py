@@ -144,7 +144,7 @@ class Store:
 
 
 class DriveReader:
-    """The owner of snapshots. Closing it invalidates them."""
+    """A read handle on a drive. Closing it invalidates the snapshots opened through it."""
 
     closed = False
 

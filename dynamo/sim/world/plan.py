@@ -30,7 +30,7 @@ class Operation:
     client: int
 
     kind: str
-    """One of `dynamo.sim.clients.workload.KINDS`."""
+    """The operation type, one of `dynamo.sim.clients.workload.KINDS`."""
 
     entry: str
     """The node that receives the request."""
@@ -54,7 +54,7 @@ class Operation:
     """The number of an operation by the same client that must complete first, or 0."""
 
     again: str = ""
-    """The node on which to retry if `entry` fails, or ""."""
+    """The node on which the client retries a failed request, or "" for no retry."""
 
     of: int = 0
     """The number of the completed write that this operation resends, or 0."""
@@ -76,7 +76,7 @@ class PlannedFault:
     """Time when the fault begins, in seconds after the cluster is ready."""
 
     kind: str
-    """One of `dynamo.sim.faults.faults.KINDS`."""
+    """The fault type, one of `dynamo.sim.faults.faults.KINDS`."""
 
     targets: tuple[str, ...]
     """Names of the affected machines."""
@@ -162,7 +162,7 @@ class Plan:
     """Overrides the chunk size and the inline body threshold, unless 0."""
 
     operator_buckets: tuple[PlannedBucket, ...] = ()
-    """If not empty, `dynamo.sim.operator` executes the plan, with `faults` as its steps."""
+    """The buckets of an `--operator` run, which executes `faults` as its steps. Otherwise empty."""
 
 
 class Script:

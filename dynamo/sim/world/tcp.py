@@ -35,7 +35,7 @@ class TcpEndpoint:
     """One end of a simulated TCP connection."""
 
     far: TcpEndpoint
-    """The remote endpoint. Set by `join`, as is `out`."""
+    """The remote endpoint, set by `join()`."""
     out: Pipe
     """The outgoing byte stream."""
 

@@ -57,7 +57,7 @@ class Pipe:
         self._last_at = 0.0
         """Arrival time of the last segment. Later segments must not arrive before it."""
         self._turn = -1
-        """The event (`Schedule.turn`) that may still append to the last segment, or -1."""
+        """Sequence number of the scheduler event that may still extend the last segment, or -1."""
         self._flying = False
         """True while the first queued segment is in flight."""
         self._blocked_since = -1.0

@@ -61,7 +61,7 @@ class Host:
 
     node: OpenNode | None = None
     reactor: Reactor | None = None
-    """`node` and `reactor` are None while the node is down."""
+    """The node's reactor, or None while the node is down."""
 
     starts: int = 0
 
@@ -97,7 +97,7 @@ class World:
         """When the last fault ended, or None while one is active."""
         self._settings, self._founders = settings or {}, founders or size
         self.only_crashes_since: float | None = float("-inf")
-        """Like `calm_since`, but ignoring crashes and restarts."""
+        """When the last fault other than a crash or restart ended, or None while one is active."""
         hosts = [f"n{number}" for number in range(1, size + 1)]
         self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""
@@ -162,7 +162,7 @@ class World:
         return self.hosts[name].machine.ip, port
 
     def processes_of(self, host: str) -> tuple[str, ...]:
-        """Return the names of all machines of a host, in use or not."""
+        """Return the names of all possible processes of a host, including unused ones."""
         return self._by_host[host]
 
     def wanted_of(self, host: str) -> tuple[str, ...]:

@@ -34,7 +34,7 @@ _DIFFERENCES = (
 
 @dataclass
 class _Report:
-    """The result for one key. A problem makes the command fail."""
+    """The import result for one key. Any entry in `problems` makes the command fail."""
 
     id: str
     outcome: str = "failed"

@@ -17,7 +17,7 @@ FILE_BYTES_MAX = 64 * 1024 * 1024
 _OWN_CLAIMS = frozenset(
     ("accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted", "exp")
 )
-"""An access key with other claims belongs to an LDAP or OpenID user."""
+"""The claims of MinIO-internal access keys. Any other claim indicates an LDAP or OpenID user."""
 
 
 @dataclass
@@ -40,7 +40,7 @@ class ExportedKey:
     """A sentence for each permission that cannot be imported."""
 
     def refuse(self, why: str) -> None:
-        """Deny everything. Omitting only the unsupported part could drop a restriction."""
+        """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
         self.policies, self.session_policy = {"import-refused": _everything("Deny")}, ""
         self.problems = [f"{why} The key is denied everything until it gets another policy."]
 
@@ -64,7 +64,10 @@ def list_external(export: Mapping[str, Json]) -> list[str]:
 
 
 def list_keys(export: Mapping[str, Json], roots: Collection[str]) -> Iterator[ExportedKey]:
-    """Yield all users and access keys. `roots` are candidates for the unexported root user."""
+    """Yield all users and access keys.
+
+    `roots` lists possible names of MinIO's root user, which the export omits.
+    """
     for name, user in sorted(export["users"].items()):
         key = ExportedKey(name, user["secretKey"], name)
         _inherit(export, key)

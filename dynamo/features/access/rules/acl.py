@@ -13,7 +13,7 @@ import msgspec
 from dynamo.features.access.rules.s3_actions import Permission
 
 EVERYBODY = "AllUsers"
-"""The group of all clients, also those without an access key."""
+"""The ACL group of all clients, including anonymous ones."""
 
 ALL_KEYS = "AuthenticatedUsers"
 """The group of all clients that have an access key."""

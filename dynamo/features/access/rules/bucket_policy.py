@@ -38,8 +38,10 @@ VARIABLES_MAX = 10
 """Maximum strings with variables per policy. Each can cost milliseconds per request."""
 
 STARS_MAX = 2000
-"""Maximum `*` wildcards per policy, to bound compile time. Allows two per resource at maximum
-size."""
+"""Maximum `*` wildcards per policy, to bound compile time.
+
+A policy of the maximum size can still use two wildcards in each resource.
+"""
 
 EVERYBODY = "*"
 """The principal that matches all clients, including anonymous ones."""
@@ -78,10 +80,10 @@ class PolicyQuestion:
     scope: Scope = "one"
 
     operation: str = ""
-    """The main action of the S3 operation that needs `action`."""
+    """The S3 operation's primary action, which may differ from the action being checked."""
 
     alias: str = ""
-    """Another spelling of the resource, which only an identical pattern matches."""
+    """An alternative resource name, compared with policy resources without wildcard expansion."""
 
 
 @attrs.frozen
@@ -92,7 +94,7 @@ class Choice:
     is_negated: bool = False
 
     def has(self, found: bool) -> bool:
-        """Return whether the element matches, given whether one of its items did."""
+        """Apply the element's negation, if any, to the result of matching its items."""
         return found != self.is_negated
 
 

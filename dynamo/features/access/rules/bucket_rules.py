@@ -17,7 +17,7 @@ ACL = "acl"
 POLICY = "policy"
 BLOCK = "public-access"
 OWNERSHIP = "ownership"
-"""Names of the bucket configuration entries for access control."""
+"""Name of the bucket configuration entry for S3 Object Ownership."""
 
 
 class PublicAccessBlock(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """The client's access key, None for an anonymous client."""
 
     action: str
-    """A name in `s3_actions.ACTIONS` or in `_SPECIAL`."""
+    """The action to authorize, a key of `s3_actions.ACTIONS` or `_SPECIAL`."""
 
     key: str
     """The object key, or a prefix."""
@@ -73,7 +73,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 class Decision(NamedTuple):
     is_allowed: bool
     reason: str
-    """Completes "Allowed by" or "Denied by"."""
+    """The deciding policy, grant or ACL, phrased to follow "Allowed by" or "Denied by"."""
 
 
 _BY_GRANT = Decision(True, "a grant or the ownership of the bucket")
@@ -177,7 +177,7 @@ def _create_bucket(table: AccessTable, access: Access) -> Decision:
 
 
 def _find_name_taken(table: AccessTable, access: Access) -> Decision:
-    """Decide whether a request to create a bucket may learn that it exists."""
+    """Decide whether CreateBucket may reveal to the client that the bucket already exists."""
     own = _evaluate_key_policy(table, replace(access, action="CreateBucket"))
     return _ANY_KEY if own is SILENT and not is_imported(table, access.key_id) else _decision(own)
 
@@ -190,7 +190,7 @@ def _list_buckets(table: AccessTable, access: Access) -> Decision:
 
 
 def _see_bucket(table: AccessTable, access: Access) -> Decision:
-    """Decide whether a bucket appears in listings, and shows its properties."""
+    """Decide whether the client may see a bucket in listings and read its properties."""
     key_id, bucket = access.key_id, access.bucket
     is_public = not access.operation and bucket.properties.public == "list"
     has_grant = is_public or (key_id is not None and table.has_any_grant(key_id, bucket))
@@ -268,7 +268,7 @@ def policy_of(table: AccessTable, key_id: str | None) -> KeyPolicy | None:
 
 
 def is_imported(table: AccessTable, key_id: str | None) -> bool:
-    """Return True if MinIO's rules apply to a key."""
+    """Return True if a key's policy was imported from MinIO, and follows MinIO's semantics."""
     policy = policy_of(table, key_id)
     return policy is not None and bool(policy.minio_user)
 
@@ -283,9 +283,9 @@ def owns_new_buckets(table: AccessTable, key_id: str | None) -> bool:
 
 
 def is_guest_writer(table: AccessTable, bucket: Bucket, key_id: str | None, key: str) -> bool:
-    """Return True if the bucket's ACL lets a client without a grant write.
+    """Return True if a client has no write grant, but the bucket ACL allows it to write.
 
-    For such a client, `Access.is_key_free` matters.
+    The client may then create objects, but replace only its own (`Access.is_key_free`).
     """
     if not bucket.properties.document(ACL) or table.allows(key_id, bucket, "write", key):
         return False

@@ -37,8 +37,10 @@ NAME_BYTES_MAX = 511
 
 
 _RESTRICTED = b"\xc1"
-"""Precedes a key that has a policy or is disabled. MessagePack never uses this byte, so releases
-before 0.5.0 cannot decode the entry. They refuse the key instead of ignoring its restrictions."""
+"""Prefix byte of a stored access key that has a policy or is disabled.
+
+It is invalid MessagePack, so releases before 0.5.0 reject the key rather than ignore its limits.
+"""
 
 
 class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):

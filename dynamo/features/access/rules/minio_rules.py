@@ -1,4 +1,4 @@
-"""Where MinIO reads a policy differently from AWS. These rules apply to imported keys only.
+"""MinIO's deviations from AWS policy semantics, applied only to imported keys.
 
 `tests/clients/test_key_import.py` compares them with a real MinIO.
 """
@@ -34,7 +34,7 @@ _WITHOUT_ACTION = re.compile(
     "Acl|Website|PublicAccessBlock|Ownership|Accelerate|Analytics|Logging|RequestPayment|Tiering"
     "|Inventory|Metrics"
 )
-"""Settings for which MinIO has no action. The permission for the bucket policy governs them."""
+"""Matches actions that MinIO does not define, and authorizes as bucket policy actions instead."""
 
 _USER_KEYS = ("aws:username", "aws:userid")
 _ALWAYS_PRESENT = ("aws:referer", "aws:useragent")
@@ -57,13 +57,13 @@ _OTHER_VARIABLE = re.compile(r"\$\{(?!aws:user(name|id)\})[^}]*\}")
 
 
 def parse_minio_policy(text: str) -> Policy:
-    """Parse a MinIO policy. Raise `PolicyError` if it could mean something else here."""
+    """Parse a MinIO policy. Raise `PolicyError` if this store might evaluate it differently."""
     statements = enumerate(parse_document(text)["Statement"], 1)
     return Policy(tuple(_statement(each, n) for n, each in statements if _concerns_s3(each)))
 
 
 def list_unsupported_actions(text: str) -> list[str]:
-    """Return the actions that a valid policy allows and this store does not have."""
+    """Return the actions that a valid policy allows but this store does not support."""
     return sorted(
         action
         for each in parse_document(text)["Statement"]

@@ -69,7 +69,7 @@ ABSENT_KEYS = KEYS_OF_NETWORKS | {
     *("aws:multifactorauthpresent", "aws:multifactorauthage", "aws:tokenissuetime"),
     *("aws:principalservicename", "aws:calledvia", "aws:federatedprovider", "aws:sourceidentity"),
 }
-"""Condition keys that are accepted but never have a value, as in many requests to AWS."""
+"""Condition keys that policies may use, but that are always absent from the request context."""
 
 KEYS_OF_TAGS = ("s3:existingobjecttag/", "s3:requestobjecttag/")
 """Prefixes of condition keys that end in a case-sensitive tag name."""
@@ -78,7 +78,7 @@ _TAGS_OF_CLIENTS = "aws:principaltag/"
 """Prefix of the condition keys for principal tags, which are always absent."""
 
 WIDE_BITS = {4: 8, 6: 32}
-"""By IP version: CIDR blocks with a shorter prefix count as public, as on AWS."""
+"""Minimum CIDR prefix length, by IP version, for a source network to be non-public, as on AWS."""
 
 
 class PolicyError(CallersFault):

@@ -59,7 +59,7 @@ def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[P
 
 
 def urgency(problem: Problem) -> tuple[int, bool, bool]:
-    """Return the key that sorts the worst problems first, and slowness before what it causes."""
+    """Return a sort key that orders problems by severity, with slow nodes before their symptoms."""
     return _RANKS[problem.severity], problem.code not in CODES, not problem.stops
 
 
@@ -219,7 +219,7 @@ def _may_lack_files(seen: Snapshot) -> bool:
 
 
 def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
-    """Return the sentence and the remedies for a member that is being removed."""
+    """Return the status message and the remedies for a member that is being removed."""
     if not seen.change_needs:
         wait = Remedy("Wait until its data is re-replicated.", f"dynamo wait --node {seen.node}")
         return f"{name} is down, and is being removed.", (wait,)

@@ -10,13 +10,14 @@ from dynamo.text.phrases import spoken_count, spoken_size
 
 MONTH_S = 30 * DAY_S
 TRUSTED_S = 3 * DAY_S
-"""With this much history, warn a month before the disk is full; otherwise a week before."""
+"""The usage history required to warn a month, instead of a week, before a disk is full."""
 
 LOW_SHARE = 0.2
 """Warn below this fraction of free space, unless the free space exceeds the node's own data."""
 
 LOW_BYTES = 2 * 10**9
-"""The lower bound on the size of the node's data in the `LOW_SHARE` check."""
+"""Below this many free bytes, the `LOW_SHARE` warning applies even if the node stores little
+data."""
 
 
 def disk_problems(seen: Snapshot) -> Iterator[Problem]:

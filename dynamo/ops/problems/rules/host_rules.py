@@ -21,7 +21,7 @@ UNEQUAL = 1.25
 
 
 def with_hosts(seen: Snapshot) -> Snapshot:
-    """Return the snapshot with the processes of each other host merged into one neighbour."""
+    """Return the snapshot with each remote host's processes merged into a single peer entry."""
     named = {other.name: other for other in seen.neighbours}
     return attrs.evolve(
         seen,
@@ -57,7 +57,7 @@ def _as_host(name: str, processes: Sequence[Neighbour]) -> Neighbour:
 
 
 def process_problems(seen: Snapshot) -> Iterator[Problem]:
-    """Yield a problem for each host that is up and lacks processes. `seen` has all members."""
+    """Yield a problem for each live host with missing processes. Needs a per-process snapshot."""
     if seen.unused_processes:
         means = "No file is affected, but the node is slower than it could be."
         if seen.disk.is_listed:
@@ -137,7 +137,10 @@ def _disk_away(seen: Snapshot, name: str, disk: HostDisk) -> Problem:
 
 
 def _is_out(process: Neighbour) -> bool:
-    """Return False for a process that is only suspected. Its whole host may just have died."""
+    """Return True if a process is down or unreachable.
+
+    Suspicion is not enough, because the whole host may just have failed.
+    """
     return process.away_s > 0 or process.tcp_blocked
 
 

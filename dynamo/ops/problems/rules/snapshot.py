@@ -13,7 +13,7 @@ from dynamo.kernel.storage.disk.quarantined_data import SetAside
 from dynamo.kernel.wire.speed import SpeedReport
 
 Severity = Literal["note", "warn", "bad"]
-"""`bad` means that a file cannot be read or written, or may be lost."""
+"""Problem severity. `bad` means that a file cannot be read or written, or may be lost."""
 
 WORSE_FORMS: Mapping[str, frozenset[str]] = {
     "copies_missing": frozenset(("partitions_unreadable", "quorum_lost")),
@@ -172,7 +172,7 @@ class DiskState:
 
     inodes: int = 0
     inodes_free: int = 0
-    """Like `inodes`, 0 if the file system has no inode limit."""
+    """The number of free inodes, or 0 if the file system has no inode limit."""
 
     stored: int = 0
     """The total size of this node's replicas."""
@@ -191,7 +191,7 @@ class DiskState:
 
 @attrs.frozen(kw_only=True)
 class Snapshot:
-    """The state of a node and its neighbours at one moment. A node is a host."""
+    """The state of a node (host) and its peers at one point in time."""
 
     name: str
     process: int = 0
@@ -225,7 +225,7 @@ class Snapshot:
     """Ring nodes without any healthy process."""
 
     silent_processes: tuple[str, ...] = ()
-    """Unhealthy processes of the nodes that are not in `silent`, including this node."""
+    """The unhealthy processes of partially healthy nodes, including this node."""
 
     unused_processes: str = ""
     """Why some of this node's processes are not in the ring, or ""."""
@@ -283,7 +283,7 @@ class Snapshot:
     """Reason why tombstones cannot be purged yet."""
 
     flooded_at: str = ""
-    """Address at which more datagrams arrive than this node can read, "" if there is none."""
+    """The address that receives more datagrams than this node can process, or ""."""
 
     open_at: str = ""
     """The cluster address if other machines can use it without a secret, otherwise ""."""

@@ -23,7 +23,7 @@ SLOW_ANSWER_S, UNLIKE_FACTOR = 0.25, 5
 """A member is slow if its round trip reaches both this time and this multiple of the median."""
 
 AWAY_S = 20.0
-"""A slow member that has been down for less than this is probably still running."""
+"""A slow member that was marked down less than this long ago is assumed to be still running."""
 
 _EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
 
