@@ -55,8 +55,8 @@ _ABORT = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
 _TRANSITION_SIZE = "transition size"
 _TRANSITION_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
 _TRANSITION_SIZE_HEADER = b"X-Amz-Transition-Default-Minimum-Object-Size"
-"""Stored but without effect, as there are no transitions. Terraform waits until it reads it
-back."""
+"""This header is stored and echoed because Terraform waits to read it back. It has no effect, as
+there are no storage class transitions."""
 
 operations = Operations()
 

@@ -39,7 +39,8 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
 RETRIES_A_DAY = 10
-"""Scans per day after a failure, for scans of a single step, and with the short days of tests."""
+"""How often per day a bucket is scanned if its last scan had failures or was short, or if tests
+have shortened the day."""
 
 STORE_MS = 30_000
 """Milliseconds between two writes of a running scan's cursor."""

@@ -50,8 +50,10 @@ KEYS_AT_ONCE = 64
 """Maximum keys deleted per commit, which client writes have to wait for."""
 
 KEYS_PER_S = 500
+"""Maximum keys deleted per second. Low, because each deletion writes a page."""
+
 BYTES_PER_S = 32 * 1024 * 1024
-"""Rate limits for deleted keys and bytes sent. They are low because each deletion writes a page."""
+"""Maximum bytes per second that the cleanup sends to owners."""
 
 VERIFIED_PER_S = 128
 """Maximum chunks that each owner verifies per second, and roughly per step."""

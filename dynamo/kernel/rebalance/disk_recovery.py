@@ -32,7 +32,7 @@ DOWN = (
     "lost, remove it with `dynamo ring remove NAME`)"
 )
 RETRYING = "{names}, which will be retried shortly"
-"""Message fragments that explain why a source's data is still missing."""
+"""Describes recovery sources that are up but have not been copied completely."""
 
 log = make_logger()
 

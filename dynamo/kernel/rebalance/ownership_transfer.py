@@ -47,10 +47,8 @@ log = make_logger()
 
 
 class KeptData(Protocol):
-    """The seam for data that a member keeps beside its records, and must hand over to leave.
-
-    Implemented by `dynamo.features.erasure_coding.rebalance.FragmentRebalance`.
-    """
+    """Extension point for data besides records, such as fragments, that a leaving member must hand
+    over."""
 
     def why_staying(self) -> str:
         """Return why this node cannot leave yet, or ""."""
@@ -92,7 +90,8 @@ class OwnershipTransfer(Task):
     """True if this node has reported ready during the current pending phase."""
 
     _owes_pull: bool = False
-    """True if a read relies on the pull being repeated (`promise_pull`)."""
+    """True if this node has agreed to pull its new partitions once more before it reports ready
+    (`promise_pull`)."""
 
     _has_stale_member: bool = False
     """True if a member has come up with an older layout."""

@@ -57,8 +57,7 @@ log = make_logger()
 
 
 class ChunkRebuilder(Protocol):
-    """The seam for chunks that can be computed:
-    `dynamo.features.erasure_coding.rebalance.FragmentRebalance`."""
+    """Extension point that reconstructs lost chunks by erasure coding."""
 
     def chunk_lost(self, digest: bytes) -> None:
         """Handle a chunk that no other node could supply. May be called repeatedly."""
@@ -109,7 +108,8 @@ class CorruptionRepair(Task):
     _bad_chunks: dict[bytes, None] = attrs.field(factory=dict)
 
     _untried: int = 0
-    """Entries left until the newest one has been attempted. The task does not idle before that."""
+    """The number of queued repairs up to the newest one. The task stays busy until it has attempted
+    them, so that permanent damage does not delay new repairs."""
 
     _rows: RowRepair = attrs.field(init=False)
     _stored: KnownDamage = attrs.field(init=False)

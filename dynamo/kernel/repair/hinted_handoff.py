@@ -48,7 +48,8 @@ CONFIRMED_AT_ONCE = 4 * VERIFIED_AT_ONCE
 """Chunks of one file that its target verifies in one batch."""
 
 REPORTED_MIN = 100
-"""Minimum deliveries that cause an event if the target was never down. Slow replies cause a few."""
+"""The minimum number of delivered hints that is published as an event if their target was never
+down. Slow replies routinely cause a few hints."""
 
 STUCK_MAX = 10_000
 """Maximum rejected hints tracked per member. Any others are resent in every round."""
@@ -106,7 +107,7 @@ class HintedHandoff(Task):
     _confirmed: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
         factory=lambda: BoundedMap(PARTIAL_MAX)
     )
-    """Like `_sent`, for the chunks that the target has verified."""
+    """The record's context and the number of chunks that the target has verified, by hint row."""
 
     def undeliverable(self) -> dict[str, int]:
         """Return for each member that is up how many of its hints cannot be delivered."""

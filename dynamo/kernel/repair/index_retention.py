@@ -29,7 +29,8 @@ TOUCHES = 2
 """Index pages touched per page of I/O. This retains an index of up to half the memory."""
 
 MISSING_COST = 4
-"""Pages of I/O to wait for after each cache miss, in case the index exceeds the memory."""
+"""After each cache miss, the task pauses until the node has done this many pages of other I/O. This
+limits extra reads if the index is larger than the memory."""
 
 BLOCK_BYTES = 512
 """The unit of the I/O counters of `getrusage`."""
@@ -73,7 +74,7 @@ class IndexRetention(Task):
     """The backlog of pages to touch."""
 
     _ends: int = 0
-    """Tables completed since the backlog was last increased."""
+    """The number of table scans finished since `_due` last grew. Prevents touching pages twice."""
 
     async def step(self) -> bool:
         preloader = self.records.preloader

@@ -34,7 +34,7 @@ log = make_logger()
 
 
 class FragmentSource(Protocol):
-    """Extension point that reads the content of erasure-coded files."""
+    """Extension point that reads the content of erasure-coded files from their fragments."""
 
     def source_of(self, record_id: RecordId) -> Fetch:
         """Return a function that fetches a record's chunks from its replicas or fragments."""

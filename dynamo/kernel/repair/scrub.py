@@ -39,7 +39,7 @@ from dynamo.log import make_logger
 
 ROWS_MAX = 128
 ROWS_BYTES = 256 * 1024
-"""Limits on the rows verified per read and per step."""
+"""Maximum bytes of rows that the scrub verifies per step."""
 
 STEP_BYTES = 4 * 1024 * 1024
 """Maximum bytes read per step."""
@@ -54,11 +54,11 @@ SLOW_PART = 0.1
 """The fraction of a slow disk's time that the scrub may use. A byte rate alone ignores seeks."""
 
 SLOW_PART_BEHIND = 0.5
-"""Replaces `SLOW_PART` while the pass is behind schedule."""
+"""The fraction of a slow disk's time that the scrub may use while it is behind schedule."""
 
 PASS_BYTES = 2 * 1024 * 1024
 FILE_BYTES = 1024
-"""Estimated overhead in bytes per pass and per file."""
+"""The estimated scrub work for each file besides its content, in bytes."""
 
 NAME_BYTES = 64
 """Bytes charged per directory entry or index row."""

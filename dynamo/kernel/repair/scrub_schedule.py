@@ -45,7 +45,8 @@ class ScrubSchedule:
     is_running: bool = False
     _began: float = -inf
     _completed: float = -inf
-    """When the last pass ended. Before the first one ends, when that one began."""
+    """The time at which the last scrub pass completed, or the start of the first pass if none
+    has."""
 
     @property
     def period(self) -> float:
@@ -73,7 +74,8 @@ class ScrubSchedule:
         return 0.0 if self._completed == -inf else self.clock.seconds() - self._completed
 
     def is_late(self) -> bool:
-        """Return True if a pass is unfinished an interval (by default 30 days) after it was due."""
+        """Return True if a scrub pass has missed its deadline, which is `interval` (by default 30
+        days) after it was due to start."""
         allowed = (self.interval or PERIOD_MAX_S) + GRACE_S
         is_slow = self.is_running and self._elapsed() > allowed
         return is_slow or self.age() > self.period + allowed

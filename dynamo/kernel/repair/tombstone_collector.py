@@ -47,7 +47,7 @@ SMALL_CLUSTER = 5
 """With at most this many members, rounds are cheap and start without delay."""
 
 DELAY_PER_MEMBER_S, DELAY_MAX_S = 4.0, 600.0
-"""A partial batch waits this long for each further member, up to the maximum."""
+"""The delay of a partial purge batch per member above `SMALL_CLUSTER`, and its upper limit."""
 
 ROWS = 1024
 """Tombstone index rows scanned per step."""
@@ -118,7 +118,8 @@ class TombstoneCollector(Task):
             self._set_wait_reason(self._failure)
 
     def offer_candidates(self, op: TombstoneCandidates) -> Deferred[TombstoneCandidatesReply]:
-        """Contribute the queue to another member's round, and postpone this node's own."""
+        """Return this node's queued tombstones for another member to purge, and postpone this
+        node's own purge round."""
         if self._is_leading and op.sender > self.view.name:
             raise NotReady(f"{self.view.name} is already purging tombstones")
         self._queued_at = self.rounds.clock.seconds()

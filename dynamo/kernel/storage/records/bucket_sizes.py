@@ -106,7 +106,8 @@ def _put_size(txn: Transaction, bucket_id: bytes, size: BucketSize) -> None:
 
 
 def make_totals_agree(txn: Transaction, snapshot: View) -> None:
-    """Subtract from the totals the discrepancy that they had in `snapshot`."""
+    """Correct the node's totals by the amount by which they differed from the sum of all bucket
+    sizes in `snapshot`."""
     (objects, size), (more, larger) = totals(txn), disagreement(snapshot)
     write_fact(txn, TOTALS, _PAIR.pack(objects - more, size - larger))
 

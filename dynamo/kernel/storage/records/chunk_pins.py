@@ -205,8 +205,8 @@ class ChunkUses:
             self._expiring.discard(digest)
 
     def keep(self, digests: Iterable[bytes]) -> list[bytes]:
-        """Retain unreferenced chunks if pinned. Return the others, and the oldest above the
-        limit."""
+        """Keep the given unreferenced chunks on disk if they are pinned. Return the chunks to free:
+        the unpinned ones, and the oldest pinned ones beyond `kept_max`."""
         free = []
         for digest in digests:
             if self.is_used(digest):

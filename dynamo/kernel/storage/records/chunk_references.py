@@ -123,8 +123,8 @@ def _count(
 
 
 def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
-    """Add incoming versions' chunks to `effects`, as unused if the stored record `kept` lacks
-    them."""
+    """Record the chunks of incoming versions in `effects`, so that their upload pins are released.
+    Chunks that the merged record does not reference are listed as unused."""
     for version in came:
         if version.chunks and not version.coded:
             effects.arrived.append((version.write, version.chunks))

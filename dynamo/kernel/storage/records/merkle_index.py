@@ -56,7 +56,8 @@ class MerkleIndex:
         self._pending: frozenset[bytes] = frozenset()
         """Rows of `places` that the rebuild skips, because `begin` added newer entries."""
         self._rebuilt: TreeSums | None = None
-        """The sums over `places` alone, from the start of a rebuild until they are stored."""
+        """The leaves that a rebuild has computed from the flushed index rows, kept until `store`
+        saves them."""
         self.is_stored = False
         """True once the trees were loaded from disk or saved there."""
 

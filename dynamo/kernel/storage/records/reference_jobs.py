@@ -61,7 +61,8 @@ class ReferenceJobs:
 
     _raising: DeferredLock = attrs.field(factory=DeferredLock)
     _lowering: DeferredLock = attrs.field(factory=DeferredLock)
-    """These two locks allow one increment job and one decrement job per commit."""
+    """Limits each commit to one job that decrements reference counts, as `_raising` does for
+    increments."""
 
     def __attrs_post_init__(self) -> None:
         self._left = chunk_references.list_numbers(self.engine.view())

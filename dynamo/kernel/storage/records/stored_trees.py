@@ -50,7 +50,8 @@ class TreeSums:
     """The replication factor and the number of keys, by bucket id."""
 
     def add(self, change: RowChange, copies: int) -> None:
-        """Add a change. `copies` applies only if the bucket has no replication factor here yet."""
+        """Add one changed index row to its leaf. `copies` is the replication factor to use if the
+        bucket is new."""
         where, bucket_id, old, new = change
         copies, keys = self.buckets.get(bucket_id, (copies, 0))
         self.buckets[bucket_id] = copies, keys + (new is not None) - (old is not None)
