@@ -134,6 +134,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         """For each target, the rings whose quorum its acknowledgement counts towards."""
         self._unhinted: list[str] = []
         """Owners that need a hint as soon as any node has the record."""
+        self._unsupplied: dict[Target, Merge] = {}
+        """Targets that lacked chunks at a time when the quorum did not depend on them."""
         self._is_stored = self._was_late = False
         self.record: Record | None = None
         self.acks: dict[str, Context] = {}
@@ -212,7 +214,19 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         """
         failure.trap(MissingChunks)
         if len(self._rings) == 1 and not self._rings[0].tally.depends_on(target.name):
+            self._unsupplied[target] = merge
             return failure
+        return self._deliver(target, merge)
+
+    def _supply_another(self) -> None:
+        """Retry a target that lacked chunks, because the others have failed or are slow."""
+        if self._unsupplied and not self.answered.called:
+            target = next(iter(self._unsupplied))
+            self._counted_by[target] = [self._rings[0]]
+            self._rings[0].tally.add_question(target.name)
+            self.ask(target, self._deliver(target, self._unsupplied.pop(target)))
+
+    def _deliver(self, target: Target, merge: Merge) -> Deferred[MergeReply]:
         view = self._replication.view
         supplied = Deferred.fromCoroutine(deliver_record(view, view.replica(target.name), merge))
         return supplied.addCallback(lambda known: MergeReply(dict(known)))
@@ -251,6 +265,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         for ring in self._counted_by.pop(name):
             ring.tally.add_fault(name.name, str(error))
             self._stand_in_for(name.fallback_for or name.name, ring)
+        if self._rings[0].tally.verdict == "lost":
+            self._supply_another()
         self._answer_if_decided()
 
     def note_silence(self, left_s: float) -> float:
@@ -264,6 +280,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
                 if target.name in ring.tally.open and not target.fallback_for:
                     self._replication.metrics.operation_ended("write", "late")
                     self._stand_in_for(target.name, ring, is_late=True)
+        self._supply_another()
         return inf if self.answered.called else max(self._quorum.timeout - FALLBACK_AFTER_S, 0)
 
     def finish(self) -> None:

@@ -36,6 +36,9 @@ SENT_AT_ONCE = 4
 TELL_TRIES, TELL_AGAIN_S = 60, 5.0
 """The number of attempts for a notification, and the delay between them."""
 
+RESENDS_MAX = 8
+"""The limit on rounds of sending missing chunks for one record."""
+
 T = TypeVar("T")
 Fetch = Callable[[bytes], Awaitable[bytes]]
 
@@ -183,21 +186,24 @@ async def with_chunks(
     pace: Pace | None = None,
     source: Fetch | None = None,
 ) -> T:
-    """Run an operation that stores a record. If `target` lacks chunks, send them and retry once.
+    """Run an operation that stores a record. If `target` lacks chunks, send them and retry.
 
     The chunks are read from `source`, or else from any member that has them.
     """
-    try:
-        return await store()
-    except MissingChunks as error:
-        holders = [view.replica(view.name), *other_members(view, target.name)]
-        await send_missing_chunks(
-            target,
-            error.digests,
-            source or (lambda digest: fetch_chunk(digest, holders)),
-            memory=view.transfers,
-            pace=pace,
-        )
+    sent: set[bytes] = set()
+    # A restarted target has lost its pins, so its sweep may delete further chunks meanwhile.
+    for _ in range(RESENDS_MAX):
+        try:
+            return await store()
+        except MissingChunks as error:
+            if sent and sent.issuperset(error.digests):
+                raise
+            sent.update(error.digests)
+            holders = [view.replica(view.name), *other_members(view, target.name)]
+            fetch = source or partial(fetch_chunk, holders=holders)
+            await send_missing_chunks(
+                target, error.digests, fetch, memory=view.transfers, pace=pace
+            )
     return await store()
 
 

@@ -765,3 +765,36 @@ def test_a_long_upload_makes_all_replicas_sync_early(body: bytes, requests: int)
         )
     cluster.put("n1", "k", body)
     assert sorted(asked) == sorted(cluster.names) * requests
+
+
+@pytest.mark.parametrize("other", ["loses chunks", "fails later", "hangs"])
+@pytest.mark.parametrize("losses", [1, 3])
+def test_chunks_that_a_restarted_replica_has_lost_are_sent_again(other: str, losses: int) -> None:
+    """Staged chunks are lost in the restart, and the sweep deletes others during the resend."""
+    cluster = TestCluster(3)
+    body = b"".join(bytes([number]) * CHUNK_BYTES for number in range(3))
+
+    def lose_chunks(name: str) -> None:
+        node, lost = cluster.nodes[name], list(range(losses))
+        merge = node.local.handlers[peer_messages.Merge]
+
+        def lose_and_merge(op: peer_messages.Merge) -> object:
+            if lost and not op.hint_for:
+                node.chunks.delete(op.record.versions[0].chunks[lost.pop()])
+            return merge(op)
+
+        node.local.handlers[peer_messages.Merge] = lose_and_merge
+
+    def reject() -> None:
+        raise StorageFull
+
+    lose_chunks("n2")
+    if other == "loses chunks":
+        lose_chunks("n3")
+    else:
+        delay_s = 0.1 if other == "fails later" else 1000
+        handlers = cluster.nodes["n3"].local.handlers
+        handlers[peer_messages.Merge] = lambda op: deferLater(cluster.clock, delay_s, reject)
+    cluster.put("n1", "k", body)
+    assert stored(cluster).count(3) >= 2
+    assert cluster.stream("n1", "k") == body
