@@ -73,13 +73,13 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
     merged, given = dict(values), given_variables(environ)
     for variable, key in given.items():
         *sections, field = _split_key(key, merged)
-        told = _copy_section(merged, sections)
-        if told is not None:
-            told[field] = _value(variable, key, str(environ[variable]))
+        nested = _copy_section(merged, sections)
+        if nested is not None:
+            nested[field] = _value(variable, key, str(environ[variable]))
             # KEY and KEY_file are alternatives, so overriding one removes the other.
             other = field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
             if key.removesuffix(field) + other not in given.values():
-                told.pop(other, None)
+                nested.pop(other, None)
     return merged
 
 
@@ -102,10 +102,10 @@ def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | 
     Return None if it is not a mapping; validation rejects that later.
     """
     for name in names:
-        told = values.get(name) or {}
-        if not isinstance(told, Mapping):
+        nested = values.get(name) or {}
+        if not isinstance(nested, Mapping):
             return None
-        values[name] = dict(told)
+        values[name] = dict(nested)
         values = values[name]
     return values
 

@@ -41,12 +41,14 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
 
     listen, advertise, cluster = section("listen"), section("advertise"), section("cluster")
     for key in PORTS:
-        heard, told = getattr(config.listen, key), getattr(config.advertise, key)
-        if heard is not None and (heard.is_loopback or told.is_loopback or host != told.host):
-            if not heard.is_wildcard:
-                listen[key] = str(Address("::" if ":" in host else "0.0.0.0", heard.port))
-            if told.is_loopback or told.host == config.advertise.cluster.host:
-                advertise[key] = str(Address(host, told.port))
+        bound, advertised = getattr(config.listen, key), getattr(config.advertise, key)
+        if bound is not None and (
+            bound.is_loopback or advertised.is_loopback or host != advertised.host
+        ):
+            if not bound.is_wildcard:
+                listen[key] = str(Address("::" if ":" in host else "0.0.0.0", bound.port))
+            if advertised.is_loopback or advertised.host == config.advertise.cluster.host:
+                advertise[key] = str(Address(host, advertised.port))
     if any(seed.is_loopback for seed in config.cluster.seeds):
         seeds = config.cluster.seeds
         cluster["seeds"] = [str(Address(host, s.port) if s.is_loopback else s) for s in seeds]

@@ -104,9 +104,9 @@ def prepare(
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
             config = with_secret(config)
         if not _is_secret_settled(config):
-            news = ask(other_seeds(config), config.cluster.name)
-            _require_safety(config, news)
-            if news.has_no_keys and config.access is None and config.is_exposed:
+            seed_status = ask(other_seeds(config), config.cluster.name)
+            _require_safety(config, seed_status)
+            if seed_status.has_no_keys and config.access is None and config.is_exposed:
                 folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
     if config.access is None and (folder.where / OPEN_ACCESS).exists():
         config = msgspec.structs.replace(config, access="open")
@@ -176,10 +176,10 @@ def _is_secret_settled(config: Config) -> bool:
     return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
 
 
-def _require_safety(config: Config, news: SeedStatus) -> None:
+def _require_safety(config: Config, seed_status: SeedStatus) -> None:
     """Raise `ConfigError` for a missing or weak secret, unless the cluster is already running."""
     secrets = config.cluster.secrets
-    if news.is_running if secrets else news.has_no_secret:
+    if seed_status.is_running if secrets else seed_status.has_no_secret:
         return
     if secrets:
         advice = "Give all nodes the same secret, generated with `openssl rand -hex 32`"
@@ -196,7 +196,7 @@ def _require_safety(config: Config, news: SeedStatus) -> None:
             "Run `dynamo invite` on a node of the cluster. It prints the secret and the name of "
             "the cluster, in the command that adds a node"
         )
-        if not news.is_running:
+        if not seed_status.is_running:
             advice = (
                 "No node in cluster.seeds responds. For a new cluster, give all nodes the same "
                 "secret, which `openssl rand -hex 32` generates. For an existing cluster, "

@@ -45,7 +45,7 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
         try:
             listen[key] = _resolve(address)
             for kind in kinds:
-                _try(listen[key], kind)
+                _test_bind(listen[key], kind)
         except (socket.gaierror, UnicodeError):
             problem = f"{address.host} has no IP address; correct the name or use an IP address"
             refused = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
@@ -60,8 +60,8 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
 def is_free(address: Address) -> bool:
     """Return True if this machine can listen on a cluster address, by TCP and by UDP."""
     try:
-        _try(address, socket.SOCK_STREAM)
-        _try(address, socket.SOCK_DGRAM)
+        _test_bind(address, socket.SOCK_STREAM)
+        _test_bind(address, socket.SOCK_DGRAM)
     except (OSError, OverflowError):
         return False
     return True
@@ -95,7 +95,7 @@ def _resolve(address: Address) -> Address:
     return Address(str(found[0][4][0]), address.port)
 
 
-def _try(address: Address, kind: socket.SocketKind) -> None:
+def _test_bind(address: Address, kind: socket.SocketKind) -> None:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     with socket.socket(family, kind) as probe:
         if kind is socket.SOCK_STREAM:

@@ -42,8 +42,8 @@ class SeedStatus:
 
 def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedStatus:
     """Probe the seeds. This blocks for a few seconds at most."""
-    told = _ask_each(seeds, lambda seed: _ask(seed, cluster_name))
-    return max(told, key=attrs.astuple, default=SeedStatus())
+    statuses = _ask_each(seeds, lambda seed: _ask(seed, cluster_name))
+    return max(statuses, key=attrs.astuple, default=SeedStatus())
 
 
 def open_cluster_name(seeds: Iterable[Address]) -> str | None:

@@ -49,7 +49,7 @@ def find_suspicious_values(
 
     `values` is the merged configuration before variable expansion.
     """
-    yield from _doubt_retentions(values, environ)
+    yield from _check_retentions(values, environ)
     variables = given_variables(environ).items()
     given = {
         key: "" if name == SECRETS or not is_exact(key) else as_template(str(environ[name]))
@@ -59,16 +59,16 @@ def find_suspicious_values(
     for key, text in given.items():
         if key not in config.verbatim and not (is_file(key) and text == "null"):
             meant = expand_text(key, text, environ) if isinstance(text, Template) else text
-            if problem := _doubt_text(key, meant, _OF_VARIABLES):
+            if problem := _find_string_typo(key, meant, _OF_VARIABLES):
                 yield ConfigError(key, problem)
     for key, written in keys.items():
         if key not in given and (key in RULES or is_secret(key)):
             for value in written.values:
-                if problem := _doubt_written(config, key, value):
+                if problem := _find_scalar_typo(config, key, value):
                     yield ConfigError(key, problem)
 
 
-def _doubt_retentions(
+def _check_retentions(
     values: Mapping[Any, Any], environ: Mapping[str, str]
 ) -> Iterator[ConfigError]:
     for section, name in _RETENTIONS:
@@ -82,7 +82,7 @@ def _doubt_retentions(
                 yield ConfigError(key, problem)
 
 
-def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
+def _find_scalar_typo(config: Config, key: str, value: yaml.ScalarNode) -> str:
     """Return why a YAML scalar looks like a typo, or ""."""
     start, end, kind = value.start_mark, value.end_mark, value.tag.rpartition(":")[2]
     if key == "node.data_dir" and kind == "str" and not value.value:
@@ -100,11 +100,11 @@ def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
     is_thousands = re.fullmatch(r"[1-9][0-9]{0,2}\.000", value.value) and key in RULES
     if is_thousands and isinstance(attrgetter(key)(config), int):
         return f"{value.value} is read as {value.value[:-4]}; leave out the dot"
-    problem = _doubt_text(key, value.value, ())
+    problem = _find_string_typo(key, value.value, ())
     return problem and f"{problem}. If you mean it, put it in 'single quotes'"
 
 
-def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
+def _find_string_typo(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
     """Return why a string value looks like a typo, or ""."""
     if not is_text(key):
         return ""
@@ -113,9 +113,9 @@ def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
         rules += _OF_NAMES
     if key not in ("node.zone", "cluster.name"):
         rules += _OF_OPTIONAL
-    told = "the value" if is_secret(key) else shown(text)
+    displayed = "the value" if is_secret(key) else shown(text)
     if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
-        return f"{told} has a combining accent (it is not in Unicode NFC form); type it again"
+        return f"{displayed} has a combining accent (it is not in Unicode NFC form); type it again"
     if has_variable(text):
-        return f"{told} {NOT_REPLACED}"
-    return next((f"{told} {advice}" for rule, advice in rules if re.search(rule, text)), "")
+        return f"{displayed} {NOT_REPLACED}"
+    return next((f"{displayed} {advice}" for rule, advice in rules if re.search(rule, text)), "")

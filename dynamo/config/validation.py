@@ -277,17 +277,17 @@ def is_text(key: str) -> bool:
 
 def refused(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
-    rule, told = RULES[key], "the value" if is_secret(key) else shown(value)
+    rule, displayed = RULES[key], "the value" if is_secret(key) else shown(value)
     if is_text(key) and value is not None and not isinstance(value, str | list | tuple | dict):
-        return ConfigError(key, f"{told} is not text; put it in quotes")
+        return ConfigError(key, f"{displayed} is not text; put it in quotes")
     if isinstance(value, str) and has_variable(value):
-        return ConfigError(key, f"{told} {NOT_REPLACED}")
+        return ConfigError(key, f"{displayed} {NOT_REPLACED}")
     if key == "advertise.names" and isinstance(value, list | tuple):
         wrong = (name for name in value if not (isinstance(name, str) and rule.accepts([name])))
         return ConfigError(
             key, f"{shown(next(wrong, value))} is not a host name; use {rule.hint}, without a port"
         )
-    return ConfigError(key, f"{told} is not {rule.what}; use {rule.hint}")
+    return ConfigError(key, f"{displayed} is not {rule.what}; use {rule.hint}")
 
 
 def misread(error: Misread) -> ConfigError:

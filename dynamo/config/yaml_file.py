@@ -80,9 +80,9 @@ def _warn_of_verbatim(config: Config, key: str) -> str:
 def _as_warning(doubt: ConfigError) -> str:
     """Format a suspected typo as a warning for an existing node. The suggested fix is omitted,
     because it could lock the node out of its data or its cluster."""
-    told = ConfigError(doubt.key, doubt.problem.rpartition("; ")[0], doubt.source, doubt.line)
+    warning = ConfigError(doubt.key, doubt.problem.rpartition("; ")[0], doubt.source, doubt.line)
     return (
-        f"{told}. The node starts with this value. If it has run with it before, its data and its "
+        f"{warning}. The node starts with this value. If it has run with it before, its data and its "
         "cluster may depend on it."
     )
 

@@ -198,5 +198,5 @@ def _explain_syntax(text: str, error: yaml.MarkedYAMLError) -> ConfigError:
 def _refuse_line(line: str, number: int, advice: str) -> ConfigError:
     # Do not echo a line without a key: it may be an entry in a list of secrets.
     is_harmless = re.match(r"\s*\w{1,25}\s*([:= ]|$)", line) and not re.search("secret|token", line)
-    told = shown(line.strip(" ")) if is_harmless else "this line"
-    return ConfigError("", f"{told} {advice}", line=number + 1)
+    displayed = shown(line.strip(" ")) if is_harmless else "this line"
+    return ConfigError("", f"{displayed} {advice}", line=number + 1)

@@ -73,7 +73,7 @@ class BackgroundApi:
 
     def __attrs_post_init__(self) -> None:
         runner = self.runner
-        self.processes.topics["background"] = self._tell_work
+        self.processes.topics["background"] = self._report_work
         for order in (runner.pause, runner.hurry, runner.resume):
             self.processes.topics[order.__name__] = partial(self._obey, order)
 
@@ -124,7 +124,7 @@ class BackgroundApi:
         tasks = {who: msgspec.json.decode(body, type=TaskStatus) for who, body in answers.items()}
         return json_answer(_task_json(tasks))
 
-    async def _tell_work(self, _: str) -> bytes:
+    async def _report_work(self, _: str) -> bytes:
         tasks = [self.runner.status(name) for name in self.runner.names]
         return msgspec.json.encode(_Work(tasks, self.runner.throttle_status()))
 

@@ -10,7 +10,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.records import tombstone_index
 
-WORDS = ("alive", "suspect", "dead", "left")
+LIVENESS_STATES = ("alive", "suspect", "dead", "left")
 """All liveness states. Each is exported even when its count is 0."""
 
 
@@ -20,7 +20,7 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     view, keeper, tasks = kernel.cluster.view, kernel.replica.tombstone_responder, kernel.background
     runner, scrub, repair = tasks.runner, tasks.scrub, tasks.anti_entropy.counters
     objects, size = records.totals()
-    liveness = Counter({(word,): 0 for word in WORDS})
+    liveness = Counter({(word,): 0 for word in LIVENESS_STATES})
     liveness.update((m.liveness,) for m in view.members())
     gossip = view.gossip
     yield Gauge("objects", {(): objects})

@@ -36,10 +36,10 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 def silence() -> None:
     """Suppress console logging. Call once per process."""
     globalLogBeginner.beginLoggingTo([LogPublisher()], redirectStandardIO=False)
-    sys.unraisablehook = _tell_unraisable
+    sys.unraisablehook = _report_unraisable
 
 
-def _tell_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
+def _report_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
     """Report unraisable errors, except from finalizing a killed node's suspended downloads."""
     if "asynchronous generator is already running" not in str(unraisable.exc_value):
         sys.__unraisablehook__(unraisable)

@@ -163,11 +163,11 @@ class SeedProgress:
         """Count a seed. Print a failure immediately, so it can be examined during a long batch."""
         if failed:
             self._failed += 1
-            told = f"seed {seed} failed"
+            message = f"seed {seed} failed"
             if self._bar is None:
-                print(told, file=sys.stderr, flush=True)
+                print(message, file=sys.stderr, flush=True)
             else:
-                self._bar.write(told, file=sys.stderr)
+                self._bar.write(message, file=sys.stderr)
                 self._bar.set_postfix(failed=self._failed)
         if self._bar is not None:
             self._bar.update()

@@ -410,8 +410,8 @@ class _Run:
         if self._world.run_until(lambda: not self._why_not_ready(), POLL_S, READY_S):
             self._world.trace.add("sim", "the cluster is ready")
             return True
-        told = f"The new cluster was not ready after {READY_S:g} s. {self._why_not_ready()}"
-        self._tally.broken("I15", self._world.elapsed(), told)
+        message = f"The new cluster was not ready after {READY_S:g} s. {self._why_not_ready()}"
+        self._tally.broken("I15", self._world.elapsed(), message)
         return False
 
     def _settle(self) -> None:
@@ -422,7 +422,7 @@ class _Run:
             why = "A client is still waiting for an answer."
             if self._clients.idle():
                 why = f"Only these nodes run: {', '.join(world.running())}."
-            told = f"Not settled {SETTLE_S:g} s after the last fault. {why}"
-            self._tally.broken("I6", world.elapsed(), told)
+            message = f"Not settled {SETTLE_S:g} s after the last fault. {why}"
+            self._tally.broken("I6", world.elapsed(), message)
         self._settled_after = world.schedule.now - began
         self._notes.trace_violations()

@@ -63,7 +63,7 @@ def over_seeds(
         while children:
             wait([child.pipe for child in children], timeout=1.0)
             for child in list(children):
-                result = _heard(child, limit)
+                result = _poll_result(child, limit)
                 if result is None:
                     continue
                 yield result
@@ -116,7 +116,7 @@ def _give(child: _Child, seed: int) -> None:
     child.pipe.send(seed)
 
 
-def _heard(child: _Child, limit: float) -> Any:
+def _poll_result(child: _Child, limit: float) -> Any:
     """Return the child's result or a `Crash`, or None if the child is still busy."""
     try:
         if child.pipe.poll():

@@ -206,9 +206,9 @@ class Cluster:
     def _on(
         self, method: bytes, key: str, options: dict[str, Any], context: str = "", body: bytes = b""
     ) -> bytes:
-        told = {name: str(value) for name, value in options.items()}
+        parameters = {name: str(value) for name, value in options.items()}
         headers = [(b"X-Dynamo-Context", context.encode())] if context else []
-        return requests.on_object(method, BUCKET, key, told, headers, body)
+        return requests.on_object(method, BUCKET, key, parameters, headers, body)
 
     def _ask(self, at: str, request: bytes, wanted: Iterable[int] = range(200, 300)) -> Response:
         name = at or next(iter(self.world.running()), self.world.names[0])

@@ -17,8 +17,8 @@ def read_tree(data: bytes) -> ElementTree.Element:
     takes minutes for a megabyte-long URI.
     """
     # Search and parse the same decoded text, so that no encoding can hide a DOCTYPE.
-    said = decode_text(data).lstrip()
-    if "<!DOCTYPE" in said:
+    decoded = decode_text(data).lstrip()
+    if "<!DOCTYPE" in decoded:
         raise ValueError("declares a document type; leave that out")
     builder, parser = ElementTree.TreeBuilder(), expat.ParserCreate()
 
@@ -30,7 +30,7 @@ def read_tree(data: bytes) -> ElementTree.Element:
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.data
     try:
-        parser.Parse(said, True)
+        parser.Parse(decoded, True)
     except expat.ExpatError as error:
         raise ValueError(f"is malformed ({error})") from None
     return builder.close()

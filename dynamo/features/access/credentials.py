@@ -201,13 +201,13 @@ class Credentials:
             return ADMIN
         return METRICS if _equal(token, self.metrics_token) else None
 
-    def _find_key(self, text: str, mark: str) -> Principal | None:
+    def _find_key(self, text: str, separator: str) -> Principal | None:
         """Authenticate a key ID and secret joined by a separator, which may also occur in either.
 
         Return None if no key has the ID. Raise `AccessDenied` if the secret is wrong.
         """
         refusal = None
-        for key_id, secret in _readings(text, mark):
+        for key_id, secret in _candidate_splits(text, separator):
             if key_id in self.keys.table.keys:
                 try:
                     return self._by_key(key_id, secret)
@@ -223,10 +223,10 @@ class Credentials:
         return Principal("key", key_id, secret=secret)
 
 
-def _readings(text: str, mark: str) -> Iterator[tuple[str, str]]:
+def _candidate_splits(text: str, separator: str) -> Iterator[tuple[str, str]]:
     """Yield every possible split into (ID, secret). An ID may escape dots as %2E."""
     at = 0
-    while (at := text.find(mark, at + 1, 3 * ID_BYTES_MAX + 1)) > 0:
+    while (at := text.find(separator, at + 1, 3 * ID_BYTES_MAX + 1)) > 0:
         for key_id in dict.fromkeys((text[:at], text[:at].replace("%2E", "."))):
             yield key_id, text[at + 1 :]
 

@@ -16,9 +16,9 @@ def admit(request: Request, key_id: str, share: float) -> None:
     connections.assign(request.channel, key_id)
     if not connections.make_room_for(key_id, int(connections.limit * share)):
         raise Overloaded("connection limit per access key")
-    most = memory.limit * share
-    if memory.used <= most:
+    bytes_max = memory.limit * share
+    if memory.used <= bytes_max:
         return  # Total usage is within the limit, so this key's is too.
     held = connections.of_key(key_id)
-    if sum(channel.counted + LARGE_READ * channel.is_busy for channel in held) > most:
+    if sum(channel.counted + LARGE_READ * channel.is_busy for channel in held) > bytes_max:
         raise Overloaded("memory budget per access key")

@@ -66,7 +66,7 @@ class AccessSetup:
     _offers_token: bool = False
     """True while `secrets/admin` holds a generated token that the cluster has not confirmed."""
 
-    _gave_token: bool = False
+    _installed_token: bool = False
     """True if the cluster got its admin token from this process."""
 
     _deleted_file: bool = False
@@ -170,7 +170,7 @@ class AccessSetup:
             await self._use_own_token()
         elif self._offers_token or (lacks_token and not is_early):
             await self._use_spare_token()
-        if self._gave_token and not keys.is_admin_token(self.preparation.spare_admin_token):
+        if self._installed_token and not keys.is_admin_token(self.preparation.spare_admin_token):
             self._withdraw_token()
         if keys.lacks_first and not self.preparation.config.bootstrap.key_id:
             made = await keys.make_first()
@@ -199,7 +199,7 @@ class AccessSetup:
         await self.keys.make_admin_token(token)
         self._offers_token = False
         if self.keys.is_admin_token(token):
-            self._gave_token = True
+            self._installed_token = True
             log_admin_token(self.preparation, token)
         else:
             # The next start of this node would replace the cluster's token by this one.
@@ -207,7 +207,7 @@ class AccessSetup:
 
     def _withdraw_token(self) -> None:
         """Delete this node's generated admin token after another one has superseded it."""
-        self._gave_token = False
+        self._installed_token = False
         if self._seen_token == self.preparation.spare_admin_token:
             SecretFolder(self.preparation.config.node.data_dir).delete("admin")
             log.warn(

@@ -101,7 +101,7 @@ class CapacityWatch:
         now, disks = self.store.wall_clock(), list(self._disks(plain))
         capacity = find_capacity(disks)
         growth = None if used is None else history.growth(now, used)
-        told = {disk.node for disk in disks}
+        reporting = {disk.node for disk in disks}
         past = [(sample.at, sample.files) for sample in history.until(now)]
         return RoomJson(
             used=used,
@@ -109,7 +109,7 @@ class CapacityWatch:
             fits_coded={code: each.fits for code, each in coded.items() if each is not None},
             copies=self._copies(),
             disks=None if capacity is None else DisksJson(capacity.size, capacity.free),
-            not_counted=[host for host in self._hosts() if host not in told],
+            not_counted=[host for host in self._hosts() if host not in reporting],
             growth=None if growth is None else GrowthJson(growth[0], round(growth[1] / DAY_S, 3)),
             full_in_seconds=None if capacity is None else capacity.full_in_s,
             full_first=None if capacity is None else capacity.full_first,

@@ -230,23 +230,23 @@ def _host_replica_json(
     """
     asked = {name: reply for name, reply in replies.items() if host_of(name) == host}
     liveness = host_status(processes).liveness if processes else "dead"
-    told = ReplicaJson(name=host, liveness=liveness)
+    replica_json = ReplicaJson(name=host, liveness=liveness)
     if len(processes) > 1:
-        told.processes = list(asked)
+        replica_json.processes = list(asked)
     if answers := [reply for reply in asked.values() if not isinstance(reply, Exception)]:
         kept_for = hosts_of(owner for reply in answers for owner in reply.hint_for)
         record = _record_of(answers, is_latest)
-        told.versions = _versions_json(record, names)
-        told.context = {names[actor]: n for actor, n in record.context.items()}
-        told.hint_for = [owner for owner in kept_for if owner != host]
-        told.last_exchange = _time(answers[0].exchanged)
-        return told
+        replica_json.versions = _versions_json(record, names)
+        replica_json.context = {names[actor]: n for actor, n in record.context.items()}
+        replica_json.hint_for = [owner for owner in kept_for if owner != host]
+        replica_json.last_exchange = _time(answers[0].exchanged)
+        return replica_json
     name, error = next(iter(asked.items()))
     why = str(error) if isinstance(error, DynamoError) else "did not respond in time"
     if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
         why = f"its process {index_of(name) + 1} is down"
-    told.error = why
-    return told
+    replica_json.error = why
+    return replica_json
 
 
 def _versions_json(record: Record, names: Mapping[str, str]) -> list[HeldVersionJson]:

@@ -28,7 +28,7 @@ class ClusterNotices:
     def __init__(self, view: Membership, clock: IReactorTime) -> None:
         self.events = EventLog()
         self._view, self._clock = view, clock
-        self._heard: dict[str, tuple[str, int]] = {}
+        self._last_received: dict[str, tuple[str, int]] = {}
         """The boot id and sequence number of the last report received from each member."""
         self._repeats = Repeats()
         self._ring_notices = RingNotices(view.identity.journal.tell, view.layout)
@@ -43,18 +43,20 @@ class ClusterNotices:
     def hear(self, infos: Iterable[NodeInfo]) -> None:
         """Add the notices that peers have reported since the last call to the event log."""
         for info in infos:
-            boot, number = self._heard.get(info.name, ("", 0))
+            boot, number = self._last_received.get(info.name, ("", 0))
             for report in info.happened:
                 if boot != info.boot or report.number > number:
                     self._add(info.name, report)
             if info.happened:
-                self._heard[info.name] = (info.boot, info.happened[-1].number)
+                self._last_received[info.name] = (info.boot, info.happened[-1].number)
 
     def _add(self, reporter: str, report: NoticeReport) -> None:
         if self._repeats.is_repeat(reporter, report):
             return
-        told = NoticeJson(timestamp(int(report.at * 1000)), report.node, report.kind, report.text)
-        self.events.add_notice("happened", msgspec.json.encode(told), report.at)
+        notice_json = NoticeJson(
+            timestamp(int(report.at * 1000)), report.node, report.kind, report.text
+        )
+        self.events.add_notice("happened", msgspec.json.encode(notice_json), report.at)
 
     def _follow_ring(self) -> None:
         view, ring = self._view, self._view.ring

@@ -62,13 +62,13 @@ class ClusterWatch:
 
     def look(self) -> None:
         """Log all changes since the last poll."""
-        self._look_at_ring()
+        self._poll_ring()
         if self._publish_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
         self.log.set_state("problems", "", encode(problems_json(self.problems)))
         self._ask_next()
 
-    def _look_at_ring(self) -> None:
+    def _poll_ring(self) -> None:
         layout = self.view.layout
         if self._layout != layout.order:
             # The share and the role of every member may have changed.
@@ -79,9 +79,9 @@ class ClusterWatch:
     def _publish_members(self) -> bool:
         """Publish the members whose status changed. Return True if there were any."""
         view, revision = self.view, self.view.peers.revision
-        news = {member.name: member for member in view.members_after(self._revision)}
+        updates = {member.name: member for member in view.members_after(self._revision)}
         is_ring_new, changed = self._revision < 0, set()
-        for name, member in news.items():
+        for name, member in updates.items():
             before = self._members.get(name, member)
             is_alike = _is_alike(before.round_trip, member.round_trip)
             lasting = attrs.evolve(
@@ -94,7 +94,9 @@ class ClusterWatch:
             self._revision = revision
             self.hear(view.peers.infos())
             changed |= self._forget_unlisted()
-        shown = (news.get(name, m) for name, m in self._members.items() if host_of(name) in changed)
+        shown = (
+            updates.get(name, m) for name, m in self._members.items() if host_of(name) in changed
+        )
         for host, processes in group_by_host(shown if changed else ()).items():
             self._hosts[host] = host_json(processes, view.ring)
             self.log.set_state("members", host, encode(self._hosts[host]))

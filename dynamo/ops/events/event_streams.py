@@ -28,7 +28,7 @@ REST = 100
 """The pause after a tick, as a multiple of its duration. This caps polling at 1% of a CPU."""
 
 REST_MAX_S = 5.0
-LOOKS = 3
+COST_SAMPLES = 3
 """Number of recent poll durations whose minimum estimates the polling cost without preemption."""
 
 HEARTBEAT_S = 15.0
@@ -90,7 +90,7 @@ class EventStreams:
         self._streams: list[_Stream] = []
         self._ticks = Repeater(clock, self._tick)
         self._rests_until = 0.0
-        self._took: deque[float] = deque(maxlen=LOOKS)
+        self._took: deque[float] = deque(maxlen=COST_SAMPLES)
         self._stopped = False
 
     async def serve(self, request: Request) -> None:
@@ -104,7 +104,7 @@ class EventStreams:
             raise TooManyStreams
         now = self._clock.seconds()
         if now >= self._rests_until:
-            self._look_now()
+            self._poll_now()
         request.begin_endless(200, HEADERS, UNHEARD_S)
         hello = b"retry: %d\nevent: hello\ndata: %b\n\n" % (RETRY_MS, self._greeting)
         known = request.header(b"last-event-id")
@@ -135,11 +135,11 @@ class EventStreams:
 
     async def _tick(self) -> float | None:
         if self._streams:
-            self._look_now()
+            self._poll_now()
             self._send()
         return self._until_next_tick_s() if self._streams else None
 
-    def _look_now(self) -> None:
+    def _poll_now(self) -> None:
         began = self._clock.seconds()
         self._rests_until = began + BEAT_S
         self._look()

@@ -77,7 +77,7 @@ class Examiner:
         self._disk, self._records = kernel.storage.disk, kernel.storage.records
         self._view, self._background = kernel.cluster.view, kernel.background
         self._defaults = kernel.coordinator.buckets.defaults
-        self._away: dict[str, float] = {}
+        self._down_since: dict[str, float] = {}
         """The time at which each down member went down."""
         self._waits: dict[str, float] = {}
         """The start time of each ongoing condition, such as a blocked ring change."""
@@ -182,11 +182,11 @@ class Examiner:
         blocked, died = self._view.members_without_udp(), self._view.notices.died
         for name, known in sorted(self._view.peers.by_name.items()):
             if known.is_running or not layout.knows(name):
-                self._away.pop(name, None)
+                self._down_since.pop(name, None)
                 away_s = 0.0
             else:
                 # It must be above 0 from the start, because 0 means that the member is up.
-                away_s = max(now - self._away.setdefault(name, now), 0.001)
+                away_s = max(now - self._down_since.setdefault(name, now), 0.001)
             keepers = [who for who, hints in keeps.items() if hints.get(name)] if away_s else []
             refill = known.info.refill if known.info is not None and known.is_running else None
             yield Neighbour(

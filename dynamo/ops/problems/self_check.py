@@ -152,11 +152,11 @@ class SelfCheck:
             yield Gauge("certificate_end_seconds", ends, ("for",))
 
     async def _check_periodically(self) -> float:
-        self._look()
+        self._run_check()
         return LOOK_S
 
     @timed
-    def _look(self) -> None:
+    def _run_check(self) -> None:
         self.kernel.cluster.identity.traffic()  # Request rates need periodic samples.
         self.room.look()
         self.redundancy.look()
@@ -175,14 +175,14 @@ class SelfCheck:
             for key, problem in problems.items()
             if problem.severity == "bad" or self._since[key][1] <= lasting or key in self._told
         }
-        self._tell_changes(found)
+        self._announce_changes(found)
         self.on_look(next((problem for problem in problems.values() if problem.stops), None))
 
-    def _tell_changes(self, found: Mapping[tuple[str, str], Problem]) -> None:
+    def _announce_changes(self, found: Mapping[tuple[str, str], Problem]) -> None:
         """Announce the problems that appeared or were resolved since the last check."""
         tell = self.kernel.env.journal.tell
         codes, me = {code for code, _ in found}, host_of(self.view.name)
-        told = {
+        announced = {
             key: (problem, self._told[key][1] if key in self._told else self._since[key][1])
             for key, problem in found.items()
         }
@@ -191,10 +191,10 @@ class SelfCheck:
                 tell(problem_began(problem, me))
         for key, (problem, since) in self._told.items():
             if key not in found and codes & WORSE_FORMS.get(problem.code, frozenset()):
-                told[key] = problem, since  # Escalated, not resolved.
+                announced[key] = problem, since  # Escalated, not resolved.
             elif key not in found:
                 tell(problem_ended(problem, me, self.clock.seconds() - since))
-        self._told = told
+        self._told = announced
 
     def _adopt_pauses(self) -> None:
         if self.view.joined and not self._has_adopted_pauses:

@@ -108,9 +108,9 @@ class SpeedWatch:
             yield Gauge("disk_sync_seconds", {(): self.report.sync})
 
     def _seems_slow(self, peer: PeerState) -> bool:
-        told, (began, ended) = self.report_of(peer), peer.told_time
+        reported, (began, ended) = self.report_of(peer), peer.told_time
         return peer.is_running and bool(
-            told.stalls or told.slow_disk or ended - began >= SLOW_ANSWER_S
+            reported.stalls or reported.slow_disk or ended - began >= SLOW_ANSWER_S
         )
 
     def _now(self) -> float:
@@ -144,10 +144,10 @@ class SpeedWatch:
         if usual:
             seconds, folder = max(usual)
             host, peers = host_of(cluster.view.name), cluster.view.peers.by_name.items()
-            told = (self.report_of(peer).sync for name, peer in peers if host_of(name) != host)
+            reported = (self.report_of(peer).sync for name, peer in peers if host_of(name) != host)
             # A stalled process also stalls its disk thread, which inflates sync latency.
             is_slow = not report.stalls and is_sync_slow(
-                seconds, [s for s in told if s is not None]
+                seconds, [s for s in reported if s is not None]
             )
             report = replace(report, sync=round(seconds, 5), slow_disk=folder if is_slow else "")
         cluster.identity.speed = report

@@ -54,7 +54,7 @@ class SimulatedClient:
 
     async def _request(self, operation: Operation, request: bytes) -> Response:
         timeout = operation.options.get("timeout")
-        patience = operation.patience or (float(timeout) + 2.0 if timeout else PATIENCE_S)
+        timeout_s = operation.patience or (float(timeout) + 2.0 if timeout else PATIENCE_S)
         ending: Ending = "reset"
         if operation.patience > 0.0:
             # Only requests with an `Idempotency-Key` may leave the first connection open.
@@ -65,7 +65,7 @@ class SimulatedClient:
         begun = self.now()
         port = S3_PORT if operation.kind == "delete_version" else API_PORT
         head = operation.kind == "head"
-        answer = await self.ask(operation.entry, request, port, patience, head=head, ending=ending)
+        answer = await self.ask(operation.entry, request, port, timeout_s, head=head, ending=ending)
         outcome = Outcomes(
             operation.kind,
             operation.entry,

@@ -129,7 +129,7 @@ class PlannedClient(SimulatedClient):
             return
         entry = operation.entry
         if self.busy[entry] >= TO_ONE_NODE_MAX or self.busy.total() >= UNDER_WAY_MAX:
-            self._go_on(operation)
+            self._start_dependents(operation)
             return
         self.busy[entry] += 1
         done = Deferred.fromCoroutine(OPERATIONS[operation.kind](self, operation))
@@ -139,10 +139,10 @@ class PlannedClient(SimulatedClient):
         self.busy[operation.entry] -= 1
         if not self.busy[operation.entry]:
             del self.busy[operation.entry]
-        self._go_on(operation)
+        self._start_dependents(operation)
         return result
 
-    def _go_on(self, operation: Operation) -> None:
+    def _start_dependents(self, operation: Operation) -> None:
         """Start the operations that were blocked on the given operation."""
         for following in self._next.pop(operation.number):
             self.perform(following)

@@ -183,18 +183,18 @@ class _Connection(Protocol):
         else:
             self.transport.abortConnection()
         if farewell is not None and ending != "hold":
-            self._reactor.callLater(LOOK_S, self._look_for, farewell)
+            self._reactor.callLater(LOOK_S, self._poll_disconnect, farewell)
         self._answer(Response(0, {}, b"", "timeout", sent, farewell=farewell))
 
     def _end(self, farewell: Disconnect) -> None:
         """Close a connection that was left open after a timeout."""
         self.transport.loseConnection()
-        self._look_for(farewell)
+        self._poll_disconnect(farewell)
 
-    def _look_for(self, farewell: Disconnect) -> None:
+    def _poll_disconnect(self, farewell: Disconnect) -> None:
         """Poll until the disconnect has reached the node, and record the time."""
         if self.transport.out.queue:
-            self._reactor.callLater(LOOK_S, self._look_for, farewell)
+            self._reactor.callLater(LOOK_S, self._poll_disconnect, farewell)
         else:
             farewell.at = self._reactor.seconds()
 

@@ -50,7 +50,7 @@ RACERS = (2, 6)
 SPREADS_S = (0.001, 0.01, 0.01, 0.1)
 """Choices for the window in which a race's requests start."""
 
-PATIENCES_S = (0.0, 0.0, 0.002, 0.005, 0.01, 0.03, 0.3, 1.5)
+CLIENT_TIMEOUTS_S = (0.0, 0.0, 0.002, 0.005, 0.01, 0.03, 0.3, 1.5)
 """Choices for the client timeout. Short timeouts make a retry overlap the first attempt."""
 
 OWN_FAULTS = ("kill", "power_cut", "pause", "pause")
@@ -113,6 +113,6 @@ class Races(Script):
             key=key,
             seen=kind in ("replace_if", "delete_if") and rng.random() < 0.3,
             size=size if kind in ("create_if", "replace_if", "put") else 0,
-            patience=rng.choice(PATIENCES_S) if may_repeat else 0.0,
+            patience=rng.choice(CLIENT_TIMEOUTS_S) if may_repeat else 0.0,
             again=rng.choice(self.names) if may_repeat and rng.random() < 0.6 else "",
         )

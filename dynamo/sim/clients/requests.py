@@ -88,16 +88,16 @@ def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
 
 def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
     """Return a request that creates a bucket with these properties, or sets them if it exists."""
-    told = {name: getattr(properties, name) for name in ("n", "r", "w", "conflicts", "quorum")}
+    settings = {name: getattr(properties, name) for name in ("n", "r", "w", "conflicts", "quorum")}
     path = f"/v1/buckets/{encode_segment(bucket)}".encode()
-    return request_bytes(b"PUT", path, [], msgspec.json.encode(told))
+    return request_bytes(b"PUT", path, [], msgspec.json.encode(settings))
 
 
 def put_code(bucket: str, options: Mapping[str, str]) -> bytes:
     """Build a request that sets a bucket's erasure coding scheme (`code`, optional `after_s`)."""
-    told = {name: text if name == "code" else int(text) for name, text in options.items()}
+    settings = {name: text if name == "code" else int(text) for name, text in options.items()}
     path = f"/v1/buckets/{encode_segment(bucket)}/code".encode()
-    return request_bytes(b"PUT", path, [], msgspec.json.encode(told | {"force": True}))
+    return request_bytes(b"PUT", path, [], msgspec.json.encode(settings | {"force": True}))
 
 
 def _target(path: str, options: Mapping[str, str]) -> bytes:

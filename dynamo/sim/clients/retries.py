@@ -30,10 +30,10 @@ CLOCK_ERRORS_S = (0.3, 0.3, 0.9, -0.3, 0.0)
 SHARES = {"exact": 2, "versioned": 3, "suspended": 1, "latest": 1, "plain": 3, "strict": 2}
 """Bucket selection weights."""
 
-REMEMBERING = ("exact", "versioned", "suspended", "strict")
+DEDUPLICATING_BUCKETS = ("exact", "versioned", "suspended", "strict")
 """The buckets that guarantee deduplication of acknowledged writes."""
 
-PATIENCES_S = (0.01, 0.03, 0.1)
+CLIENT_TIMEOUTS_S = (0.01, 0.03, 0.1)
 TIME_PASSES_SHARE = 0.25
 """Fraction of runs that end by advancing all clocks past the idempotency window."""
 
@@ -79,7 +79,9 @@ class _Drawing(Script):
             self._overlap(at, slow, others, file)
             for _ in range(2):
                 self._add(at + lasts + rng.uniform(0.0, 0.5), "get", self.names, **file)
-        self._repeat(at - 0.4, self._file(CLIENTS - 1, rng.choice(REMEMBERING)), rng.randint(0, 3))
+        self._repeat(
+            at - 0.4, self._file(CLIENTS - 1, rng.choice(DEDUPLICATING_BUCKETS)), rng.randint(0, 3)
+        )
         return lasts
 
     def outlast_by_writes(self, at: float) -> None:
@@ -91,7 +93,7 @@ class _Drawing(Script):
         """Add writes that are resent after their idempotency keys have expired."""
         jump_s = RETRIED_MS / 1000 + 60.0
         self.faults += [PlannedFault(at, "clock_jump", (n,), LASTING_S, jump_s) for n in self.names]
-        for client, bucket in enumerate(REMEMBERING):
+        for client, bucket in enumerate(DEDUPLICATING_BUCKETS):
             file = self._file(client, bucket)
             first = self._add_repeatable(at - 1.0, "put", **file)
             last = self._add_repeatable(at + 0.1, "put", **file)
@@ -105,7 +107,7 @@ class _Drawing(Script):
         self._add(at - 0.4, "put", [slow], **file)
         at -= rng.uniform(-0.002, 0.006)
         has_context = bucket not in EXACT and rng.random() < 0.5
-        hasty = {"patience": rng.choice(PATIENCES_S), "again": rng.choice(others)}
+        hasty = {"patience": rng.choice(CLIENT_TIMEOUTS_S), "again": rng.choice(others)}
         kind = rng.choice(("put", "put", "delete"))
         last = self._add(at, kind, [slow], seen=has_context and rng.random() < 0.4, **hasty, **file)
         if rng.random() < 0.3:

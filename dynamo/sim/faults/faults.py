@@ -51,10 +51,10 @@ LAST = ("partition", "partition", "isolate", "kill", "power_cut")
 """Choices for the final fault, which lasts until the end of the run."""
 LAST_S = (8.0, 20.0)
 """How long before the end of the run the final fault starts (minimum, maximum)."""
-APART_S, THEN_S = 8.0, 18.0
-"""Durations of the network partitions before (`APART_S`) and after (`THEN_S`) a bit flip.
+BEFORE_FLIP_S, AFTER_FLIP_S = 8.0, 18.0
+"""Durations of the network partitions before (`BEFORE_FLIP_S`) and after (`AFTER_FLIP_S`) a bit flip.
 
-`THEN_S` is long enough for the isolated peers to be declared dead.
+`AFTER_FLIP_S` is long enough for the isolated peers to be declared dead.
 """
 HOLD_S = 0.01
 """Polling interval for nodes returning from a partition."""
@@ -127,12 +127,12 @@ def draw_changes(
         fault = _fault(rng, kind, at, targets, frail)
         made.append(attrs.evolve(fault, targets=tuple(targets), seconds=round(lasts, 3)))
         if rng.random() < 0.6:
-            made.append(_drag(rng, at, names, links))
+            made.append(_slowdown(rng, at, names, links))
         at += rng.uniform(4.0, 25.0)
     return tuple(sorted((f for f in made if f.at < seconds), key=lambda fault: fault.at))
 
 
-def _drag(rng: Random, at: float, names: Sequence[str], links: bool) -> PlannedFault:
+def _slowdown(rng: Random, at: float, names: Sequence[str], links: bool) -> PlannedFault:
     """Generate a fault that slows one node, to prolong a ring change."""
     kind = "latency" if links else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
     lasts = rng.uniform(2.0, 10.0)
@@ -167,14 +167,16 @@ def draw_around_flips(
     """
     made: list[PlannedFault] = []
     for fault in drawn:
-        if fault.kind != "record_flip" or fault.at < APART_S or len(names) != 5:
+        if fault.kind != "record_flip" or fault.at < BEFORE_FLIP_S or len(names) != 5:
             continue
         if rng.random() < 0.2:
             continue
         others = [name for name in names if name != fault.targets[0]]
         rng.shuffle(others)
-        made.append(rounded_fault(fault.at - APART_S, "partition", others[:2], APART_S - 0.3))
-        made.append(rounded_fault(fault.at - 0.35, "partition", others[2:], THEN_S))
+        made.append(
+            rounded_fault(fault.at - BEFORE_FLIP_S, "partition", others[:2], BEFORE_FLIP_S - 0.3)
+        )
+        made.append(rounded_fault(fault.at - 0.35, "partition", others[2:], AFTER_FLIP_S))
         made += [attrs.evolve(fault, at=round(fault.at + 0.01 * n, 3)) for n in (1, 2)]
     return tuple(made)
 
@@ -206,9 +208,9 @@ def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[
     return tuple(rng.sample(list(names), count))
 
 
-def between(rng: Random, least: float, most: float) -> float:
+def between(rng: Random, low: float, high: float) -> float:
     """Sample a log-uniform distribution."""
-    return float(least * (most / least) ** rng.random())
+    return float(low * (high / low) ** rng.random())
 
 
 def _is_minority(some: Iterable[str], everybody: Iterable[str]) -> bool:
@@ -221,7 +223,7 @@ class Faults:
     def __init__(self, world: World, oracle: Watched) -> None:
         self._world = world
         self._links = Links(world)
-        self._processes = Processes(world, self._look)
+        self._processes = Processes(world, self._update_fault_free_times)
         self._disks = Disks(world, self._processes, oracle)
         self._rings = Rings(world, self._processes, self._disks, oracle, self._are_links_healthy)
         self._host_disks = DiskChanges(world, self._processes, self._disks, oracle)
@@ -271,7 +273,7 @@ class Faults:
             self._processes.rise(name)
         self._back = list(dict.fromkeys(name for some in few for name in some))
         self._hold()
-        self._look()
+        self._update_fault_free_times()
 
     def _hold(self) -> None:
         """Stall the disk of each returning node as soon as a peer sees it as up."""
@@ -294,7 +296,7 @@ class Faults:
         for drive in self._held:
             drive.stalled = False
         self._held.clear()
-        self._look()
+        self._update_fault_free_times()
 
     def rot(self) -> None:
         """Flip bits in data that no client reads any more, so that only a scrub can find them."""
@@ -325,7 +327,7 @@ class Faults:
         if trace.on:
             trace.add("fault", f"{fault.kind} {whom} {fault.amount:g} for {fault.seconds:g} s")
         self._active[number] = fault
-        self._look()
+        self._update_fault_free_times()
         why_not = self._part(fault.kind).begin(number, fault)
         if why_not:
             trace.add("fault", f"{fault.kind} {whom} skipped: {why_not}")
@@ -333,7 +335,7 @@ class Faults:
         else:
             self.injected[fault.kind] += 1
             self._world.schedule.callLater(fault.seconds, self._end, number)
-        self._look()
+        self._update_fault_free_times()
 
     def _end(self, number: int) -> None:
         fault = self._active.get(number)
@@ -342,9 +344,9 @@ class Faults:
         self._world.trace.add("fault", f"{fault.kind} {', '.join(fault.targets)} is over")
         self._part(fault.kind).end(number)
         del self._active[number]
-        self._look()
+        self._update_fault_free_times()
 
-    def _look(self) -> None:
+    def _update_fault_free_times(self) -> None:
         """Update the start times of the fault-free and crash-only periods. Disk stalls are
         faults."""
         if not self.calm or self._back or self._held:

@@ -75,7 +75,7 @@ def draw(
 ) -> Script:
     """Generate pauses of the members `names`, with concurrent client operations."""
     ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
-    story = _Story(rng, names, clients, first, ring)
+    story = _PauseScript(rng, names, clients, first, ring)
     at = rng.uniform(BEFORE_S, 0.4 * seconds)
     while at < seconds - LAST_S:
         lasts = _length(rng)
@@ -93,7 +93,7 @@ def _length(rng: Random) -> float:
     return between(rng, SHORTEST_S, LONGEST_S)
 
 
-class _Story(Script):
+class _PauseScript(Script):
     """Builds a run's pauses and the client operations around them."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int, ring: Ring):
@@ -126,11 +126,11 @@ class _Story(Script):
         if not blind or rng.random() < 0.7:
             write(at - rng.uniform(0.5, BEFORE_S), "create", rng.choice(self.names))
             self._add(at=at - 0.3, kind="get", entry=rng.choice(others), **what)
-        kind, (entry, patience) = rng.choice(kinds), self._asked(others, sleeper, 0.4)
-        again = rng.choice(others) if patience and rng.random() < 0.5 else ""
+        kind, (entry, timeout_s) = rng.choice(kinds), self._asked(others, sleeper, 0.4)
+        again = rng.choice(others) if timeout_s and rng.random() < 0.5 else ""
         again = again if kind in REPEATED else ""
         begun = at + rng.uniform(0.0, min(lasts, 1.0))
-        last = write(begun, kind, entry, patience=patience, again=again)
+        last = write(begun, kind, entry, patience=timeout_s, again=again)
         for _ in range(rng.choice((1, 1, 2))):
             kind = kind if rng.random() < 0.3 else rng.choice(kinds)
             last = write(begun, kind, rng.choice(others), after=last)
@@ -150,9 +150,9 @@ class _Story(Script):
         if rng.random() < 0.8:
             last = do(at - BEFORE_S, "bucket_put", rng.choice(self.names))
             do(at - BEFORE_S, "put", rng.choice(self.names), after=last)
-        entry, patience = self._asked(others, sleeper, 0.3)
+        entry, timeout_s = self._asked(others, sleeper, 0.3)
         begun = at + rng.uniform(0.0, min(lasts, 1.0))
-        last = do(begun, "bucket_delete", entry, patience=patience)
+        last = do(begun, "bucket_delete", entry, patience=timeout_s)
         repeated = ("bucket_delete",) if rng.random() < 0.3 else ()
         for kind in (*repeated, "bucket_put", "put", "put"):
             last = do(begun, kind, rng.choice(others), after=last)

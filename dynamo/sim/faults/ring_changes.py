@@ -101,7 +101,7 @@ class Rings:
         why_not = begin(number, change)
         if not why_not:
             self._on[number] = change
-            self._world.schedule.callLater(POLL_S, self._look, number)
+            self._world.schedule.callLater(POLL_S, self._poll, number)
         return why_not
 
     def end(self, number: int) -> None:
@@ -112,7 +112,7 @@ class Rings:
         change.over, change.ended = True, self._world.schedule.now
         name, kind = change.fault.targets[0], change.fault.kind
         host = self._world.hosts[name]
-        self._must_not_tell(change, host)
+        self._check_no_handoff(change, host)
         if change.back_since is not None and host.node is not None:
             self._world.kill(name)
         if kind == "replace" and self._processes.owner.get(name) == number and host.node is None:
@@ -158,7 +158,7 @@ class Rings:
         members = world.present_of(name)
         free = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
         staying = [
-            h for h in hosts_of(m.name for m in layout.next_members) if not self._is_going(h)
+            h for h in hosts_of(m.name for m in layout.next_members) if not self._is_leaving(h)
         ]
         if len(free) < len(members) or name not in staying or not layout.in_ring(name):
             return f"{name} down or not in the ring"
@@ -184,7 +184,7 @@ class Rings:
                 world.reweigh(member, weight)
         return ""
 
-    def _is_going(self, name: str) -> bool:
+    def _is_leaving(self, name: str) -> bool:
         """Return True if a member's decommission or removal is in progress or may still start."""
         now = self._world.schedule.now
         return any(
@@ -201,11 +201,11 @@ class Rings:
 
     # Driving a change in progress.
 
-    def _look(self, number: int) -> None:
+    def _poll(self, number: int) -> None:
         change = self._on[number]
         if change.over:
             return
-        self._world.schedule.callLater(POLL_S, self._look, number)
+        self._world.schedule.callLater(POLL_S, self._poll, number)
         kind, name = change.fault.kind, change.fault.targets[0]
         if kind == "leave":
             self._have_leave(change, name)
@@ -277,7 +277,7 @@ class Rings:
             return
         world, host = self._world, self._world.hosts[name]
         now = world.schedule.now
-        self._must_not_tell(change, host)
+        self._check_no_handoff(change, host)
         if change.back_since is None:
             if self._processes.owner.get(name) == number and host.node is None:
                 change.back_since = now
@@ -314,7 +314,7 @@ class Rings:
         page = requests.get_page("fast", {"limit": "1", "r": "1"})
         self._send(host.name, page, answered)
 
-    def _must_not_tell(self, change: _Change, host: Host) -> None:
+    def _check_no_handoff(self, change: _Change, host: Host) -> None:
         """Report a removed node that delivers its old hints, which could resurrect deleted
         files."""
         told = set(change.hints) - set(_hints(host))
@@ -332,8 +332,8 @@ class Rings:
     ) -> None:
         def answered(answer: Response) -> None:
             why = b"" if answer.status in ACCEPTED else answer.body
-            said = f"{answer.failed or answer.status} {why.decode('utf-8', 'replace')[:200]}"
-            self._world.trace.add("operator", f"{path.decode()} {told} at {name}: {said}")
+            summary = f"{answer.failed or answer.status} {why.decode('utf-8', 'replace')[:200]}"
+            self._world.trace.add("operator", f"{path.decode()} {told} at {name}: {summary}")
             then(answer)
 
         self._send(name, request_bytes(b"POST", path, [], msgspec.json.encode(told)), answered)

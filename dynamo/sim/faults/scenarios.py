@@ -54,8 +54,8 @@ def situation(seed: int, changes: bool) -> str:
     if not changes:
         return "returning" if rng.random() < RETURNING_SHARE else ""
     # A separate generator keeps the other seeds' scenarios stable if these probabilities change.
-    shares, dice = STAGED_SHARES, Random(f"{seed}:chosen scenes")
-    staged = dice.choices(("", *shares), (1.0 - sum(shares.values()), *shares.values()))[0]
+    shares, scenario_rng = STAGED_SHARES, Random(f"{seed}:chosen scenes")
+    staged = scenario_rng.choices(("", *shares), (1.0 - sum(shares.values()), *shares.values()))[0]
     return staged or rng.choices(("", *SHARES), (1.0 - sum(SHARES.values()), *SHARES.values()))[0]
 
 
@@ -182,16 +182,16 @@ class _Stage(Script):
 
         The ring change then completes without waiting for b.
         """
-        now = self._firsts(self._inside)
+        now = self._primary_owners(self._inside)
         found: list[tuple[str, ...]] = []
         for gone in self._inside:
-            then = self._firsts([name for name in self._inside if name != gone])
+            then = self._primary_owners([name for name in self._inside if name != gone])
             changes = [pair for pair in zip(now, then, strict=True) if pair[0] != pair[1]]
             busy = {gone, *itertools.chain.from_iterable(changes)}
             found += [(gone, name) for name in self._inside if name not in busy]
         return found
 
-    def _firsts(self, names: Sequence[str]) -> list[str]:
+    def _primary_owners(self, names: Sequence[str]) -> list[str]:
         """Return the primary owner of each partition in a ring of these members."""
         partitions = PARTITIONS["orphans"]
         ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)

@@ -66,7 +66,7 @@ class MirrorRun:
         self.there = MirrorSite(self.world, self.world.names[-1:])
         self.happened = Counter[str]()
         self._say = say or (lambda line: None)
-        self._owed: dict[str, tuple[str, str]] = {}
+        self._must_survive: dict[str, tuple[str, str]] = {}
         """The key and description of each body that must survive, by ETag."""
         self._changed: dict[tuple[MirrorSite, str], float] = {}
         """The time of the last change of each file at each site."""
@@ -87,7 +87,7 @@ class MirrorRun:
 
     def _play(self) -> None:
         here, there, rng = self.here, self.there, self.rng
-        self._note(str(self.setup))
+        self._log_step(str(self.setup))
         for site in (here, there):
             site.start()
             self._make_bucket(site)
@@ -109,7 +109,7 @@ class MirrorRun:
         self._fetch()
         self._check()
 
-    def _note(self, text: str) -> None:
+    def _log_step(self, text: str) -> None:
         self._say(f"{self.world.elapsed():7.2f} {text}")
 
     def _make_bucket(self, site: MirrorSite) -> None:
@@ -137,26 +137,29 @@ class MirrorRun:
     def _change(self, site: MirrorSite) -> None:
         """Let a client write or delete a file."""
         rng, has_versions = self.rng, self.setup.bucket == "versions"
-        key, dice = rng.choice(KEYS), rng.random()
+        key, roll = rng.choice(KEYS), rng.random()
         versions = [each for each in site.list_versions(key) if each[0] == key]
         self.happened["changes"] += 1
         text, path = f"content {self.happened['changes']}", f"/{BUCKET}/{key}"
-        if has_versions and versions and dice < 0.2:
+        if has_versions and versions and roll < 0.2:
             _, version_id, etag = rng.choice(versions)
             self._release(lambda owed: owed == etag)
             method, path = "DELETE", f"{path}?versionId={version_id}"
         else:
-            method = "DELETE" if dice > 0.8 else "PUT"
+            method = "DELETE" if roll > 0.8 else "PUT"
             if not has_versions:
                 self._release(lambda owed: self._is_replaced(owed, key, site, versions))
         body = text.encode() if method == "PUT" else b""
         answer = site.ask(method, path, body, at=rng.choice(site.names))
-        self._note(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
+        self._log_step(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
         now, other = self.world.schedule.now, self.there if site is self.here else self.here
         is_tie = now - self._changed.get((other, key), 0.0) < SKEW_S and not has_versions
         self._changed[site, key] = now
         if method == "PUT" and answer.status == 200 and not is_tie:
-            self._owed[md5(body, usedforsecurity=False).hexdigest()] = key, f"{site.url} {text}"
+            self._must_survive[md5(body, usedforsecurity=False).hexdigest()] = (
+                key,
+                f"{site.url} {text}",
+            )
 
     def _is_replaced(
         self, etag: str, key: str, site: MirrorSite, had: list[tuple[str, str, str]]
@@ -165,7 +168,7 @@ class MirrorRun:
 
         `had` lists the site's object versions.
         """
-        owed_key, text = self._owed[etag]
+        owed_key, text = self._must_survive[etag]
         if owed_key != key or any(etag == each[2] for each in had):
             return owed_key == key
         # When clients also write to the target, the last write wins.
@@ -173,14 +176,16 @@ class MirrorRun:
         return is_from_other and (site is self.there or self.setup.way == "both ways")
 
     def _release(self, is_ended: Callable[[str], bool]) -> None:
-        self._owed = {etag: what for etag, what in self._owed.items() if not is_ended(etag)}
+        self._must_survive = {
+            etag: what for etag, what in self._must_survive.items() if not is_ended(etag)
+        }
 
     # Faults.
 
     def _take_snapshots(self, site: MirrorSite) -> None:
         """Snapshot a site's data directories one at a time, with client writes in between."""
         for name in site.names:
-            self._note(f"{name} is copied")
+            self._log_step(f"{name} is copied")
             self.world.kill(name)
             site.snapshots[name] = self.world.hosts[name].drive.snapshot()
             site.start()
@@ -189,7 +194,7 @@ class MirrorRun:
 
     def _lose(self, site: MirrorSite, what: str) -> None:
         """Kill a site that is about to lose its data, and exempt bodies that exist only there."""
-        self._note(f"{site.names[0]} is {what}")
+        self._log_step(f"{site.names[0]} is {what}")
         self.happened[f"sites {what}"] += 1
         site.kill()
         self.world.run_for(self.rng.choice((0.2, 1.0, 3.0)))
@@ -224,14 +229,14 @@ class MirrorRun:
 
     def _restart(self) -> None:
         site = self.rng.choice((self.here, self.here, self.there))
-        self._note(f"{site.names[0]} is killed")
+        self._log_step(f"{site.names[0]} is killed")
         self.happened["kills"] += 1
         self.world.kill(self.rng.choice(site.names))
         site.start()
 
     def _fail_over(self) -> None:
         """Let clients write at the second site while the first one is down."""
-        self._note("the clients go to the second site")
+        self._log_step("the clients go to the second site")
         self.happened["failovers"] += 1
         self.here.kill()
         self._may_hold |= self.setup.way != "both ways"
@@ -245,12 +250,12 @@ class MirrorRun:
     def _check(self) -> None:
         # List the source twice, since a mirror may move a body between the listings.
         present = self.here.etags() | self.there.etags() | self.here.etags()
-        for etag, (key, text) in self._owed.items():
+        for etag, (key, text) in self._must_survive.items():
             if etag not in present:
                 raise MirrorViolation(f"The file {key} from {text} is at neither site.")
         for source, _ in self._mirrors():
             state = source.delivery()
-            self._note(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
+            self._log_step(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
             if state["held"] and not self._may_hold:
                 raise MirrorViolation(
                     f"The mirror holds files without a reason: {state['last_error']}"
@@ -261,7 +266,7 @@ class MirrorRun:
         """Run `resume --fetch` on each mirror, and wait for it to catch up."""
         sources = [source for source, _ in self._mirrors()]
         for source in sources:
-            self._note(f"{source.names[0]} fetches")
+            self._log_step(f"{source.names[0]} fetches")
             source.ask_mirror("resume", {"decision": "fetch"})
         found: list[object] = []
 

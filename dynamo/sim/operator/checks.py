@@ -82,8 +82,8 @@ class Checks:
             if grade["state"] == "healthy":  # Unforced erasure coding is as durable as N replicas.
                 spare = max(spare, min(file.bucket.n, hosts, len(ring.hosts)) - 1)
             if spare >= 0 and not any(can_survive(file, each, spare) for each in (before, after)):
-                told = f"{host} reports {grade}, but {file} does not survive {spare} failures."
-                self.require("I27", f"{told} {describe(file, after)}")
+                message = f"{host} reports {grade}, but {file} does not survive {spare} failures."
+                self.require("I27", f"{message} {describe(file, after)}")
                 break
             self.require("I27", "")
         return bool(report["state"] == "healthy")
@@ -103,11 +103,13 @@ class Checks:
         """Check that stored files have their content, and that deleted ones are gone."""
         for file in self._files.having("stored", "deleted"):
             answer = self._world.schedule.wait(self._files.request("GET", file))
-            told = f"A read of the {file.state} file {file} gets {answer.failed or answer.status}."
+            message = (
+                f"A read of the {file.state} file {file} gets {answer.failed or answer.status}."
+            )
             if file.state == "stored":
-                self.require("I1", "" if answer.body == file.body else told)
+                self.require("I1", "" if answer.body == file.body else message)
             else:
-                self.require("I3", "" if answer.status == 404 else told)
+                self.require("I3", "" if answer.status == 404 else message)
 
     def _check_erasure(self, member: str) -> None:
         self.check_copies()

@@ -73,8 +73,8 @@ class OperatedCluster:
         request = request_bytes(method.encode(), path.encode(), [], content)
         while (answer := self.world.schedule.wait(self.send(host, request))).stale:
             pass  # Each attempt discards a stale keep-alive connection.
-        told = answer.failed or f"{answer.status} {' '.join(answer.body.decode().split()):.600}"
-        self.world.trace.add("operator", f"{host} {method} {path} {content.decode()}: {told}")
+        summary = answer.failed or f"{answer.status} {' '.join(answer.body.decode().split()):.600}"
+        self.world.trace.add("operator", f"{host} {method} {path} {content.decode()}: {summary}")
         return answer
 
     def read(self, host: str, path: str) -> Any:

@@ -55,8 +55,8 @@ class Remedies:
             self.checks.check_report()
             advice = self._read_advice(is_stalled=world.elapsed() - since >= STALLED_S)
             if world.elapsed() > min(since + STUCK_S, end):
-                told = f"A change is stuck: {cluster.why_changing()}. {self._describe_unfreed()}"
-                self.checks.require("I28", f"{told} The cluster says: {advice or 'nothing'}")
+                message = f"A change is stuck: {cluster.why_changing()}. {self._describe_unfreed()}"
+                self.checks.require("I28", f"{message} The cluster says: {advice or 'nothing'}")
                 return False
             for obstacle in (*self._list_faults(), *self._list_files_in_the_way()):
                 if re.search(obstacle.pattern, advice):

@@ -49,8 +49,10 @@ class LinearizabilityChecks(FinalChecks):
         self.clients.complete(number, kind, node, file)
         last = self.history.at[file][-1]
         if last.outcome != "acked" and not last.is_denied:
-            told = f"{node} answered {last.status} to a conditional write of {path(file)} at rest"
-            self.broken("I15", told)
+            description = (
+                f"{node} answered {last.status} to a conditional write of {path(file)} at rest"
+            )
+            self.broken("I15", description)
 
     def _find_order(self, file: FileId) -> None:
         calls = list(calls_of(self.history, file))
@@ -73,20 +75,20 @@ class LinearizabilityChecks(FinalChecks):
         """
         dots = self.registry.dots.get(write.id, ())
         if write.needs is not None and len(dots) > write.possible:
-            told = f"{write.id} of {path(write.file)} got {write.status or 'no answer'}"
-            self.broken("I19", f"{told}, but the disks had {len(dots)} versions of it")
+            description = f"{write.id} of {path(write.file)} got {write.status or 'no answer'}"
+            self.broken("I19", f"{description}, but the disks had {len(dots)} versions of it")
 
 
 def calls_of(history: History, file: FileId) -> Iterator[ClientCall]:
     """Convert a file's history to input for the linearizability checker."""
     for read in history.reads.get(file, ()):
         shown = min(read.shown, default=ABSENT)
-        told = f"a read of {shown or 'no file'} through {read.entry}"
-        yield ClientCall(told, read.begun, read.ended, shown)
+        description = f"a read of {shown or 'no file'} through {read.entry}"
+        yield ClientCall(description, read.begun, read.ended, shown)
     for write in history.at.get(file, ()):
-        told = f"{write.id} with the answer {write.status}"
+        description = f"{write.id} with the answer {write.status}"
         leaves = ABSENT if write.deletes else write.id
-        call = ClientCall(told, write.begun, write.ended, write.needs, leaves)
+        call = ClientCall(description, write.begun, write.ended, write.needs, leaves)
         if write.needs is None and write.possible:  # Each unconditional attempt may take effect.
             yield from [attrs.evolve(call, answer="unknown")] * (write.tries - 1)
         if write.outcome == "acked":

@@ -214,7 +214,7 @@ class DiskRegistry:
                 record = kept[row] = found.record
                 self._register(name, row, old, record, table == "records")
                 self._has_chunks(name, table, row, old, record)
-                self._look_for_hidden(name, row, old, record)
+                self._check_local_write_wins(name, row, old, record)
                 if not found.is_corrupt or covers(record.context, old.context):
                     self._check_history(name, table, row, old, record)
                 else:
@@ -255,9 +255,9 @@ class DiskRegistry:
                     # A recreated bucket may hold another copy, in a different row.
                     here = sorted(f"{a}.{c}" for at, a, c in dots if at == row)
                     if len(here) > write.tries:
-                        told = f"{write.id} of {self.told(row)} has several dots per attempt"
+                        message = f"{write.id} of {self.told(row)} has several dots per attempt"
                         broken = "I24" if write.is_recalled else "I11"
-                        self.broken(broken, f"{told}: {', '.join(here)}")
+                        self.broken(broken, f"{message}: {', '.join(here)}")
             elif _identity(known) != _identity(version):
                 self.broken(
                     "I5",
@@ -270,12 +270,12 @@ class DiskRegistry:
     def _has_chunks(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
         named = new.chunk_digests() - old.chunk_digests()
         if named and (risk := chunks_at_risk(self.drives[name], named)):
-            told = f"{name} stored a record of {self.told(row)} in table {table}"
-            self.broken("I6", f"{told}, but {risk}")
+            message = f"{name} stored a record of {self.told(row)} in table {table}"
+            self.broken("I6", f"{message}, but {risk}")
         elif named:
             self.held("I6")
 
-    def _look_for_hidden(self, name: str, row: bytes, old: Record, new: Record) -> None:
+    def _check_local_write_wins(self, name: str, row: bytes, old: Record, new: Record) -> None:
         """In last-write-wins buckets, check that a local write beats the stored version (I1).
 
         A commit that adds a local dot but no new version has lost that write. Versions from other
@@ -361,9 +361,9 @@ class DiskRegistry:
             if actor not in new.context:
                 purged[actor] = max(counter, purged.get(actor, 0))
         stay = {version.id for version in new.versions}
-        told = f"{name} dropped its record of {self.told(row)}, {describe(old)}"
+        message = f"{name} dropped its record of {self.told(row)}, {describe(old)}"
         if any(not version.deleted and version.id not in stay for version in old.versions):
-            self.broken("I7", told)
+            self.broken("I7", message)
             return
         for other, mirror in self.mirrors.items():
             left = [
@@ -375,7 +375,7 @@ class DiskRegistry:
                 and not self.losses.was_revived(other, row, version)
             ]
             if left:
-                self.broken("I3", f"{told}, but {other} still holds {' '.join(left)}")
+                self.broken("I3", f"{message}, but {other} still holds {' '.join(left)}")
                 return
         self.held("I7")
 

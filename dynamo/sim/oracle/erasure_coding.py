@@ -36,18 +36,18 @@ class ErasureCodingChecks(FinalChecks):
         """Describe each missing, surplus or corrupt fragment, and each replica not yet encoded."""
         coded, allowed = self.registry.coded, dict[RowContent, set[Place]]()
         for name, row, plan, key, version in self._large_versions():
-            content, told = (row, content_id(version.chunks)), self.registry.told(row)
+            content, label = (row, content_id(version.chunks)), self.registry.told(row)
             allowed[content], places = _wanted(plan, key), coded.places.get(content, set())
             if content in coded.revived and not coded.survives(content, 0):
                 allowed[content] = places
             elif version.coded and not allowed[content] <= places:
-                yield f"{told} lacks fragments: {describe_places(places)}"
+                yield f"{label} lacks fragments: {describe_places(places)}"
             elif not version.coded and plan.k > 1 and self._is_due(version):
-                yield f"{name} still has a full replica of {told}: {describe_places(places)}"
+                yield f"{name} still has a full replica of {label}: {describe_places(places)}"
         for content, places in coded.places.items():
             if left := places - allowed.get(content, set()):
-                told = self.registry.told(content[0])
-                yield f"fragments of {told} are left: {describe_places(left)}"
+                label = self.registry.told(content[0])
+                yield f"fragments of {label} are left: {describe_places(left)}"
         yield from self._damaged()
         for name in self.world.running():
             if self.world.node(name).erasure_coding.builder.builds:

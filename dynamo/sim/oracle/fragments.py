@@ -167,8 +167,8 @@ class FragmentChecks:
         if self.survives(content, m, with_gone=True):
             registry.held("I25")
         else:
-            told = f"{what} of {registry.told(row)}, which does not survive the loss of {m}"
-            registry.broken("I25", f"{told}: {describe_places(self.places.get(content, set()))}")
+            message = f"{what} of {registry.told(row)}, which does not survive the loss of {m}"
+            registry.broken("I25", f"{message}: {describe_places(self.places.get(content, set()))}")
 
 
 def content_of(row: bytes, fragment: Fragment) -> RowContent:

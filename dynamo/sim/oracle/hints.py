@@ -59,41 +59,41 @@ class HintChecks:
     """Tracks the hints on all drives, and checks each deletion."""
 
     registry: Drives
-    _notes: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
+    _tracked: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
     """The pending hints, by (node, hint row)."""
 
     def committed(self, name: str, changes: Changes) -> None:
         """Track a commit's new hints and check its deleted ones. Requires updated shadow copies."""
         for hint, (_, new) in changes.get("hints", {}).items():
             if new is not None:
-                self._note(name, hint, new)
-            elif note := self._notes.pop((name, hint), None):
+                self._track(name, hint, new)
+            elif note := self._tracked.pop((name, hint), None):
                 self._dropped(name, note)
 
     def forget(self, drive: str) -> None:
         """Stop tracking the hints on, or addressed to, a drive that has lost data."""
-        kept = {p: n for p, n in self._notes.items() if drive not in (p[0], n.target)}
-        self._notes = kept
+        kept = {p: n for p, n in self._tracked.items() if drive not in (p[0], n.target)}
+        self._tracked = kept
 
     def left(self, drive: str) -> None:
         """Stop tracking the hints on a node that has left. It can rejoin only with an empty
         disk."""
-        self._notes = {at: note for at, note in self._notes.items() if at[0] != drive}
+        self._tracked = {at: note for at, note in self._tracked.items() if at[0] != drive}
 
     def before(self, at: float) -> list[tuple[str, TrackedHint]]:
         """Return (node, hint) for each hint last written no later than `at`."""
-        return [(node, note) for (node, _), note in self._notes.items() if note.at <= at]
+        return [(node, note) for (node, _), note in self._tracked.items() if note.at <= at]
 
-    def _note(self, name: str, hint: bytes, data: bytes) -> None:
+    def _track(self, name: str, hint: bytes, data: bytes) -> None:
         target = self.registry.target(hint)
         try:
-            said = HINT.decode(hint, data)
+            decoded = HINT.decode(hint, data)
         except Corrupt:
             return
-        row = row_keys.row(said.bucket_id, said.key)
+        row = row_keys.row(decoded.bucket_id, decoded.key)
         context = dict(self.registry.mirrors[name].known(row).context)
         now = self.registry.now() + START_S
-        self._notes[name, hint] = TrackedHint(row, target, context, now)
+        self._tracked[name, hint] = TrackedHint(row, target, context, now)
 
     def _dropped(self, name: str, note: TrackedHint) -> None:
         """Check that a deleted hint's data was delivered."""
@@ -115,7 +115,7 @@ class HintChecks:
         The record may then have been deleted and recreated within one commit, which looks like a
         loss of causal history.
         """
-        targets = [n.target for (at, _), n in self._notes.items() if (at, n.row) == (name, row)]
+        targets = [n.target for (at, _), n in self._tracked.items() if (at, n.row) == (name, row)]
         theirs = [self.registry.mirrors.get(target) for target in targets]
         if not theirs or not all(t and covers(t.known(row).context, old.context) for t in theirs):
             return False

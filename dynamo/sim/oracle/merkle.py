@@ -34,7 +34,7 @@ class TreeChecks:
     """Periodically compares Merkle trees with the stored records."""
 
     rings: RingChecks
-    _looked_at: float = float("-inf")
+    _checked_at: float = float("-inf")
     _differing: dict[Pair, tuple[Record, Record]] = attrs.field(factory=dict)
     """The records that differed between healthy nodes at the last check."""
 
@@ -44,9 +44,9 @@ class TreeChecks:
     def look(self) -> None:
         """Compare trees and records, at most once per `AGAIN_S`."""
         now = self.rings.world.schedule.now
-        if now - self._looked_at < AGAIN_S:
+        if now - self._checked_at < AGAIN_S:
             return
-        self._looked_at = now
+        self._checked_at = now
         touched = self.rings.live.registry.touched
         rows = dict.fromkeys((*touched, *(row for row, _, _ in self._differing)))
         before, self._differing = self._differing, {}
@@ -57,7 +57,7 @@ class TreeChecks:
             if (merkle_index := self._of(name))
         }
         for row in rows:
-            self._look_at(row, at_work, before)
+            self._check_row(row, at_work, before)
 
     def _of(self, name: str) -> MerkleIndex | None:
         """Return a node's Merkle index, or None if it is incomplete or the node is impaired."""
@@ -71,7 +71,7 @@ class TreeChecks:
             return None  # Its trees still describe a corrupt row as it was before the damage.
         return node.merkle_index if node.merkle_index.is_complete else None
 
-    def _look_at(
+    def _check_row(
         self, row: bytes, at_work: dict[str, MerkleIndex], before: dict[Pair, tuple[Record, Record]]
     ) -> None:
         """Compare the records of a row between all pairs of its owners."""

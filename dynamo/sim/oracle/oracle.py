@@ -42,7 +42,7 @@ STEP_S, SOON_S = 1.0, 0.02
 `SOON_S` is short so that checks can run after nodes are marked up but before hinted handoff.
 """
 
-WHOLE_S = 15.0
+LIVENESS_TIMEOUT_S = 15.0
 """Timeout for liveness views to converge. If it expires, dependent checks are skipped."""
 
 STAMP_S = 0.002
@@ -94,7 +94,7 @@ class Oracle:
 
         for name in world.present():
             self.joins(name)
-        world.schedule.callLater(POLL_S, self._look)
+        world.schedule.callLater(POLL_S, self._poll)
 
     def spoiled(self, name: str, knowing: bool = False) -> None:
         """Record that a drive was corrupted, wiped or rolled back. Exempt data stored only there.
@@ -190,7 +190,7 @@ class Oracle:
         """
         if self.rings.why_not_steady():
             return
-        if self.world.run_until(lambda: self._nodes.is_whole(away), POLL_S, WHOLE_S):
+        if self.world.run_until(lambda: self._nodes.is_whole(away), POLL_S, LIVENESS_TIMEOUT_S):
             rows = dict.fromkeys(row for m in self.registry.mirrors.values() for row in m.records)
             PendingHintChecks(self._rest).reachable(list(rows), away)
 
@@ -208,7 +208,7 @@ class Oracle:
         if self.checks_read_repair:
             # Hints and anti-entropy would repair the keys before the reads could.
             repair.pause()
-        self.world.run_until(self._nodes.is_whole, SOON_S, WHOLE_S)
+        self.world.run_until(self._nodes.is_whole, SOON_S, LIVENESS_TIMEOUT_S)
         if self._nodes.is_whole() and not self.rings.why_not_steady():
             returned, rows = PendingHintChecks(rest), self._unequal_now()
             # When testing anti-entropy, leave some keys untouched by read repair.
@@ -245,7 +245,7 @@ class Oracle:
             # Garbage collection of tombstones and fragments would wait for that member forever.
             self.live.broken("I6", f"At rest, {self._nodes.mistaken()[0]}")
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Run the periodic checks, and reschedule."""
         self.rings.look()
         self._trees.look()
@@ -254,4 +254,4 @@ class Oracle:
         now = EPOCH_S + self.world.schedule.now - START_S
         wrong = [host.wall() - now for host in self.world.hosts.values()]
         self._clock_errors = (min(*wrong, *self._clock_errors), max(*wrong, *self._clock_errors))
-        self.world.schedule.callLater(POLL_S, self._look)
+        self.world.schedule.callLater(POLL_S, self._poll)

@@ -17,7 +17,7 @@ from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.history import FileId, Write, path
 from dynamo.sim.world.schedule import START_S
 
-OVER_S = 6.0
+IN_FLIGHT_MAX_S = 6.0
 """Time after an acknowledgement until none of the write's messages is still in flight."""
 
 FILES_MAX = 24
@@ -70,14 +70,18 @@ class PendingHintChecks(FinalChecks):
     def _check_current(self, shown: Shown, known_of: set[str]) -> None:
         """Check that a response has all required versions, and no superseded one."""
         file, r = shown.file, shown.r
-        lacking = self._lacking(shown, lambda v: self._met(v, r) or v.id in known_of)
+        lacking = self._lacking(shown, lambda v: self._quorums_overlap(v, r) or v.id in known_of)
         if lacking:
             self._lost(lacking, shown, "as soon as all nodes were back")
         writes = self._writes(file)
-        known = [w for w in writes if w.id in shown.ids or self._met(w, r)]
+        known = [w for w in writes if w.id in shown.ids or self._quorums_overlap(w, r)]
         now = self.registry.now() + START_S
         pair = causality.stale(shown.ids, known, now, self.live.uncovered)
-        if pair is not None and self._met(pair[0], r) and not self.rest.forgotten(pair[1]):
+        if (
+            pair is not None
+            and self._quorums_overlap(pair[0], r)
+            and not self.rest.forgotten(pair[1])
+        ):
             u, v = pair
             self.broken(
                 "I3",
@@ -86,7 +90,7 @@ class PendingHintChecks(FinalChecks):
                 f"{self.rest.records(file)}",
             )
 
-    def _met(self, write: Write, r: int) -> bool:
+    def _quorums_overlap(self, write: Write, r: int) -> bool:
         """Return True if R + W > N for this write."""
         n, _, w = n_r_w(write.bucket, self.live.members, w=write.w)
         return r + w > n
@@ -97,7 +101,7 @@ class PendingHintChecks(FinalChecks):
         Such an owner counts toward a quorum only once the hint holders have responded. An owner
         that merely timed out is unaware of its hints.
         """
-        if v.ended + OVER_S > self.world.schedule.now:
+        if v.ended + IN_FLIGHT_MAX_S > self.world.schedule.now:
             return False
         for dot in sorted(self.registry.dots.get(v.id, ())):
             have, owners = self.registry.holders(dot), self.rest.owners(dot[0])
@@ -131,13 +135,13 @@ class PendingHintChecks(FinalChecks):
 
         It must if a reachable owner stored the write, and fewer than R reachable owners lacked it.
         """
-        if v.ended + OVER_S > began:
+        if v.ended + IN_FLIGHT_MAX_S > began:
             return False
         arrivals, spoiled = self.registry.arrivals, self.live.spoiled
         for dot in sorted(self.registry.dots.get(v.id, ())):
             owners = [(owner,) for owner in self.rest.owners(dot[0]) if owner not in away]
             lacking = sum(not arrivals.everywhere(dot, one, began, spoiled) for one in owners)
-            since = v.ended + OVER_S
+            since = v.ended + IN_FLIGHT_MAX_S
             if lacking < r and any(arrivals.everywhere(dot, o, since, spoiled) for o in owners):
                 return True
         return False

@@ -42,8 +42,8 @@ class VersionChecks(FinalChecks):
             elif self.registry.losses.is_lost(dot):
                 self.live.excused["disk lost"] += 1
             else:
-                told = f"The version {version_id} of {path(listing.file)} is gone"
-                self.broken("I23", f"{told}, although nobody deleted it")
+                message = f"The version {version_id} of {path(listing.file)} is gone"
+                self.broken("I23", f"{message}, although nobody deleted it")
 
     def _require_acknowledged(self, listing: VersionListing) -> None:
         """Check that a listing includes all previously acknowledged, undeleted versions."""
@@ -57,8 +57,8 @@ class VersionChecks(FinalChecks):
             elif write.id in self.registry.losses.lost_writes:
                 self.live.excused["disk lost"] += 1
             else:
-                told = f"{write.id} of {path(write.file)}, acknowledged at {write.ended:.3f}"
-                self.broken("I23", f"{told}, is not among the versions at {listing.begun:.3f}")
+                message = f"{write.id} of {path(write.file)}, acknowledged at {write.ended:.3f}"
+                self.broken("I23", f"{message}, is not among the versions at {listing.begun:.3f}")
 
     def _require_no_others(self, listing: VersionListing) -> None:
         """Check for duplicate versions from one attempt (I11), and for resurrected ones (I3)."""
@@ -67,12 +67,12 @@ class VersionChecks(FinalChecks):
             if write is None or write.file != listing.file:
                 self.broken("I2", f"Nobody wrote a version of {path(listing.file)}, ETag {etag}")
             elif count > write.tries:
-                told = f"{write.id} of {path(write.file)} has {count} versions"
-                self.broken("I24" if write.is_recalled else "I11", told)
+                message = f"{write.id} of {path(write.file)} has {count} versions"
+                self.broken("I24" if write.is_recalled else "I11", message)
         for removal in self.history.removals.get(listing.file, ()):
             if removal.is_acked and removal.ended < listing.begun:
                 if removal.version_id in listing.etags:
-                    told = f"The deleted version {removal.version_id} of {path(listing.file)}"
-                    self.broken("I3", f"{told} is listed at {listing.begun:.3f}")
+                    message = f"The deleted version {removal.version_id} of {path(listing.file)}"
+                    self.broken("I3", f"{message} is listed at {listing.begun:.3f}")
                 else:
                     self.held("I3")

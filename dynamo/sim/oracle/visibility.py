@@ -113,7 +113,7 @@ class Losses:
     def record_loss(self, row: bytes, old: Record, now: Record) -> None:
         """Record the causal history lost when a record regressed, unless another drive stores
         it."""
-        self._note_undone(row, old)
+        self._record_undone(row, old)
         gone = {a: c for a, c in old.context.items() if c > now.context.get(a, 0)}
         if not gone:
             return
@@ -128,7 +128,7 @@ class Losses:
             if write is not None and not held:
                 self.lost_writes.add(write.id)
 
-    def _note_undone(self, row: bytes, old: Record) -> None:
+    def _record_undone(self, row: bytes, old: Record) -> None:
         """Record the versions that only the lost record `old` had superseded.
 
         A delete need not advance the context, so comparing contexts would miss its loss.

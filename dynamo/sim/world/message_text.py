@@ -13,7 +13,7 @@ CLUSTER = "sim"
 gossip."""
 
 _codec = GossipCodec(CLUSTER)
-_VERBS = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"HTTP/1.1 ")
+_HTTP_PREFIXES = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"HTTP/1.1 ")
 
 
 def datagram_text(packet: bytes) -> str:
@@ -31,7 +31,7 @@ def stream_text(data: bytes) -> str:
     If the message is a batch of peer operations, the text names the first four. If the segment
     continues an earlier one, the text has only its size.
     """
-    if not data.startswith(_VERBS):
+    if not data.startswith(_HTTP_PREFIXES):
         return f"... {len(data)} B"
     line, _, _ = data.partition(b"\r\n")
     # The segment may end between the carriage return and the line feed.

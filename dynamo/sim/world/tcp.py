@@ -188,7 +188,7 @@ class TcpEndpoint:
             else:
                 self._inbox.pop(0)
             self.unread -= len(what)
-            self._make_room()
+            self._send_window_update()
             given = True
             self.protocol.dataReceived(bytes(what))
 
@@ -202,7 +202,7 @@ class TcpEndpoint:
         else:
             self._lose(ConnectionDone())
 
-    def _make_room(self) -> None:
+    def _send_window_update(self) -> None:
         """Send a window update to a blocked sender."""
         far = self.far
         far.out.widen()
@@ -244,14 +244,18 @@ class TcpEndpoint:
         if not data or not self.connected or self._write_closed or self.reactor.dead:
             return
         self.out.write(bytes(data))
-        if self._producer is not None and not self._told_full and self._under_way() > WINDOW_BYTES:
+        if (
+            self._producer is not None
+            and not self._told_full
+            and self._bytes_in_flight() > WINDOW_BYTES
+        ):
             self._told_full = True
             self._producer.pauseProducing()
 
     def writeSequence(self, iovec: Any) -> None:
         self.write(b"".join(iovec))
 
-    def _under_way(self) -> int:
+    def _bytes_in_flight(self) -> int:
         """Return how many bytes are sent and not read yet."""
         flying = sum(sum(map(len, w)) for _, w in self.out.queue if isinstance(w, list))
         return flying + self.far.unread

@@ -122,7 +122,7 @@ def _decide_in_bucket(table: AccessTable, access: Access, own: PolicyResult) -> 
             return _BY_GRANT
         return Decision(False, "the bucket's settings, which this release cannot read")
     has_grant = table.allows(key_id, bucket, action.need, access.key)
-    statement = None if rules.policy is None else rules.policy.find(_question(access, "one"))
+    statement = None if rules.policy is None else rules.policy.find(_policy_request(access, "one"))
     is_exempt = has_grant and access.action in _OF_POLICIES
     if statement is not None and statement.effect == "deny" and not is_exempt:
         return Decision(False, f"{statement.label} of the bucket policy")
@@ -147,7 +147,7 @@ def _decide_for_guest(
         # In MinIO, public access is for anonymous clients only.
         if rules.policy is None or (is_restricted and rules.has_public_policy):
             return _NO_PERMISSION
-        allowing = rules.policy.naming(access.key_id).find(_question(access, "one"))
+        allowing = rules.policy.naming(access.key_id).find(_policy_request(access, "one"))
         if allowing is None:
             return _NO_PERMISSION
     if allowing is not None and not (is_restricted and rules.has_public_policy):
@@ -316,10 +316,10 @@ def _evaluate_key_policy(table: AccessTable, access: Access) -> PolicyResult:
         # To learn that an object is missing, AWS requires ListBucket. MinIO does not.
         is_copy = access.operation == "PutObject"
         access = replace(access, action="GetObject" if is_copy else access.operation)
-    return evaluate(policy, _question(access, access.scope))
+    return evaluate(policy, _policy_request(access, access.scope))
 
 
-def _question(access: Access, scope: Scope) -> PolicyQuestion:
+def _policy_request(access: Access, scope: Scope) -> PolicyQuestion:
     name, resource = access.action, access.bucket.name
     if action := ACTIONS.get(name):
         name = action.alias or name

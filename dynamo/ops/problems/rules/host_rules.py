@@ -98,7 +98,7 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
     if seen.process_capacities and max(seen.process_capacities) > UNEQUAL * min(
         seen.process_capacities
     ):
-        least, most = (
+        smallest, largest = (
             spoken_size(min(seen.process_capacities)),
             spoken_size(max(seen.process_capacities)),
         )
@@ -108,7 +108,7 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
             "warn",
             seen.name,
             f"The processes of {seen.name} get equal shares of the data, but their capacities "
-            f"range from {least} to {most}.",
+            f"range from {smallest} to {largest}.",
             "The cluster is full when the smallest of these disks is.",
             (Remedy("Weight each disk by its size.", command),),
         )

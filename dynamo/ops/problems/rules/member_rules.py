@@ -131,7 +131,7 @@ def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _mixed_releases(seen: Snapshot) -> Problem:
-    told = ", ".join(
+    summary = ", ".join(
         f"{release or 'an older one'} ({spoken_names(names)})"
         for release, names in sorted(seen.releases.items())
     )
@@ -139,7 +139,7 @@ def _mixed_releases(seen: Snapshot) -> Problem:
         "releases_mixed",
         "note",
         seen.name,
-        f"The nodes have run different releases for over a day: {told}.",
+        f"The nodes have run different releases for over a day: {summary}.",
         "The releases are compatible, but the upgrade should be finished.",
         (Remedy("Upgrade the remaining nodes, one at a time."),),
     )
