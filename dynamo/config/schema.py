@@ -22,8 +22,6 @@ UNKNOWN_SOURCE = "configuration"
 
 
 class ConfigError(DynamoError):
-    """An error in the configuration."""
-
     code = "bad_configuration"
 
     def __init__(self, key: str, problem: str, source: str = UNKNOWN_SOURCE, line: int = 0) -> None:

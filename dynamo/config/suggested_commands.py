@@ -68,7 +68,6 @@ def curl(preparation: Preparation, word: str, method: str, path: str) -> str:
 
 
 def node_url(preparation: Preparation) -> str:
-    """Return the node's API URL."""
     config = preparation.config
     is_secured = bool(preparation.certificate_secrets) or config.tls.cert is not None
     return f"http{'s' if is_secured else ''}://{config.advertise.api}"

@@ -59,8 +59,6 @@ _RANGES = {
 
 @attrs.frozen
 class Rule:
-    """The validation rule for one key."""
-
     what: str
     """A description of a valid value, which the error text puts after "is not"."""
 

@@ -119,7 +119,6 @@ def _replay(seed: int, flag: str) -> str:
 
 
 def summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
-    """Yield the report on a single run."""
     yield (
         f"seed {outcome.seed}: {outcome.size} nodes, {outcome.seconds:.1f} virtual seconds, "
         f"settled {outcome.settled_after:.1f} s after the last fault, {outcome.cpu:.2f} s CPU"

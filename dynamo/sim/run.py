@@ -244,7 +244,6 @@ def changes(seed: int) -> bool:
 
 
 def has_processes(seed: int) -> bool:
-    """Return whether hosts have several processes in this run."""
     # The salt is chosen so that the seeds that mutation tests rely on stay single-process.
     return Random(f"{seed}:hosts:356").random() < PROCESSES_SHARE
 

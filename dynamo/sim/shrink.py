@@ -30,8 +30,6 @@ class Spent(Exception):
 
 
 class Shrinker:
-    """A search for a smaller plan that still fails."""
-
     def __init__(
         self,
         fails: Callable[[Plan], bool],

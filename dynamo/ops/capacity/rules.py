@@ -37,8 +37,6 @@ class UsageSample(NamedTuple):
 
 
 class GrowthRate(NamedTuple):
-    """The growth rate of a disk's usage."""
-
     bytes_per_day: int
     """Negative if usage is shrinking."""
 

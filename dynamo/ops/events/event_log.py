@@ -35,7 +35,6 @@ class EventLog:
 
     def __init__(self, kept: int = KEPT) -> None:
         self.last = 0
-        """Number of the latest event."""
         self._first_whole = 0
         """The lowest sequence number from which a client can resume without gaps."""
         self._kept = kept

@@ -43,7 +43,6 @@ class RedundancyWatch:
     _running: int = 0
 
     async def refresh(self) -> Survey:
-        """Run a survey now."""
         began = self.clock.seconds()
         self._running += 1
         try:
@@ -77,14 +76,12 @@ class RedundancyWatch:
             self._survey = None  # An old "healthy" must not be shown.
 
     def partitions(self) -> Partitions:
-        """Return the number of partitions in each state."""
         counts = self._current().counts
         return Partitions(
             counts["healthy"], counts["degraded"], counts["unavailable"], counts["unknown"]
         )
 
     def problems(self) -> Iterable[Problem]:
-        """Return the problems of the last survey."""
         return self._problems if self.redundancy.view.joined else ()
 
     @property
@@ -92,7 +89,6 @@ class RedundancyWatch:
         return bool(self._problems and self._survey and self._survey.counts["unavailable"])
 
     def readings(self) -> Iterable[Gauge]:
-        """Yield the metrics of the cluster's redundancy."""
         survey = self._current()
         yield Gauge(
             "redundancy_partitions", {(state,): n for state, n in survey.counts.items()}, ("state",)

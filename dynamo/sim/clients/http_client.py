@@ -117,8 +117,6 @@ class HttpClient:
 
 @attrs.define(eq=False)
 class _PendingRequest:
-    """A pending request and the Deferred for its response."""
-
     request: bytes
     head: bool
     ending: Ending

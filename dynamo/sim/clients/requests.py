@@ -65,7 +65,6 @@ def get_file(bucket: str, key: str) -> bytes:
 
 
 def get_page(bucket: str, options: Mapping[str, str]) -> bytes:
-    """Return a request for one page of a listing."""
     path = f"/v1/buckets/{encode_segment(bucket)}/objects"
     return request_bytes(b"GET", _target(path, options), [])
 

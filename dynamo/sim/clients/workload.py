@@ -294,7 +294,6 @@ class _Drawing(Script):
         self._members = members
 
     def operation(self, at: float, keys: dict[str, list[str]]) -> None:
-        """Add a random operation."""
         rng = self.rng
         kind = rng.choices(KINDS, list(WEIGHTS.values()))[0]
         if kind.startswith("bucket_"):

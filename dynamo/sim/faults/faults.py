@@ -311,7 +311,6 @@ class Faults:
         return not any(fault.kind in LINK_KINDS for fault in self._active.values())
 
     def _part(self, kind: str) -> Links | Processes | Disks | Rings | DiskChanges:
-        """Return the injector for a fault type."""
         if kind in LINK_KINDS:
             return self._links
         if kind in RING_KINDS:

@@ -51,8 +51,6 @@ CUTTING = frozenset(("partition", "one_way", "bridge", "client_cut"))
 
 
 class Links:
-    """Injects network faults."""
-
     def __init__(self, world: World) -> None:
         self._world = world
         self._on: dict[Link, dict[int, PlannedFault]] = {}

@@ -346,5 +346,4 @@ class Rings:
 
 
 def _hints(host: Host) -> tuple[bytes, ...]:
-    """Return the keys of all hints on a node's disk."""
     return tuple(host.drive.view().keys("hints", b""))

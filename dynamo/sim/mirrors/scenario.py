@@ -135,7 +135,6 @@ class MirrorRun:
             self.world.run_for(self.rng.choice((0.0, 0.05, 0.4)))
 
     def _change(self, site: MirrorSite) -> None:
-        """Let a client write or delete a file."""
         rng, has_versions = self.rng, self.setup.bucket == "versions"
         key, roll = rng.choice(KEYS), rng.random()
         versions = [each for each in site.list_versions(key) if each[0] == key]

@@ -119,7 +119,6 @@ class MirrorSite:
         ]
 
     def etags(self) -> set[str]:
-        """Return the ETags of all object versions."""
         return {etag for _, _, etag in self.list_versions()}
 
     def mirror_to(self, other: MirrorSite) -> None:

@@ -58,7 +58,6 @@ class ClientFiles:
         return [file for file in self.all if file.state in states]
 
     async def put(self, bucket: PlannedBucket) -> File:
-        """Try to store a new file."""
         rng = self._rng
         size = rng.randint(CHUNK_BYTES + 1, CHUNKS_MAX * CHUNK_BYTES)
         body = rng.randbytes(INLINE_BYTES if rng.random() < INLINE_SHARE else size)

@@ -31,8 +31,6 @@ REPORT_S = 4.0
 
 
 class OperatorRun:
-    """One run of a plan from `dynamo.sim.operator.plan`."""
-
     def __init__(self, plan: Plan, world: World, tally: Tally) -> None:
         self._plan, self._world, self._tally = plan, world, tally
         self._rng = Random(f"{plan.seed}:pace")

@@ -128,7 +128,6 @@ class RepairChecks(FinalChecks):
     # Requests.
 
     def _nodes(self) -> list[str]:
-        """Return the running nodes that belong to the cluster."""
         return [name for name in self.world.running() if name in self.world.present()]
 
     def _refusing(self, word: str) -> list[str]:

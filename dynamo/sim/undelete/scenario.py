@@ -33,8 +33,6 @@ class UndeleteFailure(Exception):
 
 
 class UndeleteRun:
-    """The undelete simulation for one seed."""
-
     def __init__(self, seed: int) -> None:
         self.rng = Random(f"{seed}:undelete")
         self.events: list[str] = []

@@ -42,8 +42,6 @@ class Scheduler(Protocol):
 
 @attrs.define
 class DiskLatency:
-    """The latency model of a disk."""
-
     scheduler: Scheduler
     rng: random.Random
 

@@ -98,8 +98,6 @@ class MemoryTransaction(JournaledTransaction):
 
 
 class Store:
-    """The tables of a drive."""
-
     def __init__(self, tables: dict[str, Table] | None = None) -> None:
         self.tables = tables or {table: Table() for table in TABLES}
         self.number = 0
@@ -136,7 +134,6 @@ class Store:
             self.on_commit(diff)
 
     def bytes_used(self) -> int:
-        """Return the bytes of all keys and values."""
         return sum(table.bytes_used for table in self.tables.values())
 
     def copy(self) -> dict[str, Table]:
@@ -150,8 +147,6 @@ class DriveReader:
 
 
 class StoreView:
-    """A snapshot of the tables."""
-
     __slots__ = ("__weakref__", "_tables", "reader", "replaced")
 
     def __init__(self, tables: dict[str, Table], reader: DriveReader) -> None:

@@ -160,8 +160,6 @@ class SocketOwner(Protocol):
 
 
 class Network:
-    """All machines, and the links between them."""
-
     def __init__(self, schedule: Schedule, rng: Random, trace: Trace) -> None:
         self.schedule = schedule
         self.rng = rng
@@ -178,7 +176,6 @@ class Network:
         return made
 
     def path(self, here: str, there: str) -> Link:
-        """Return the link from one IP address to another."""
         found = self._paths.get((here, there))
         if found is None:
             found = Link(

@@ -19,8 +19,6 @@ LASTING_S = 100.0
 
 @attrs.frozen(kw_only=True)
 class Operation:
-    """A planned client operation."""
-
     number: int
     """A number that is unique in the plan."""
 
@@ -70,8 +68,6 @@ class Operation:
 
 @attrs.frozen
 class PlannedFault:
-    """A fault that the simulator injects."""
-
     at: float
     """Time when the fault begins, in seconds after the cluster is ready."""
 

@@ -100,8 +100,6 @@ class Call:
 
 
 class Schedule:
-    """The queue of scheduled calls."""
-
     def __init__(self) -> None:
         self.now = START_S
         """The virtual time in seconds."""

@@ -134,7 +134,6 @@ class FrameSigner:
     """
 
     key: bytes
-    """The signing key of the request."""
 
     time: bytes
     scope: bytes
@@ -352,7 +351,6 @@ def _time(seconds: float) -> bytes:
 
 
 def _canonical_query(query: bytes) -> bytes:
-    """Return the SigV4 canonical query string."""
     pairs = [(_encode(n), _encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"]
     return b"&".join(map(b"=".join, sorted(pairs)))
 

@@ -149,7 +149,6 @@ class DiskState:
     """True if the node has a disk list, so this disk holds only some of its files, or none."""
 
     faults: tuple[str, ...] = ()
-    """The current disk errors."""
 
     silent_s: float = 0.0
     """Age of the oldest unanswered request to the disk, in seconds."""
