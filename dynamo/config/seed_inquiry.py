@@ -48,7 +48,9 @@ def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedStatus:
 
 def open_cluster_name(seeds: Iterable[Address]) -> str | None:
     """Return the seeds' cluster name, if a seed reveals it without a secret."""
-    return next(filter(None, _ask_each(seeds, lambda seed: _told(seed, "cluster_name"))), None)
+    return next(
+        filter(None, _ask_each(seeds, lambda seed: _hello_field(seed, "cluster_name"))), None
+    )
 
 
 def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
@@ -58,12 +60,12 @@ def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
     mark = certified_name(name).encode()
 
     def ask(seed: Address) -> bool:
-        return mark in _certificate(seed, context) or _told(seed, "name") == name
+        return mark in _certificate(seed, context) or _hello_field(seed, "name") == name
 
     return any(_ask_each(seeds, ask))
 
 
-def _told(seed: Address, field: str) -> str | None:
+def _hello_field(seed: Address, field: str) -> str | None:
     """Return a field of a seed's unauthenticated `/peer/hello` response, or None."""
     status, body = _get(seed, "/peer/hello")
     try:

@@ -80,9 +80,9 @@ def _warn_of_verbatim(config: Config, key: str) -> str:
 def _as_warning(doubt: ConfigError) -> str:
     """Format a suspected typo as a warning for an existing node. The suggested fix is omitted,
     because it could lock the node out of its data or its cluster."""
-    warning = ConfigError(doubt.key, doubt.problem.rpartition("; ")[0], doubt.source, doubt.line)
+    issue = ConfigError(doubt.key, doubt.problem.rpartition("; ")[0], doubt.source, doubt.line)
     return (
-        f"{warning}. The node starts with this value. If it has run with it before, its data and its "
+        f"{issue}. The node starts with this value. If it has run with it before, its data and its "
         "cluster may depend on it."
     )
 

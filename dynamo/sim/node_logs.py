@@ -55,7 +55,7 @@ def watching_logs(world: World, tally: Tally) -> Iterator[None]:
         ours = str(event.get("log_namespace", "")).startswith("dynamo")
         if level < (LogLevel.info if ours else LogLevel.warn):
             return
-        who, text = current[0] or "sim", _told(event)
+        who, text = current[0] or "sim", _format_event(event)
         world.trace.add(who, f"log {level.name}: {text}")
         is_alarm = level is LogLevel.critical and not any(words in text for words in _REFUSALS)
         if event.get("log_failure") is not None or is_alarm:
@@ -71,7 +71,7 @@ def watching_logs(world: World, tally: Tally) -> Iterator[None]:
         log.set_level(before)
 
 
-def _told(event: LogEvent) -> str:
+def _format_event(event: LogEvent) -> str:
     """Format a log event on one line, including any exception and its innermost frames."""
     text = formatEvent(event)
     failure = event.get("log_failure")

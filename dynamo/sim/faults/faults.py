@@ -52,7 +52,7 @@ LAST = ("partition", "partition", "isolate", "kill", "power_cut")
 LAST_S = (8.0, 20.0)
 """How long before the end of the run the final fault starts (minimum, maximum)."""
 BEFORE_FLIP_S, AFTER_FLIP_S = 8.0, 18.0
-"""Durations of the network partitions before (`BEFORE_FLIP_S`) and after (`AFTER_FLIP_S`) a bit flip.
+"""Durations of the partitions before (`BEFORE_FLIP_S`) and after (`AFTER_FLIP_S`) a bit flip.
 
 `AFTER_FLIP_S` is long enough for the isolated peers to be declared dead.
 """
