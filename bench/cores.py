@@ -23,7 +23,7 @@ from typing import NamedTuple
 from bench.harness.clusters import S3_PROPERTIES, running_cluster
 from bench.harness.nodes import Process
 from bench.harness.report import format_table, make_parser, publish
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 
 SCRIPT = Path(__file__).parent / "harness" / "cores.lua"
 CLIENTS, SIZE = 32, 4096
@@ -65,7 +65,7 @@ def sign_links(store: Store, method: str, prefix: str, count: int) -> list[str]:
     file, now = store.host.log.with_name("links"), time.time()
     paths = (f"{store.path}{prefix}{number}".encode() for number in range(1, count + 1))
     told = store.address.encode(), *store.access_key, now, 3600
-    file.write_bytes(b"\n".join(make_link(method.encode(), path, *told) for path in paths))
+    file.write_bytes(b"\n".join(presign_query(method.encode(), path, *told) for path in paths))
     return [str(file)]
 
 

@@ -63,7 +63,7 @@ def write_error() -> str:
     return _fault or _relay_fault
 
 
-def note_relay_error(why: str) -> None:
+def record_relay_error(why: str) -> None:
     """Record the write error of the supervisor that relays this log. "" clears it."""
     global _relay_fault
     _relay_fault = why

@@ -48,7 +48,7 @@ from dynamo.process.real_node import (
 )
 from dynamo.process.restart import RESTART_S, Restarter, end_on_signals_as_init, twistd_command
 from dynamo.process.service_manager import ServiceManager
-from dynamo.process.signals import heed_signals
+from dynamo.process.signals import install_signal_handlers
 from dynamo.runtime import stalls
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ class NodeService(MultiService):
 
     def startService(self) -> None:
         self._heed()
-        self._restarter.heed_fatal_signals()
+        self._restarter.handle_fatal_signals()
         stalls.watch.start(NODE_CLOCK)
         try:
             super().startService()
@@ -292,10 +292,10 @@ def _check_ports(config: Config, path: str, patience_s: float) -> Config:
 
 def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeService:
     """Return the service of a node that runs in this process."""
-    from dynamo.kernel.storage.directory.opening import note_suspicion
+    from dynamo.kernel.storage.directory.opening import request_integrity_check
 
     def prepare_restart() -> None:
-        note_suspicion(config.node.data_dir)
+        request_integrity_check(config.node.data_dir)
         _remove_pid_file(twistd)  # twistd does not start if the recorded pid is running.
 
     def damaged(why: str) -> None:
@@ -375,7 +375,8 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
 
 
 def _stop_soon(reactor: Any) -> None:
-    # `heed_signals` will replace `reactor.stop`, so the method is looked up when it is called.
+    # `install_signal_handlers` will replace `reactor.stop`, so the method is looked up when it is
+    # called.
     reactor.callLater(0, lambda: reactor.stop())
 
 
@@ -386,7 +387,7 @@ def _manager(why_not_ready: Callable[[], Problem | None], reactor: Any) -> Servi
 def _heed(
     reactor: Any, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
 ) -> None:
-    heed_signals(reactor, reopen)
+    install_signal_handlers(reactor, reopen)
     watch_restart_requests()
 
 

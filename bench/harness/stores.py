@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from bench.harness.clusters import running_cluster, scratch_folder
 from bench.harness.nodes import SECRET, START_S, TRUSTING, Process, free_port, write_certificate
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 from tests.support.signing import Signer
 
 OWN_ADDRESS = "192.0.2.1"
@@ -59,7 +59,7 @@ class Store:
         """Return the path of a signed link to a file."""
         path = f"/bench/{key}"
         about = method.encode(), path.encode(), self.host.encode()
-        return f"{path}?{make_link(*about, *self.key, time.time(), 3600).decode()}"
+        return f"{path}?{presign_query(*about, *self.key, time.time(), 3600).decode()}"
 
     def ask(
         self, method: str, key: str, body: bytes | memoryview = b"", headers: Mapping[str, str] = {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from dynamo.text.phrases import names, size, spoken_count
+from dynamo.text.phrases import format_count, names, size
 
 BUCKETS_MAX = 3
 DAY_S = 86400
@@ -32,7 +32,7 @@ def capacity_lines(room: Mapping[str, Any]) -> Iterator[str]:
         parts = [f"{bucket['name']} {size(bucket['bytes'])}" for bucket in largest]
         if more := room["bucket_count"] - len(largest):
             rest = room["used"] - sum(bucket["bytes"] for bucket in largest)
-            parts.append(f"{spoken_count(more, 'other')} {size(rest)}")
+            parts.append(f"{format_count(more, 'other')} {size(rest)}")
         yield f"Buckets: {', '.join(parts)}."
     yield " ".join(_outlook(room))
 
@@ -57,5 +57,5 @@ def _outlook(room: Mapping[str, Any]) -> Iterator[str]:
 def _long_time(seconds: float) -> str:
     for least_days, days, unit in ((730, 365, "year"), (90, 30.4, "month"), (2, 1, "day")):
         if seconds >= least_days * DAY_S:
-            return spoken_count(round(seconds / DAY_S / days), unit)
-    return spoken_count(max(round(seconds / 3600), 1), "hour")
+            return format_count(round(seconds / DAY_S / days), unit)
+    return format_count(max(round(seconds / 3600), 1), "hour")

@@ -16,7 +16,7 @@ from dynamo.client.session import Session
 from dynamo.client.threads import work_on
 from dynamo.features.disks.status_table import list_disks
 from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
-from dynamo.text.phrases import epoch, names, printable, span, spoken_count
+from dynamo.text.phrases import epoch, format_count, names, printable, span
 
 Json = Mapping[str, Any]
 
@@ -141,11 +141,11 @@ def state_of(member: Json, away_s: float | None = None) -> str:
     if liveness == "suspect":
         return "unresponsive"
     if away := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
-        return f"{len(away)} of {spoken_count(len(member['disks']), 'disk')} down"
+        return f"{len(away)} of {format_count(len(member['disks']), 'disk')} down"
     if missing := _missing_processes(member):
         return f"{len(missing)} of {len(processes_of(member))} processes down"
     if refill:
-        return f"recovering, {spoken_count(refill['partitions_left'], 'partition')} left"
+        return f"recovering, {format_count(refill['partitions_left'], 'partition')} left"
     return str(member["role"]) if member["role"] in ("joining", "leaving") else "healthy"
 
 
@@ -255,7 +255,7 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
         found.append(f"{names(restoring)} {verb} still recovering lost data.")
     if hints:
         verb = "holds" if len(keepers) == 1 else "hold"
-        found.append(f"{names(keepers)} {verb} {spoken_count(hints, 'hint')} for other nodes.")
+        found.append(f"{names(keepers)} {verb} {format_count(hints, 'hint')} for other nodes.")
     if change:
         found.append(change_text(change))
     elif joining := [p["name"] for m in members for p in processes_of(m) if _joins(p)]:
@@ -276,7 +276,7 @@ def change_text(change: Json) -> str:
     if change.get("missing"):
         return f"{text}, waiting for {names(change['missing'])}."
     if left:
-        text += f", {spoken_count(left, 'partition')} left"
+        text += f", {format_count(left, 'partition')} left"
     if seconds:
         text += f", about {span(seconds)}"
     return text + "."

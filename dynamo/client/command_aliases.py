@@ -21,7 +21,7 @@ _SIMILAR = {
 """Subcommands of other S3 tools, and the closest equivalent to suggest."""
 
 
-class GroupWithOtherNames(click.Group):
+class AliasGroup(click.Group):
     """A click group that also accepts aliases, such as `create` for `make`."""
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:

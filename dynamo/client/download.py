@@ -13,7 +13,7 @@ from blake3 import blake3
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient, read_all
 from dynamo.client.paths import StoredPath
-from dynamo.text.phrases import moment, printable, size, spoken_count
+from dynamo.text.phrases import format_count, moment, printable, size
 
 BLOCK = 256 * 1024
 
@@ -102,6 +102,6 @@ class Download:
             for each in versions
         ]
         return (
-            f"{self._place} has {spoken_count(len(versions), 'sibling')}, because clients wrote "
+            f"{self._place} has {format_count(len(versions), 'sibling')}, because clients wrote "
             f"it at the same time. Choose one with {self._option}:\n" + "\n".join(lines)
         )

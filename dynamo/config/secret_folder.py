@@ -34,8 +34,8 @@ from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import has_mark, read_secret
 from dynamo.config.validation import check
 from dynamo.config.verbatim import is_verbatim
-from dynamo.kernel.storage.disk.files import make_private_folder, remedy
-from dynamo.runtime.atomic_file import give_to_owner_of, replace_file
+from dynamo.kernel.storage.disk.files import make_private_directory, remedy
+from dynamo.runtime.atomic_file import chown_like, replace_file
 
 SECRET_BYTES = 32
 MARK_TEXT = "This node has had the secret of its cluster, and does not start without one.\n"
@@ -123,10 +123,10 @@ class SecretFolder:
             raise ConfigError("", problem) from None
 
     def _replace(self, path: Path, text: str) -> None:
-        make_private_folder(str(self.data_dir))
-        make_private_folder(str(self.where))
+        make_private_directory(str(self.data_dir))
+        make_private_directory(str(self.where))
         with suppress(OSError):  # A file that cannot be read is replaced too.
             if path.read_bytes() == text.encode():
                 return
-        give_to_owner_of(self.data_dir, self.where)
+        chown_like(self.data_dir, self.where)
         replace_file(path, text.encode(), owner_of=self.data_dir)

@@ -96,7 +96,7 @@ def _ask_each(seeds: Iterable[Address], ask: Callable[[Address], T]) -> list[T]:
         return list(threads.map(ask, list(seeds)[:SEEDS_MAX]))
 
 
-def serves_everybody(api: Address) -> bool:
+def allows_anonymous_access(api: Address) -> bool:
     """Return True if the API at this address requires no access key."""
     return _get(api, "/v1/cluster")[0] == 200
 
@@ -106,7 +106,9 @@ def _ask(seed: Address, cluster_name: str) -> SeedStatus:
     try:
         member = json.loads(body)
         is_open = status == 200 and member["cluster_name"] == cluster_name
-        return SeedStatus(True, is_open, is_open and serves_everybody(Address.parse(member["api"])))
+        return SeedStatus(
+            True, is_open, is_open and allows_anonymous_access(Address.parse(member["api"]))
+        )
     except (ValueError, KeyError, TypeError):
         return SeedStatus(is_running=status is not None)
 

@@ -8,7 +8,7 @@ import attrs
 from rich.text import Text
 
 from dynamo.demo.processes import KILLED, NodeProcess, State
-from dynamo.text.phrases import spoken_count
+from dynamo.text.phrases import format_count
 
 WIDE = 72
 """The minimum terminal width for showing node addresses."""
@@ -70,7 +70,7 @@ def status_lines(status: Status, now: float, width: int) -> list[Text]:
     if not status.url:
         return lines
     failed = (f"{status.failed:,} failed", "red" if status.failed else "green")
-    files = spoken_count(round(status.per_second), "file")
+    files = format_count(round(status.per_second), "file")
     lines.append(Text.assemble(f"{files} written and read each second, ", failed))
     return [*lines, *_key_lines(width)]
 

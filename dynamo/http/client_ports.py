@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.task import deferLater
 
-from dynamo.http.listening import BACKLOG, finish_site, listen_alone
+from dynamo.http.listening import BACKLOG, finish_site, listen_exclusively
 from dynamo.http.site import Site
 
 Endpoint = tuple[str, int]
@@ -29,7 +29,7 @@ class ClientPorts:
     def is_open(self) -> bool:
         return bool(self._ports)
 
-    def open(self, listen: Callable[[Any, Endpoint, Any, int], Any] = listen_alone) -> None:
+    def open(self, listen: Callable[[Any, Endpoint, Any, int], Any] = listen_exclusively) -> None:
         """Start listening. Raise `CannotListenError` if a port is in use."""
         for address, site in self.sites:
             self._ports.append(listen(self.reactor, address, self.factory_of(site), BACKLOG))

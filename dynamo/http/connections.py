@@ -86,7 +86,7 @@ class Connections:
         """Open connections, oldest first."""
         self.closed_idle = 0
         self.broken_off = 0
-        self.turned_away = 0
+        self.rejected_count = 0
         self._clock = clock
         self._scan_at = 0.0
         self._emptied: list[Deferred[None]] = []
@@ -109,7 +109,7 @@ class Connections:
             if self._close_idle(channel) or self._evict_stalled(1, now):
                 return True
             self._scan_at = now + SCAN_INTERVAL_S
-        self.turned_away += 1
+        self.rejected_count += 1
         if len(self.open) > self.limit + GUESTS_MAX:
             channel.abort()
         return False
@@ -125,7 +125,7 @@ class Connections:
         if self._clock.seconds() >= self._scan_at and self._close_idle(channel):
             return
         if len(self.open) > self.limit + GUESTS_MAX:
-            self.turned_away += 1
+            self.rejected_count += 1
             channel.abort()
 
     def remove(self, channel: Connection) -> None:
@@ -160,7 +160,7 @@ class Connections:
     def of_key(self, key_id: str) -> Collection[Connection]:
         return self._by_key.get(key_id, {})
 
-    def make_room_for(self, key_id: str, key_limit: int) -> bool:
+    def enforce_key_limit(self, key_id: str, key_limit: int) -> bool:
         """Close an idle connection if an access key is over its limit. Return False if none is
         idle."""
         held = self.of_key(key_id)

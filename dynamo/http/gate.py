@@ -37,7 +37,7 @@ class Gate(Protocol):
 
 
 @attrs.frozen
-class WithoutOperators:
+class NoAdminRoutes:
     """Rejects admin and metrics routes, for nodes that serve them on a separate port."""
 
     others: Gate | None

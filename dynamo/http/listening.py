@@ -12,7 +12,7 @@ BACKLOG = 1024
 """Length of the accept queue. On overflow, the client's TCP stack retries after a second."""
 
 
-def listen_alone(reactor: Any, address: tuple[str, int], factory: Any, backlog: int) -> Any:
+def listen_exclusively(reactor: Any, address: tuple[str, int], factory: Any, backlog: int) -> Any:
     """Listen on a port exclusively. Raise `CannotListenError` if it is in use."""
     host, port = address
     return reactor.listenTCP(port, factory, backlog=backlog, interface=host)

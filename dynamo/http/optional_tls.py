@@ -33,7 +33,7 @@ FIRST_BYTE_TIMEOUT_S = 20.0
 
 
 class OptionalTls(Factory):
-    """Wraps the factory `inside` to accept TLS, and also plaintext while `takes_plain()`.
+    """Wraps the factory `inside` to accept TLS, and also plaintext while `accepts_plaintext()`.
 
     Connections count toward the limit in `connections` even before their first byte.
     """
@@ -45,10 +45,10 @@ class OptionalTls(Factory):
         inside: IProtocolFactory,
         tls: IOpenSSLContextFactory,
         clock: Any,
-        takes_plain: Callable[[], bool],
+        accepts_plaintext: Callable[[], bool],
         connections: Connections,
     ) -> None:
-        self.inside, self.clock, self.takes_plain = inside, clock, takes_plain
+        self.inside, self.clock, self.accepts_plaintext = inside, clock, accepts_plaintext
         self.tls, self.connections = tls, connections
 
     def doStart(self) -> None:
@@ -83,7 +83,7 @@ class _FirstByte(Protocol):
         self._stop_waiting()
         transport: Any = self.transport
         is_tls = data[0] == TLS_HANDSHAKE
-        if not is_tls and not self._listener.takes_plain():
+        if not is_tls and not self._listener.accepts_plaintext():
             transport.write(ONLY_TLS)
             transport.loseConnection()
             return

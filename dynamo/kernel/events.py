@@ -12,7 +12,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.kernel.hosts import host_of
-from dynamo.text.phrases import spoken_count, spoken_time
+from dynamo.text.phrases import format_count, format_time
 
 TOGETHER_S = 60.0
 """Window in which identical events from one host's processes are deduplicated."""
@@ -46,7 +46,7 @@ class Notice(msgspec.Struct, frozen=True):
 Tell = Callable[[Notice], object]
 
 
-def tell_nobody(notice: Notice) -> None:
+def discard_notice(notice: Notice) -> None:
     """Discard the event."""
 
 
@@ -65,8 +65,8 @@ class NoticeReport(msgspec.Struct, frozen=True):
 
 
 def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Notice:
-    writes = spoken_count(count, "hint")
-    text = f"{target} has received {writes} from {holder} in {spoken_time(seconds)}."
+    writes = format_count(count, "hint")
+    text = f"{target} has received {writes} from {holder} in {format_time(seconds)}."
     summary = f"{host_of(target)} has received hints from {host_of(holder)}."
     if host_of(target) == host_of(holder):
         return Notice("hints_delivered", host_of(target), text, quiet=True)
@@ -74,9 +74,9 @@ def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Not
 
 
 def copies_repaired(node: str, count: int, seconds: float) -> Notice:
-    copies = spoken_count(count, "corrupt replica")
+    copies = format_count(count, "corrupt replica")
     node = host_of(node)
-    text = f"{node} has repaired {copies} on its disk in {spoken_time(seconds)}."
+    text = f"{node} has repaired {copies} on its disk in {format_time(seconds)}."
     return Notice("copies_repaired", node, text, own=True)
 
 

@@ -31,12 +31,12 @@ def index_of(member: str) -> int:
     return int(number) - 1 if number.isdecimal() else 0
 
 
-def spoken_member(member: str) -> str:
+def format_member(member: str) -> str:
     """Return a member's display name: "n1" or "n1 (process 2)"."""
-    return member if is_first(member) else spoken_process(member)
+    return member if is_first(member) else format_process(member)
 
 
-def spoken_process(member: str) -> str:
+def format_process(member: str) -> str:
     """Return a display name that always includes the process number: "n1 (process 1)"."""
     return f"{host_of(member)} (process {index_of(member) + 1})"
 

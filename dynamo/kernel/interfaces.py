@@ -2,7 +2,7 @@
 
 Replica, Peer        `dynamo.kernel.replica.local` and `dynamo.kernel.peers.remote`
 ClusterView          `dynamo.kernel.membership.membership`, which is the `LocalMember` too
-SpokenVersions       `dynamo.kernel.membership.protocol_versions`
+SupportedVersions       `dynamo.kernel.membership.protocol_versions`
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Peer(Replica, Protocol):
         """Exchange full membership lists with the peer (SWIM push-pull)."""
 
 
-class SpokenVersions(Protocol):
+class SupportedVersions(Protocol):
     """The protocol versions that members support (`dynamo.kernel.membership.protocol_versions`)."""
 
     @property
@@ -154,7 +154,7 @@ class SpokenVersions(Protocol):
     def has_had_first_release(self) -> bool: ...
     @property
     def met(self) -> tuple[int, ...]: ...
-    def all_speak(self, version: int) -> bool: ...
+    def all_support(self, version: int) -> bool: ...
     def members_before(self, version: int) -> list[str]: ...
     def version_of(self, name: str) -> int: ...
     def is_refused(self, name: str) -> bool: ...
@@ -181,7 +181,7 @@ class ClusterView(Protocol):
         """Return a number that changes whenever the ring or the health of any member changes."""
 
     @property
-    def protocol(self) -> SpokenVersions:
+    def protocol(self) -> SupportedVersions:
         """Return the protocol versions that the members support."""
 
     @property
@@ -226,10 +226,10 @@ class ClusterView(Protocol):
     def hint_holders(self) -> tuple[str, ...]:
         """Return the members that may store hints for this node."""
 
-    def was_away(self) -> bool:
+    def may_be_stale(self) -> bool:
         """Return True if this node's cluster metadata may be stale after a pause or a partition."""
 
-    def may_be_asked_early(self) -> bool:
+    def may_be_read_early(self) -> bool:
         """Return True if peers may already read from the pending ring while this node is still
         receiving its data for that ring."""
 
@@ -258,7 +258,7 @@ class LocalMember(ClusterView, Protocol):
     def origin(self) -> MessageOrigin | None:
         """Return the sender header for the next outgoing message."""
 
-    def note_origin(self, origin: MessageOrigin) -> None:
+    def record_origin(self, origin: MessageOrigin) -> None:
         """Record the commit number and layout version in the header of a peer's message."""
 
     def speaks_tls(self, name: str) -> bool:

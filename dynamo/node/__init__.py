@@ -25,9 +25,9 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
-from dynamo.kernel.storage.disk.files import make_private_folder
+from dynamo.kernel.storage.disk.files import make_private_directory
 from dynamo.node.node import Node
-from dynamo.runtime.cpu_times import read_processor_times
+from dynamo.runtime.cpu_times import read_cpu_times
 from dynamo.runtime.folder import DiskFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
@@ -68,7 +68,7 @@ def makeNode(
         open_files=open_files,
         pauses=pauses or PauseDetector(reactor),
         spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
-        processor_times=partial(read_processor_times, find_limited_groups()),
+        processor_times=partial(read_cpu_times, find_limited_groups()),
         audit_folder=DiskFolder(preparation.host_directory / "audit"),
     )
     return Node(preparation, env)
@@ -79,6 +79,6 @@ def open_data_directory(
 ) -> LocalDisk:
     """Open `node.data_dir`, after recording the settings that keep their pre-0.4.0 parsing."""
     if config.node.process == 0:
-        make_private_folder(str(config.node.data_dir))
+        make_private_directory(str(config.node.data_dir))
         record_verbatim(config.node.data_dir, config.verbatim)
     return open_directory(config, reactor, on_damage, is_missed=is_missed_by_others(config))

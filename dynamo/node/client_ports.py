@@ -14,7 +14,7 @@ from dynamo.features.website.hosts import SiteHosts
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
 from dynamo.http.client_ports import ClientPorts
-from dynamo.http.gate import Gate, WithoutOperators
+from dynamo.http.gate import Gate, NoAdminRoutes
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site
@@ -36,7 +36,7 @@ def build_client_ports(
     sites: list[tuple[Address, Site]] = []
     if listen.admin is not None:
         sites.append((listen.admin, serve(apps, api_guard, gate, describe_error_elsewhere)))
-        gate = WithoutOperators(gate)
+        gate = NoAdminRoutes(gate)
     sites.append((listen.api, serve(apps, api_guard, gate, describe_error_elsewhere)))
     if listen.s3 is not None and s3 is not None:
         sites.append((listen.s3, serve([s3], s3_guard, None, describe_error)))
@@ -46,8 +46,8 @@ def build_client_ports(
             return site
         # Plain HTTP is allowed for local clients, such as health checks, and when access control is
         # off. Other plain requests get an HTTP error.
-        takes_plain = settings.tls.cert is None or not settings.tls.required
-        return OptionalTls(site, certificate, reactor, lambda: takes_plain, site.connections)
+        accepts_plaintext = settings.tls.cert is None or not settings.tls.required
+        return OptionalTls(site, certificate, reactor, lambda: accepts_plaintext, site.connections)
 
     return ClientPorts(reactor, sites, factory_of)
 

@@ -16,7 +16,7 @@ from dynamo.config import Config
 from dynamo.config.first_start import Preparation
 from dynamo.features.access.permissions import require_tag_access
 from dynamo.features.access.service import AccessControl
-from dynamo.features.access.setup import tell_cluster
+from dynamo.features.access.setup import log_new_cluster
 from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
@@ -26,7 +26,7 @@ from dynamo.features.bootstrap.service import Bootstrap
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.bucket_settings.quotas import BucketFull, Quotas
 from dynamo.features.conditional_writes.acceptor import Acceptor
-from dynamo.features.conditional_writes.stale_proposals import OldProposals
+from dynamo.features.conditional_writes.stale_proposals import StaleProposals
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
 from dynamo.features.conditional_writes.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
@@ -39,12 +39,12 @@ from dynamo.features.disks.salvage import DiskSalvage
 from dynamo.features.disks.service import DiskService
 from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.encryption.service import Encryption
-from dynamo.features.erasure_coding.api import CodesApi
+from dynamo.features.erasure_coding.api import ErasureCodingApi
 from dynamo.features.erasure_coding.service import ErasureCoding, build_downloads
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reader import FeedReader
-from dynamo.features.feed.rules.subscriptions import is_listened
+from dynamo.features.feed.rules.subscriptions import has_feed_consumers
 from dynamo.features.feed.service import FeedParts
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
@@ -75,9 +75,9 @@ from dynamo.features.webhooks.webhooks_api import WebhooksApi
 from dynamo.features.zips.api import ZipsApi
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.coordinator.extension_points import CoordinatorSeams
+from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
@@ -89,22 +89,22 @@ MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES
 """The errors that features raise in the routes of the REST API, for `/openapi.json`."""
 
 
-def build_seams(config: Config, env: Environment) -> Seams:
+def build_seams(config: Config, env: Environment) -> ExtensionPoints:
     """Implement the kernel's extension points with the features. May raise `ConfigError`."""
-    return Seams(
+    return ExtensionPoints(
         audit=RequestObservers(config, env),
         messages=PEER_MESSAGES,
         older_members=FirstRelease,
-        is_listened=is_listened,
+        has_feed_consumers=has_feed_consumers,
         coordinator=partial(_build_coordinator_seams, config, env),
     )
 
 
 def _build_coordinator_seams(
     config: Config, env: Environment, replicas: Replicas
-) -> CoordinatorSeams:
+) -> CoordinatorExtensions:
     sealing = SealingKeys(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
-    return CoordinatorSeams(
+    return CoordinatorExtensions(
         versioned=VersionedFiles(replicas),
         conditional=ConditionalWriter(replicas),
         quotas=Quotas(replicas.totals),
@@ -120,8 +120,8 @@ class Features:
     def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
         self._kernel, self._preparation = kernel, preparation
         config, coordinator = preparation.config, kernel.coordinator
-        assert isinstance(coordinator.seams.cipher, Encryption)
-        self.encryption = coordinator.seams.cipher
+        assert isinstance(coordinator.extensions.cipher, Encryption)
+        self.encryption = coordinator.extensions.cipher
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
         forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(forwarded.handlers())
@@ -171,7 +171,7 @@ class Features:
         self.secret.start()
         if self._preparation.config.node.process == 0:  # The primary holds the host's secrets.
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
-                tell_cluster(self._preparation)
+                log_new_cluster(self._preparation)
             self.access.setup.start()
             self.disks.start()
 
@@ -205,7 +205,7 @@ class Features:
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app
-        yield CodesApi(
+        yield ErasureCodingApi(
             coordinator,
             self.erasure_coding.plans,
             self.erasure_coding.status,
@@ -233,7 +233,7 @@ class Features:
 
 
 def _add_observers(kernel: Kernel) -> RequestObservers:
-    observers, handlers = kernel.seams.audit, kernel.replica.local.handlers
+    observers, handlers = kernel.extensions.audit, kernel.replica.local.handlers
     assert isinstance(observers, RequestObservers)
     handlers[AuditSearch] = lambda asked: Deferred.fromCoroutine(observers.audit.search(asked))
     handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
@@ -251,12 +251,12 @@ def _add_feed(kernel: Kernel, config: Config) -> FeedParts:
 
 def _add_conditions(kernel: Kernel) -> Acceptor:
     storage, cluster, env = kernel.storage, kernel.cluster, kernel.env
-    writer = kernel.coordinator.seams.conditional
+    writer = kernel.coordinator.extensions.conditional
     assert isinstance(writer, ConditionalWriter)
     acceptor = Acceptor(storage.records, cluster.view, kernel.replica.read_dependencies)
     kernel.replica.local.handlers.update(acceptor.handlers())
     kernel.background.add(
-        OldProposals(acceptor, writer, storage.node_state, env.rng),
+        StaleProposals(acceptor, writer, storage.node_state, env.rng),
         moved_state=[ProposalTakeOver(cluster.view, acceptor, env.reactor, cluster.agreed_clock)],
     )
     return acceptor

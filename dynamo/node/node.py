@@ -94,7 +94,7 @@ class Node(Service):
         super().stopService()
         return Deferred.fromCoroutine(self._stop())
 
-    async def send_clients_away(self) -> None:
+    async def drain_clients(self) -> None:
         """Serve for `limits.shutdown_delay` while clients move to others. A stop begins with this.
 
         A load balancer needs time to learn that `/readyz` says 503, or that the pod is deleted.
@@ -118,7 +118,7 @@ class Node(Service):
         self.self_check.stop()
 
     async def _stop(self) -> None:
-        await self.send_clients_away()
+        await self.drain_clients()
         await self.client_ports.close()
         await self.kernel.stop(self.finish_clients())
         if not self._is_supervised:

@@ -18,8 +18,8 @@ from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
 from dynamo.kernel.model.names import decode_path
 from dynamo.ops.processes import HostProcesses
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.rest.write_headers import refuse_unheeded
-from dynamo.text.phrases import spoken_names
+from dynamo.rest.write_headers import reject_unsupported_headers
+from dynamo.text.phrases import format_names
 
 
 class NoSuchTask(CallersFault):
@@ -113,13 +113,13 @@ class BackgroundApi:
     async def _order(self, request: Request, order: str, encoded: str) -> Answer:
         """Pause, hurry or resume a task in all processes. Raise `NoSuchTask` if it is unknown."""
         read_query(request, NO_PARAMETERS)
-        refuse_unheeded(request.head.fields)
+        reject_unsupported_headers(request.head.fields)
         name = decode_path(encoded.encode())
         answers, silent = await self.processes.order_all(order, name)
         if silent:
             raise NotReady(
                 "Not all processes of this node have confirmed the request: "
-                f"{spoken_names(silent)} did not respond. Send it again."
+                f"{format_names(silent)} did not respond. Send it again."
             )
         tasks = {who: msgspec.json.decode(body, type=TaskStatus) for who, body in answers.items()}
         return json_answer(_task_json(tasks))

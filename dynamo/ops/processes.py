@@ -31,7 +31,7 @@ class HostProcesses:
         """Send an idempotent command to all processes. Return responses and non-responders."""
         return await self.ask_all(topic, argument), set()
 
-    async def ask_eldest(self, topic: str, argument: str = "") -> bytes:
+    async def ask_oldest_process(self, topic: str, argument: str = "") -> bytes:
         """Query the longest-running process, falling back to this one."""
         return await self.topics[topic](argument)
 

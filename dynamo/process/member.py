@@ -22,7 +22,7 @@ from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.member import Member, refuse_start
 from dynamo.features.multicore.ports import with_free_port
 from dynamo.kernel.ring.layout.host_disks import HostDisks
-from dynamo.kernel.storage.directory.opening import note_suspicion
+from dynamo.kernel.storage.directory.opening import request_integrity_check
 from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node
 from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.process.signals import allow_more_stops
@@ -77,7 +77,7 @@ def _start_member(
         refuse_start(str(error))
     config = _configure(start)
     # No command is needed, because the supervisor restarts the process.
-    restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
+    restarter = Restarter((), NODE_CLOCK, partial(request_integrity_check, config.node.data_dir))
 
     def damaged(why: str) -> None:
         """Exit because the store is corrupt. The restarted process repairs it."""
@@ -98,7 +98,7 @@ def _start_member(
     member = Member(node, start, reactor, decoder)
     node.on_left = lambda: reactor.callLater(0, member.leave)
     allow_more_stops(reactor, lambda: None)
-    restarter.heed_fatal_signals()
+    restarter.handle_fatal_signals()
     stalls.watch.start(NODE_CLOCK)
     member.start()
     freeze_objects()

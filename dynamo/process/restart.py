@@ -60,7 +60,7 @@ class Restarter:
         self.is_wanted = True
         """False once a shutdown has been requested."""
 
-    def heed_fatal_signals(self) -> None:
+    def handle_fatal_signals(self) -> None:
         """Restart on the signals that a damaged store causes."""
         # A Python handler would run only after the faulting instruction completes, which never
         # happens. A C handler runs immediately in the faulting thread.

@@ -36,7 +36,7 @@ def allow_more_stops(reactor: Any, tell: Callable[[], None]) -> None:
     reactor.stop = stop_or_tell
 
 
-def heed_signals(reactor: Any, reopen: Callable[[], None]) -> None:
+def install_signal_handlers(reactor: Any, reopen: Callable[[], None]) -> None:
     """Make SIGHUP call `reopen` for the log file, and ignore SIGUSR1, SIGUSR2 and repeated stops.
 
     A SIGHUP from a closed terminal stops the node gracefully, unless it runs under nohup.

@@ -19,7 +19,7 @@ from dynamo.errors import BadRequest, NotOffered
 from dynamo.http.request import Request
 from dynamo.kernel.model.conditions import Condition, Refusal, with_guard
 from dynamo.kernel.model.record import Version
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 
 _TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
 
@@ -145,8 +145,8 @@ def admit_condition(
     Comparing ETags reveals information about the content, so it requires read permission.
     """
     if has_tags(if_match) or has_tags(if_none_match):
-        rights_of(request).require("GetObject", bucket, key)
-    guard = rights_of(request).guard_of(bucket, key)
+        permissions_of(request).require("GetObject", bucket, key)
+    guard = permissions_of(request).guard_of(bucket, key)
     return with_guard(write_condition(if_match, if_none_match, shown), guard)
 
 
@@ -174,7 +174,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
     """Return a write's precondition, including any ownership check from access control, or None."""
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
-        return rights_of(request).guard_of(bucket, key)
+        return permissions_of(request).guard_of(bucket, key)
     given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
     if not all(each is None or is_tag_list(each) for each in given):
         raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")

@@ -15,7 +15,7 @@ from dynamo.errors import BadRequest
 from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.rest.write_headers import read_small, refuse_unheeded
+from dynamo.rest.write_headers import read_small, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_variable, parse_json
 from dynamo.text.values import Misread, describe_type, join_path, list_choices, read_values
 
@@ -50,7 +50,7 @@ async def read_json(
     Query parameters are rejected: an ignored `?cancel=true` would start a decommission.
     """
     read_query(request, NO_PARAMETERS)
-    refuse_unheeded(request.head.fields)
+    reject_unsupported_headers(request.head.fields)
     data = await read_small(request, bytes_max, what)
     request.access.confirm()
     if data:

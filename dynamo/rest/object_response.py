@@ -21,7 +21,7 @@ from dynamo.http.route_description import Named, Returned, about
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
-from dynamo.kernel.model.formats.metadata import HIDDEN_MARK, HTTP_MARK, KEY_META
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, KEY_META, SYSTEM_META_PREFIX
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import OF_READS, evaluate, unquote_star
@@ -244,9 +244,9 @@ def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
     """Return a file's stored headers, adding `prefix` to user metadata names."""
     headers = []
     for name, value in version.meta.items():
-        if not name.startswith(HTTP_MARK):
+        if not name.startswith(HTTP_HEADER_PREFIX):
             headers.append((prefix + name.encode(), header_value(value)))
-        elif not name.startswith(HIDDEN_MARK):
+        elif not name.startswith(SYSTEM_META_PREFIX):
             headers.append((STORED[name[1:].encode()], header_value(value)))
     return headers
 

@@ -20,7 +20,7 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import Named, Returned, about
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
-from dynamo.kernel.model.record import RETRY_KEY_BYTES
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 
 REPLICAS_MAX = 1024
 TIMEOUT_SECONDS_MAX = 3600.0
@@ -173,7 +173,9 @@ def read_attempt(request: Request) -> Attempt | None:
             f"An Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters.",
         )
     asked = b"%b %b" % (request.head.method, key)
-    return Attempt(hashlib.blake2b(asked, digest_size=RETRY_KEY_BYTES).digest(), first, is_retry)
+    return Attempt(
+        hashlib.blake2b(asked, digest_size=IDEMPOTENT_ID_BYTES).digest(), first, is_retry
+    )
 
 
 def _quorum_size(given: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:

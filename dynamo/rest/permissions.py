@@ -70,5 +70,5 @@ class ClientPermissions(Identity):
 _EVERYTHING = ClientPermissions()
 
 
-def rights_of(request: Request) -> ClientPermissions:
+def permissions_of(request: Request) -> ClientPermissions:
     return _EVERYTHING if request.access is EVERYBODY else cast("ClientPermissions", request.access)

@@ -32,7 +32,7 @@ from dynamo.rest.object_response import (
     stream_body,
 )
 from dynamo.rest.parameters import Moment
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
 MIXED = "multipart/mixed"
@@ -104,7 +104,7 @@ async def serve_multipart(
     """Stream all siblings, newest first, as one response with status 300 (RFC 2046 §5.1)."""
     versions = found.record.siblings()
     for version in versions:
-        rights_of(request).require_stored(found.bucket.name, found.key, version)
+        permissions_of(request).require_stored(found.bucket.name, found.key, version)
     # No sibling can contain the boundary, because it depends on the digests of all of them.
     seed = context_token(coordinator, found) + "".join(version.etag for version in versions)
     boundary = blake2b(seed.encode(), digest_size=20).hexdigest().encode()

@@ -22,7 +22,7 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.http.route_description import Named, about
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.kernel.model.formats.metadata import HTTP_MARK
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.rest.conditional_requests import reject_unsupported_conditions
 from dynamo.rest.digests import check_digests, check_signed, title_of
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
@@ -113,7 +113,7 @@ _NOT_IN_NAMES = re.compile(rb"[:\x00-\x1f]")
 """A colon would let clients forge internal metadata, such as the author."""
 
 
-def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
+def reject_unsupported_headers(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
     """Reject a write with a significant header that is not in the supported set `heeded`.
 
     An ignored precondition could lose data, and an ignored Content-Encoding makes a file
@@ -193,7 +193,7 @@ async def reject_body(request: Request) -> None:
 
     A client that sends `{"prefix": …}` or `{"id": …}` means to delete less than the route does.
     """
-    refuse_unheeded(request.head.fields)
+    reject_unsupported_headers(request.head.fields)
     if (await read_small(request, META_BYTES_MAX)).strip() not in (b"", b"{}", b"null"):
         raise BadRequest("bad_body", "This request takes no body. Send its options in the query.")
     request.access.confirm()
@@ -225,5 +225,5 @@ def read_meta(
             meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
             own_bytes += len(name) - len(prefix) + len(value)
         elif name in STORED and value:
-            meta[HTTP_MARK + name.decode()] = decode(value)
+            meta[HTTP_HEADER_PREFIX + name.decode()] = decode(value)
     return meta, own_bytes

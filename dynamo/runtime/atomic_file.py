@@ -64,7 +64,7 @@ def sync_directory(path: AnyPath, *, if_supported: bool = False) -> None:
         os.close(handle)
 
 
-def give_to_owner_of(model: AnyPath, path: AnyPath) -> None:
+def chown_like(model: AnyPath, path: AnyPath) -> None:
     """If running as root, chown `path` to the owner of `model`, the user that runs the node."""
     if os.geteuid() == 0:
         owner = os.stat(model)
@@ -79,7 +79,7 @@ def _write_new(path: str, data: bytes, mode: int | None, owner_of: AnyPath | Non
             with suppress(OSError):  # Not every file system has permissions.
                 os.fchmod(handle, mode)
         if owner_of is not None:
-            give_to_owner_of(owner_of, path)
+            chown_like(owner_of, path)
         file.write(data)
         file.flush()
         os.fsync(handle)

@@ -13,7 +13,7 @@ _THROTTLED = {"throttled_usec": 1e-6, "throttled_time": 1e-9}
 """The `cpu.stat` keys of cgroup v2 and v1, with their units in seconds."""
 
 
-class ProcessorTimes(NamedTuple):
+class CpuTimes(NamedTuple):
     """Cumulative CPU counters in seconds. Those that the OS does not provide are 0."""
 
     used: float = 0.0
@@ -24,7 +24,7 @@ class ProcessorTimes(NamedTuple):
     """Time spent throttled by a cgroup CPU quota."""
 
 
-def read_processor_times(limited_groups: Sequence[Path]) -> ProcessorTimes:
+def read_cpu_times(limited_groups: Sequence[Path]) -> CpuTimes:
     """Read the CPU counters. `limited_groups` are the cgroups that have a CPU quota."""
     queued = throttled = 0.0
     with suppress(OSError, ValueError, IndexError):
@@ -33,4 +33,4 @@ def read_processor_times(limited_groups: Sequence[Path]) -> ProcessorTimes:
         with suppress(OSError, ValueError):
             lines = map(str.split, (group / "cpu.stat").read_text().splitlines())
             throttled += sum(int(count) * _THROTTLED.get(name, 0) for name, count in lines)
-    return ProcessorTimes(time.process_time(), queued, throttled)
+    return CpuTimes(time.process_time(), queued, throttled)

@@ -3,7 +3,7 @@
 After a pause, two things may be stale:
 
 - Requests, which may have waited in a socket throughout. `oldest_arrival` bounds their age.
-- Local state: buckets, access keys and files may have changed. See `Membership.was_away`.
+- Local state: buckets, access keys and files may have changed. See `Membership.may_be_stale`.
 
 The reactor may service sockets before overdue timers, so callers use `since_pause`, which does not
 depend on the timer having fired.

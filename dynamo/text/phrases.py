@@ -1,6 +1,6 @@
 """Formats numbers, times and names for display.
 
-The `spoken_…` functions are for a node's messages. The more compact ones are for CLI output, which
+The `format_…` functions are for a node's messages. The more compact ones are for CLI output, which
 may include untrusted names.
 """
 
@@ -27,7 +27,7 @@ _AUTHORS = {
 }
 
 
-def spoken_time(seconds: float) -> str:
+def format_time(seconds: float) -> str:
     """Return a duration, such as "0.02 s", "0.9 s", "42 s", "3 min" or "2 days"."""
     if seconds < 0.095:
         return f"{max(seconds, 0.01):.2f} s"
@@ -39,16 +39,16 @@ def spoken_time(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
-def spoken_size(size: float) -> str:
+def format_size(size: float) -> str:
     """Return a number of bytes, such as "17 bytes", "1.2 GB" or "340 MB"."""
     for unit, word in _SIZES:
         if size >= unit:
             count = size / unit
             return f"{count:.1f} {word}" if count < 9.95 else f"{count:.0f} {word}"
-    return spoken_count(round(size), "byte")
+    return format_count(round(size), "byte")
 
 
-def spoken_count(count: int, one: str, many: str = "") -> str:
+def format_count(count: int, one: str, many: str = "") -> str:
     """Return a number with its noun, such as "1 write" or "1,024 writes".
 
     `many` is the plural if it is not just `one` with an "s".
@@ -56,7 +56,7 @@ def spoken_count(count: int, one: str, many: str = "") -> str:
     return f"{count:,} {one if count == 1 else many or one + 's'}"
 
 
-def spoken_names(names: Iterable[str]) -> str:
+def format_names(names: Iterable[str]) -> str:
     """Format names as "n1, n2 and n3". Long lists end with the number of omitted names."""
     listed = sorted(names)
     if len(listed) > NAMES_MAX:
@@ -120,17 +120,17 @@ def epoch(iso: str | None) -> float | None:
         return None
 
 
-def author_words(author: Mapping[str, str] | None) -> str:
+def format_author(author: Mapping[str, str] | None) -> str:
     """Format the `author` object of a version, such as "app (DKX4…)"."""
     if author is None:
         return MISSING
-    kind, key = author["kind"], key_words(author["key"], author["name"])
+    kind, key = author["kind"], format_access_key(author["key"], author["name"])
     if kind == "key":
         return key
     return f"{_AUTHORS.get(kind, kind)}, with {key}" if key else _AUTHORS.get(kind, kind)
 
 
-def key_words(key_id: str, name: str) -> str:
+def format_access_key(key_id: str, name: str) -> str:
     """Format an access key as "NAME (ID)", or as its ID if it is unnamed."""
     return f"{name} ({key_id})" if name and name != key_id else key_id
 

@@ -19,7 +19,7 @@ import click
 import pytest
 
 from dynamo.client.terminal import Bar
-from tests.support.fork_server import heed_signals
+from tests.support.fork_server import install_signal_handlers
 from tests.support.interrupts import interrupted_at
 from tests.support.scripted_node import FakeTime, ScriptedNode, file_reply, member
 
@@ -121,7 +121,7 @@ def test_an_interrupted_copy_leaves_nothing(
         "GET /v1/buckets/photos/objects/cat", attrs.evolve(reply, breaks_after=9, stalls=stalls)
     )
     command = [sys.executable, "-c", HANGING_UP, "cp", "photos/cat", "cat", "--node", store.url]
-    process = subprocess.Popen(command, stderr=subprocess.PIPE, preexec_fn=heed_signals)
+    process = subprocess.Popen(command, stderr=subprocess.PIPE, preexec_fn=install_signal_handlers)
     stalls.wait()
     assert len(os.listdir()) == 2
     process.send_signal(number)
@@ -135,5 +135,7 @@ def test_an_interrupted_copy_leaves_nothing(
 def test_ctrl_c_ends_the_command_quietly_while_it_still_starts() -> None:
     program = interrupted_at("click", "from dynamo.cli import main; main()")
     command = [sys.executable, "-c", program]
-    done = subprocess.run(command, capture_output=True, preexec_fn=heed_signals, check=False)
+    done = subprocess.run(
+        command, capture_output=True, preexec_fn=install_signal_handlers, check=False
+    )
     assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, b"", b"")

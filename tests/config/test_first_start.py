@@ -20,7 +20,7 @@ from dynamo.config.secret_strength import is_weak
 from dynamo.config.seed_inquiry import SeedStatus
 from dynamo.config.suggested_commands import invitation, login
 from dynamo.features.access.keys import NewKey
-from dynamo.features.access.setup import tell_cluster, tell_first_key
+from dynamo.features.access.setup import announce_first_key, log_new_cluster
 from tests.support.logs import hearing
 
 HERE, THERE = "127.0.0.1", "192.0.2.1"
@@ -260,8 +260,8 @@ def test_secrets_only_go_into_a_log_that_nobody_else_reads(
         monkeypatch.setattr(log, "_is_private", False)
         output = log.LogOutput(file.fileno() if mode else one.fileno())
         with hearing(log.observer(output, "json", log.level())):
-            tell_cluster(made)
-            tell_first_key(made, key)
+            log_new_cluster(made)
+            announce_first_key(made, key)
         written = (tmp_path / "log").read_text() if mode else other.recv(100_000).decode()
     secrets = (made.shared_admin_token, made.config.cluster.secrets[0], key.secret)
     assert [secret in written for secret in secrets] == [mode == 0o600] * 3

@@ -382,7 +382,7 @@ def test_a_new_client_that_may_use_tls_counts_once_if_there_is_no_room() -> None
     [wire] = connect(port, 1)
     wire.protocol.dataReceived(request_bytes("GET", "/now"))
     assert read_responses(wire.value())[0].status == 503
-    assert port.connections.turned_away == 1
+    assert port.connections.rejected_count == 1
 
 
 def test_the_number_of_extra_connections_for_health_checks_is_limited() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, HOSTS_AND_FEEDS
 from tests.support.processes import Cluster
 from tests.support.releases import Release, each_release
 
@@ -31,7 +31,7 @@ async def check_retries(cluster: Cluster) -> None:
             assert (await cluster.ask(node, "GET", path)).body == b"new"
 
 
-@each_release(since=HOSTS_AND_FEEDS, before=TWIN_TRIES)
+@each_release(since=HOSTS_AND_FEEDS, before=DEDUPLICATED_RETRIES)
 @pytest_twisted.ensureDeferred
 async def test_an_older_node_knows_retries_and_gets_its_corrupt_chunks_anew(
     tmp_path: Path, release: Release

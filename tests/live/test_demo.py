@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.fork_server import heed_signals
+from tests.support.fork_server import install_signal_handlers
 from tests.support.interrupts import interrupted_at
 from tests.support.processes import ROOT, free_ports
 
@@ -32,7 +32,7 @@ REAL = [sys.executable, "-m", "dynamo.demo"]
 PIPED: dict[str, Any] = {
     "stdout": subprocess.PIPE,
     "stderr": subprocess.STDOUT,
-    "preexec_fn": heed_signals,
+    "preexec_fn": install_signal_handlers,
 }
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT), "TERM": "xterm"}
 WAIT_S = 60.0

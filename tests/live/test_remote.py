@@ -32,7 +32,7 @@ from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.tree_responder import TreeResponder
-from dynamo.kernel.replica.write_barrier import EarlierWrites
+from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import digest_of
@@ -89,7 +89,7 @@ class Pair:
         node_state.actor = "n2"
         new_owners = NewOwners(view, buckets, merkle_index, ExchangeHistory())
         waits = ReadDependencies(view, merkle_index, node_state, RecoveryProgress("n2"), new_owners)
-        exchanges, earlier = new_owners.exchanges, EarlierWrites(view, records, reactor)
+        exchanges, earlier = new_owners.exchanges, LayoutWriteBarrier(view, records, reactor)
         self.local = LocalReplica(
             "n2",
             records,

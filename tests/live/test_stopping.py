@@ -24,7 +24,7 @@ from dynamo.process import restart
 restart.HANDLER_S = 1
 restart.end_on_signals_as_init()
 hang = ctypes.PyDLL(None).pause  # It keeps the interpreter's lock.
-restart.Restarter((), time.monotonic, hang).heed_fatal_signals()
+restart.Restarter((), time.monotonic, hang).handle_fatal_signals()
 os.kill(1, signal.{name})
 """
 

@@ -121,7 +121,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.replica.read_dependencies:ReadDependencies._lacks",
-                "if self.view.may_be_asked_early():",
+                "if self.view.may_be_read_early():",
                 "if False:",
             ),
         ),

@@ -75,7 +75,7 @@ MUTANTS = (
                 "self._buckets.merge(op.buckets)",
                 "self._buckets.merge([self._buckets.get(b.name).create("
                 "b.stamp, b.created_ms, b.properties) "
-                "if b.is_there and self._buckets.get(b.name).generations_gone >= b.generation "
+                "if b.exists and self._buckets.get(b.name).deleted_generations >= b.generation "
                 "else b for b in op.buckets])",
             ),
         ),
@@ -90,7 +90,7 @@ MUTANTS = (
                 TOLD,
                 "self._buckets.merge(op.buckets)",
                 "self._buckets.merge([b.change(self._buckets.get(b.name).stamp + 1, b.properties) "
-                "if b.is_there else b for b in op.buckets])",
+                "if b.exists else b for b in op.buckets])",
             ),
         ),
     ),
@@ -112,7 +112,7 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.kernel.coordinator.replication:ReplicaFanOut.note_answer",
+                "dynamo.kernel.coordinator.replication:ReplicaFanOut.on_response",
                 "if answer.context != context and not _covers(answer.context, context):",
                 "if False:",
             ),

@@ -33,7 +33,7 @@ MUTANTS = (
         "successor-placed-by-time",
         "A conditional version is ordered by its own time, not directly behind its base.",
         "plain_write_passes_a_replacement",
-        Edit(f"{PROPOSALS}:propose_version", "place_behind(known, newest, ballot)", "None"),
+        Edit(f"{PROPOSALS}:propose_version", "position_after(known, newest, ballot)", "None"),
     ),
     _without(
         "successor-id-by-time",
@@ -41,7 +41,7 @@ MUTANTS = (
         "plain_write_passes_a_replacement",
         Edit(
             f"{PROPOSALS}:propose_version",
-            "id_behind(newest, ballot)",
+            "version_id_after(newest, ballot)",
             'f"{(1 << 64) - 1 - stamp:016x}00000000"',
         ),
         versioning="Enabled",
@@ -50,13 +50,13 @@ MUTANTS = (
         "place-without-etag",
         "A conditional version passes all plain writes with the stamp of its base.",
         "two_plain_writes_have_one_stamp",
-        Edit(f"{PROPOSALS}:place_behind", "return stamp, etag,", 'return stamp, "~",'),
+        Edit(f"{PROPOSALS}:position_after", "return stamp, etag,", 'return stamp, "~",'),
     ),
     _without(
         "base-only-from-promises",
         "A conditional version lies before a version `null` on which its condition was tested.",
         "delete_marker_comes_between_the_promises_and_the_scan",
-        Edit(f"{PROPOSALS}:place_behind", "newest.version.place if", "FIRST if"),
+        Edit(f"{PROPOSALS}:position_after", "newest.version.place if", "FIRST if"),
         versioning="Suspended",
     ),
     _without(

@@ -96,7 +96,7 @@ MUTANTS = (
         lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("siblings"),
         Edit(
             "dynamo.kernel.coordinator.writes:WriteCoordinator.write",
-            "self.is_listened(order.bucket_id)",
+            "self.has_feed_consumers(order.bucket_id)",
             "False",
         ),
     ),

@@ -18,7 +18,7 @@ UNTAKEN = Edit(
 """Reads switch to the pending ring even if no new owner of some keys has them."""
 
 UNFENCED = Edit(
-    "dynamo.kernel.replica.write_barrier:EarlierWrites.may_come",
+    "dynamo.kernel.replica.write_barrier:LayoutWriteBarrier.may_come",
     'layout.stage == "coming"',
     "False",
 )

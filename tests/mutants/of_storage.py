@@ -84,7 +84,7 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.kernel.storage.records.actor_epochs:note_departure",
+                "dynamo.kernel.storage.records.actor_epochs:end_epoch_if_dots_leave",
                 "if highest_counter(txn, actor, record.context):",
                 "if False:",
             ),

@@ -87,7 +87,7 @@ MUTANTS = (
         "I24",
         lambda: versions.test_a_repeated_write_makes_one_version(False),
         Edit(
-            "dynamo.features.versioning.reader:_TriesScan.next",
+            "dynamo.features.versioning.reader:_AttemptScan.next",
             "found[1].has_write(self.write)",
             "False",
         ),

@@ -114,7 +114,7 @@ def _() -> bool:
 @probe("w-minus-one")
 def _() -> bool:
     tally = counting.WriteTally(2)
-    tally.add_question("b")
+    tally.add_request("b")
     tally.add_ack("a", {})
     return tally.verdict == "pending"
 
@@ -288,7 +288,7 @@ def _() -> bool:
     cluster.pass_time(1)
     cluster.start("n2", "n1")
     cluster.pass_time(30)
-    return cluster.nodes["n2"].buckets.get("b").is_there
+    return cluster.nodes["n2"].buckets.get("b").exists
 
 
 def listed(cluster: TestCluster, at: str, limit: int = 10, **options: Any) -> list[str]:

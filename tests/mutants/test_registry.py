@@ -138,7 +138,7 @@ def merge():
     return len(one.merge(two).versions)
 def verdict():
     tally = WriteTally(1)
-    tally.add_question("a")
+    tally.add_request("a")
     return tally.verdict
 """
     said = {}

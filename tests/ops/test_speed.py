@@ -15,7 +15,7 @@ from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem
 from dynamo.ops.speed.rules import Beat, StallMeter, is_sync_slow
-from dynamo.runtime.cpu_times import read_processor_times
+from dynamo.runtime.cpu_times import read_cpu_times
 from tests.ops.test_problems import WELL, found, neighbour
 
 PAUSED = SpeedReport("paused", True, 0.2)
@@ -67,7 +67,7 @@ def test_a_busy_process_and_one_long_pause_are_not_slow(beats: list[Beat]) -> No
 
 def test_the_times_of_a_limited_group_are_read(tmp_path: Path) -> None:
     (tmp_path / "cpu.stat").write_text("nr_throttled 7\nthrottled_usec 1500000\n")
-    assert read_processor_times([tmp_path, tmp_path / "gone"]).throttled == pytest.approx(1.5)
+    assert read_cpu_times([tmp_path, tmp_path / "gone"]).throttled == pytest.approx(1.5)
 
 
 def test_a_disk_is_slow_if_most_syncs_are_and_a_burst_does_not_decide() -> None:

@@ -147,7 +147,7 @@ def test_the_command_hears_why_a_daemon_ends_also_if_the_pid_file_stays(tmp_path
     answer, pipe = os.pipe()
     twistd = {"statusPipe": pipe, "pidfile": str(tmp_path)}
     helper: Any = MultiService()
-    helper.start = helper.heed_fatal_signals = lambda: None
+    helper.start = helper.handle_fatal_signals = lambda: None
     service = tap.NodeService(Refusing(), None, lambda: None, twistd, helper, helper)
     with pytest.raises(SystemExit):
         service.startService()

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.features.access.keys import AccessKeys, Revocation
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.kernel.membership.cluster_clock import RECOMPUTE_S
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
@@ -48,7 +48,7 @@ class KeyCluster:
         """
         host, got = self.world.hosts[name], list[Response]()
         made = self.world.hosts["n1"].wall() - ended - LINK_S * bool(ended)
-        query = make_link(b"GET", PATH, b"localhost", self.key_id, self._secret, made, LINK_S)
+        query = presign_query(b"GET", PATH, b"localhost", self.key_id, self._secret, made, LINK_S)
         request = request_bytes(b"GET", PATH + b"?" + query, [])
         place = (host.machine.ip, API_PORT)
         self._client.ask(place, request, seconds=15).addCallback(got.append)

@@ -27,7 +27,7 @@ from dynamo.sim.seed_workers import Crash, over_seeds
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import Tally
-from tests.support.fork_server import heed_signals
+from tests.support.fork_server import install_signal_handlers
 from tests.support.seed_work import square
 
 ROOT = Path(__file__).parents[2]
@@ -226,7 +226,7 @@ def test_ctrl_c_prints_the_results_so_far() -> None:
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        preexec_fn=heed_signals,
+        preexec_fn=install_signal_handlers,
         start_new_session=True,
     )
     deadline = time.perf_counter() + 60

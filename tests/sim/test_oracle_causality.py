@@ -120,17 +120,17 @@ def test_a_read_after_a_write_shows_it_or_its_successor() -> None:
 def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
     a = write("a", 0, 1)
     delete = write("d", 2, 3, deletes=True)
-    assert causality.surely_there([a], 1.5, 1.8) is a
-    assert causality.surely_there([a], 0.5, 1.8) is None
-    assert causality.surely_there([a, delete], 1.5, 1.8) is a
-    assert causality.surely_there([a, delete], 1.5, 2.5) is None
-    assert causality.surely_there([a, delete], 4, 5) is None
+    assert causality.find_undeleted_write([a], 1.5, 1.8) is a
+    assert causality.find_undeleted_write([a], 0.5, 1.8) is None
+    assert causality.find_undeleted_write([a, delete], 1.5, 1.8) is a
+    assert causality.find_undeleted_write([a, delete], 1.5, 2.5) is None
+    assert causality.find_undeleted_write([a, delete], 4, 5) is None
     again = write("b", 6, 7)
-    assert causality.surely_there([a, delete, again], 8, 9) is again
+    assert causality.find_undeleted_write([a, delete, again], 8, 9) is again
     delete.outcome, delete.farewell = "unknown", Disconnect(5.5)
-    assert causality.surely_there([a, delete, again], 8, 9) is None
+    assert causality.find_undeleted_write([a, delete, again], 8, 9) is None
     delete.farewell.at = 3.5
-    assert causality.surely_there([a, delete, again], 8, 9) is again
+    assert causality.find_undeleted_write([a, delete, again], 8, 9) is again
 
 
 def test_a_write_is_surely_the_last_only_beyond_the_error_of_the_clocks() -> None:

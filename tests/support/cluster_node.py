@@ -170,7 +170,7 @@ class ScriptedVersions:
     def oldest(self) -> int:
         return max(SPEAKS[0], self.raised)
 
-    def all_speak(self, version: int) -> bool:
+    def all_support(self, version: int) -> bool:
         return version <= self.raised or not self.members_before(version)
 
     def members_before(self, version: int) -> list[str]:
@@ -247,10 +247,10 @@ class ScriptedView:
             and nodes[other].records.hints.counts.get(self.name)
         )
 
-    def was_away(self) -> bool:
+    def may_be_stale(self) -> bool:
         return self.has_slept
 
-    def may_be_asked_early(self) -> bool:
+    def may_be_read_early(self) -> bool:
         return self.is_asked_early
 
     async def catch_up(self) -> None:
@@ -280,7 +280,7 @@ class ScriptedView:
         identity = self._cluster.nodes[self.name].identity
         return self.origin() if identity.has_own_incarnation else None
 
-    def note_origin(self, origin: MessageOrigin) -> None: ...
+    def record_origin(self, origin: MessageOrigin) -> None: ...
 
     def remind(self, name: str) -> Deferred[None]:
         self.reminded.append(name)

@@ -80,12 +80,12 @@ def start(
 
 def die_with_parent() -> None:
     """Let this process react to SIGINT and SIGHUP again, and on Linux end with its parent."""
-    heed_signals()
+    install_signal_handlers()
     if sys.platform == "linux":
         _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def heed_signals() -> None:
+def install_signal_handlers() -> None:
     """Let a new process react to SIGINT and SIGHUP again. Use it as `preexec_fn`.
 
     A process inherits the signals that its parent ignores, and tests in the background ignore both.

@@ -31,7 +31,7 @@ def host_members(
     )
     protocol: Any = SimpleNamespace(
         version_of=lambda name: 4 if name in older else 5,
-        all_speak=lambda version: version < 5 or not older,
+        all_support=lambda version: version < 5 or not older,
         members_before=lambda version: list(older),
     )
     return HostMembers(FIRST, 1, HostDisks(tuple(disks)), peers, protocol, Clock())

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
-from dynamo.features.deliveries.rules.problems import by_matter
+from dynamo.features.deliveries.rules.problems import sort_by_urgency
 from dynamo.features.mirrors.rules.problems import mirror_problems
 from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.kernel.hosts import member_name
@@ -37,7 +37,7 @@ def iso(at: datetime) -> str:
 
 def delivery_problems(deliveries: Sequence[DeliveryStatus], now: float) -> list[Any]:
     """Return the problems that a node finds in these deliveries."""
-    return by_matter([*mirror_problems(deliveries, now), *webhook_problems(deliveries, now)])
+    return sort_by_urgency([*mirror_problems(deliveries, now), *webhook_problems(deliveries, now)])
 
 
 def made_up_deliveries(now: float, name: str = "thumbnails") -> list[DeliveryStatus]:

@@ -18,10 +18,10 @@ import pytest
 
 from dynamo.kernel.wire.protocol import (
     CONDITIONAL_WRITES,
+    DEDUPLICATED_RETRIES,
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,
     RESERVED_DOTS,
-    TWIN_TRIES,
 )
 from tests.support.processes import ROOT, START_S
 
@@ -85,7 +85,7 @@ RELEASES = (
     SECOND,
     Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a", CONDITIONAL_WRITES),
     Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e", HOSTS_AND_FEEDS),
-    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", TWIN_TRIES),
+    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", DEDUPLICATED_RETRIES),
 )
 
 

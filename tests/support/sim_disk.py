@@ -73,8 +73,8 @@ class WaitingEngine:
     def has_read(self, number: int) -> bool:
         return self.disk.engine.has_read(number)
 
-    def give_back(self, table: str, key: bytes) -> None:
-        self.disk.engine.give_back(table, key)
+    def evict_value(self, table: str, key: bytes) -> None:
+        self.disk.engine.evict_value(table, key)
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return self.disk.engine.has_loaded(table, key, size)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
-from dynamo.features.versioning.version_changes import change_notes
+from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import (
     Attempt,
     ReadResult,
@@ -61,7 +61,7 @@ class VersionedBucket:
     ) -> str:
         coordinator = self.cluster.nodes[at].coordinator
         return self.cluster.run(
-            change_notes(
+            update_attributes(
                 coordinator,
                 "b",
                 key,

@@ -87,9 +87,9 @@ def test_what_cannot_be_read_is_refused_with_its_cause(read, text, cause):
 
 @given(st.integers(1, 10**17))
 def test_what_the_program_prints_can_be_typed(count):
-    for printed in (phrases.size(count), phrases.spoken_size(count)):
+    for printed in (phrases.size(count), phrases.format_size(count)):
         assert read_size(printed) == read_rate(f"{printed}/s") == pytest.approx(count, rel=0.06)
-    for printed in (phrases.span(count), phrases.spoken_time(count)):
+    for printed in (phrases.span(count), phrases.format_time(count)):
         assert read_duration(printed) == pytest.approx(count, rel=0.26)
     assert read_whole(phrases.number(count)) == count
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.text.phrases import spoken_count, spoken_names, spoken_size, spoken_time
+from dynamo.text.phrases import format_count, format_names, format_size, format_time
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from dynamo.text.phrases import spoken_count, spoken_names, spoken_size, spoken_
     ],
 )
 def test_a_time_has_the_unit_that_suits_it(seconds: float, text: str) -> None:
-    assert spoken_time(seconds) == text
+    assert format_time(seconds) == text
 
 
 @pytest.mark.parametrize(
@@ -31,14 +31,14 @@ def test_a_time_has_the_unit_that_suits_it(seconds: float, text: str) -> None:
     [(1, "1 byte"), (999, "999 bytes"), (1200, "1.2 kB"), (5.44e9, "5.4 GB"), (3.4e13, "34 TB")],
 )
 def test_a_size_has_the_unit_that_suits_it(size: float, text: str) -> None:
-    assert spoken_size(size) == text
+    assert format_size(size) == text
 
 
 def test_counts_and_names() -> None:
     """A long list of names ends with the number of the others."""
-    assert spoken_count(1, "copy", "copies") == "1 copy"
-    assert spoken_count(1024, "copy", "copies") == "1,024 copies"
-    assert spoken_count(2, "write") == "2 writes"
-    assert spoken_names(["n2", "n1"]) == "n1 and n2"
-    assert spoken_names(["n1"]) == "n1"
-    assert spoken_names(f"n{number}" for number in range(1, 9)) == "n1, n2, n3, n4 and 4 others"
+    assert format_count(1, "copy", "copies") == "1 copy"
+    assert format_count(1024, "copy", "copies") == "1,024 copies"
+    assert format_count(2, "write") == "2 writes"
+    assert format_names(["n2", "n1"]) == "n1 and n2"
+    assert format_names(["n1"]) == "n1"
+    assert format_names(f"n{number}" for number in range(1, 9)) == "n1, n2, n3, n4 and 4 others"

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from dynamo.cli import deleted_buckets
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, quoted
 from dynamo.client.option_types import COUNT, RETENTION, SIZE
@@ -19,7 +19,7 @@ from dynamo.client.paths import STORED_PATH
 from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
 from dynamo.client.terminal import print_table, print_text
 from dynamo.features.erasure_coding import cli_output as codes
-from dynamo.text.phrases import MISSING, moment, number, printable, size, spoken_count
+from dynamo.text.phrases import MISSING, format_count, moment, number, printable, size
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
 
@@ -105,7 +105,7 @@ def with_versioning(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return subcommand
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Create, configure, delete, restore and list buckets."""
 
@@ -364,7 +364,7 @@ def _contents(bucket: Any) -> str:
     count = bucket.get("objects")
     if count is None:
         return "all files"
-    files = spoken_count(count, "file")
+    files = format_count(count, "file")
     files = f"its {files}" if bucket.get("exact", True) else f"all files (about {count:,})"
     return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
 

@@ -21,7 +21,7 @@ from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_y
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
 from dynamo.client.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
-from dynamo.text.phrases import names, printable, size, spoken_count
+from dynamo.text.phrases import format_count, names, printable, size
 
 FILES_AT_ONCE = 4
 FAILURES_MAX = 100
@@ -142,10 +142,10 @@ class _Copy:
 
     def conclude(self) -> None:
         """Print the summary. Raise `Failure` if any file failed."""
-        copied = f"{spoken_count(self._done, 'file')}, {size(self._bytes)}"
+        copied = f"{format_count(self._done, 'file')}, {size(self._bytes)}"
         if self._failed:
             raise Failure(
-                f"{spoken_count(self._failed, 'file')} could not be copied. Copied: {copied}."
+                f"{format_count(self._failed, 'file')} could not be copied. Copied: {copied}."
             )
         if not self._plan.is_single:
             click.echo(f"Copied: {copied}.", err=True)

@@ -17,7 +17,7 @@ from dynamo.client.paths import (
     read_path,
 )
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import moment, printable, size, spoken_count
+from dynamo.text.phrases import format_count, moment, printable, size
 
 
 @click.command()
@@ -66,5 +66,5 @@ def _print_page(session: Session, answer: Any, folder: StoredPath) -> None:
             else f"{size(entry['size']):>8}  {moment(entry['modified'], now, with_seconds=True):19}"
         )
         versions = entry and entry.get("versions")
-        note = f"  ({spoken_count(versions, 'sibling')})" if versions and versions > 1 else ""
+        note = f"  ({format_count(versions, 'sibling')})" if versions and versions > 1 else ""
         click.echo(f"{about:29}  {printable(key[start:])}{note}")

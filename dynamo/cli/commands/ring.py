@@ -16,7 +16,7 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
-from dynamo.text.phrases import names, printable, size, span, spoken_count
+from dynamo.text.phrases import format_count, names, printable, size, span
 from dynamo.text.quantities import read_number
 
 Json = Mapping[str, Any]
@@ -261,7 +261,7 @@ def _moves_text(kind: str, name: str, made: Json) -> str:
     if not targets:
         return "No data has to move."
     if kind == "join":
-        nodes = spoken_count(len(sources), "node")
+        nodes = format_count(len(sources), "node")
         return f"{printable(name)} receives {moved} from {nodes} in about {seconds}."
     if kind in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
@@ -273,7 +273,7 @@ def _copies_text(kind: str, name: str, made: Json) -> str:
     if not made["lowest_copies"]:
         lost = f" Data stored only on {printable(name)} will be lost." if kind == "remove" else ""
         return f"Some files have no complete replica on the nodes that are up now.{lost}"
-    copies = spoken_count(made["lowest_copies"], "replica")
+    copies = format_count(made["lowest_copies"], "replica")
     if made.get("notes") or made.get("warnings"):
         return f"Replicated files never have fewer than {copies}."
     return f"Files never have fewer than {copies}. Clients are not affected."

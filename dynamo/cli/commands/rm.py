@@ -25,7 +25,7 @@ from dynamo.client.paths import (
 from dynamo.client.session import Session, confirm, confirm_or_warn, warn, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
-from dynamo.text.phrases import names, printable, spoken_count
+from dynamo.text.phrases import format_count, names, printable
 
 FILES_AT_ONCE = 4
 COUNTED_MAX = 10_000
@@ -99,7 +99,7 @@ def _print_files(session: Session, client: NodeClient, places: list[StoredPath])
             file = StoredPath(place.bucket, entry["key"])
             click.echo(json.dumps(file._asdict()) if session.as_json else str(file))
             count += 1
-    click.echo(f"Would delete {spoken_count(count, 'file')}. Nothing was changed.", err=True)
+    click.echo(f"Would delete {format_count(count, 'file')}. Nothing was changed.", err=True)
 
 
 def _folder_refused(place: StoredPath) -> Failure:
@@ -121,9 +121,9 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
     more = "more than " if len(files) == COUNTED_MAX else ""
     if files:
         copies = _name_copies(client, folder)
-        what = f"{more}{spoken_count(len(files), 'file')} in {folder}{copies}"
+        what = f"{more}{format_count(len(files), 'file')} in {folder}{copies}"
         if conflicts := sum(entry.get("versions", 1) > 1 for entry in files):
-            what += f", including {spoken_count(conflicts, 'file')} with siblings"
+            what += f", including {format_count(conflicts, 'file')} with siblings"
         confirm(f"Delete {what}?", yes, is_warning=bool(copies or conflicts))
     return None if more else files
 
@@ -161,7 +161,7 @@ def _remove_folder(
     with Bar(session.timing) as bar:
         bar.show(total=None if files is None else len(files))
         work_on(files_in(client, folder) if files is None else files, begin, FILES_AT_ONCE)
-    click.echo(f"Deleted: {spoken_count(done, 'file')}.", err=True)
+    click.echo(f"Deleted: {format_count(done, 'file')}.", err=True)
 
 
 def _remove(client: NodeClient, place: StoredPath) -> None:

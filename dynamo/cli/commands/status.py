@@ -28,7 +28,7 @@ from dynamo.features.backup.status_line import describe_last_backup
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks
 from dynamo.features.erasure_coding.cli_output import ask_codes, print_codes
-from dynamo.text.phrases import MISSING, latency, names, number, printable, spoken_count
+from dynamo.text.phrases import MISSING, format_count, latency, names, number, printable
 
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
@@ -94,7 +94,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     more = len(problems) - (worst is not None)
     if more:
         click.echo(
-            f"`dynamo doctor` shows {f'{more} more' if worst else spoken_count(more, 'notice')}."
+            f"`dynamo doctor` shows {f'{more} more' if worst else format_count(more, 'notice')}."
         )
     click.get_current_context().exit(exit_status(problems))
 
@@ -140,7 +140,7 @@ def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
     print_disks(shown)
     if hidden := len(disks) - len(shown):
         print_text(
-            f"{spoken_count(hidden, 'disk is', 'disks are')} healthy (--all lists all disks)"
+            f"{format_count(hidden, 'disk is', 'disks are')} healthy (--all lists all disks)"
         )
 
 

@@ -13,7 +13,7 @@ from dynamo.client.paths import STORED_PATH, read_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
 from dynamo.features.erasure_coding.cli_output import print_fragments
-from dynamo.text.phrases import moment, names, size, spoken_count
+from dynamo.text.phrases import format_count, moment, names, size
 
 Json = Mapping[str, Any]
 
@@ -93,7 +93,7 @@ def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
     written = moment(versions[0]["modified"], now, with_seconds=True)
     about = f"{size(versions[0]['size'])}  {written}"
     if len(versions) > 1:
-        return f"has {spoken_count(len(versions), 'sibling')}", about
+        return f"has {format_count(len(versions), 'sibling')}", about
     return "has it" if versions[0]["modified"] >= newest else "stale", about
 
 

@@ -22,7 +22,7 @@ def command(conf: str | None) -> None:
     # Imported lazily to keep startup fast.
     import msgspec
 
-    from dynamo.config.seed_inquiry import ask_seeds, serves_everybody
+    from dynamo.config.seed_inquiry import allows_anonymous_access, ask_seeds
     from dynamo.config.suggested_commands import invitation
 
     path = conf or find_conf()
@@ -47,7 +47,11 @@ def command(conf: str | None) -> None:
             f"files. This command gives it a secret, TLS and keys:\n    {expand}",
             err=True,
         )
-    if config.access is None and config.is_exposed and serves_everybody(config.advertise.api):
+    if (
+        config.access is None
+        and config.is_exposed
+        and allows_anonymous_access(config.advertise.api)
+    ):
         config = msgspec.structs.replace(config, access="open")
     for note in invitation_notes(config):
         click.echo(note, err=True)

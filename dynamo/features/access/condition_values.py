@@ -47,7 +47,7 @@ _DAY_S = 24 * 3600
 _EXISTING_TAG, _REQUEST_TAG = KEYS_OF_TAGS
 
 
-def show_to_policy(request: Request, headers: Mapping[bytes, bytes | None]) -> None:
+def override_policy_headers(request: Request, headers: Mapping[bytes, bytes | None]) -> None:
     """Override request headers for policy evaluation. A value of None removes the header.
 
     This exposes values from the body, or from an earlier request, to policy conditions.

@@ -95,12 +95,12 @@ class AccessGate:
         if need == "greeting":
             request.access = LimitedAccess(self, self._known_client(request), request)
             return None
-        if self.view.was_away():
+        if self.view.may_be_stale():
             return self._check_later(request, arguments)
         rest = self._check_now(request, arguments)
         if rest is None and "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
-            if not self.buckets.get(bucket).is_there:
+            if not self.buckets.get(bucket).exists:
                 return self._check_again(bucket, request, arguments)
         return rest
 
@@ -116,7 +116,7 @@ class AccessGate:
 
         `host_bucket` is the bucket in a virtual-hosted-style request.
         """
-        if self.view.was_away():
+        if self.view.may_be_stale():
             await self.view.catch_up()
         self._identify(request, host_bucket, s3_action)
         access_of(request).require_usable_key()
@@ -183,7 +183,7 @@ class AccessGate:
             access.require("ManageGrants", decode_bucket(arguments["bucket"]))
         elif need == "see bucket":
             known = self.buckets.get(decode_bucket(arguments["bucket"]))
-            _require(not known.is_there or access.sees(known), client, "see this bucket")
+            _require(not known.exists or access.sees(known), client, "see this bucket")
         elif need == "make bucket":
             access.require_create_bucket(decode_bucket(arguments["bucket"]))
         elif need == "metrics":
@@ -251,7 +251,7 @@ class LimitedAccess(RequestAccess):
     ) -> None:
         now = self._gate.credentials.wall_clock()
         self._require(action, bucket, key, stored, now)
-        if self._request.body.is_arriving or not self._gate.buckets.get(bucket).is_there:
+        if self._request.body.is_arriving or not self._gate.buckets.get(bucket).exists:
             self.is_provisional = True
             self._granted.append((action, bucket, key, stored, now))
 
@@ -402,10 +402,10 @@ class LimitedAccess(RequestAccess):
         if self._client is ADMIN:
             return
         known = self._gate.buckets.get(bucket)
-        if known.is_there and not (self._s3_action and self.key_id):
+        if known.exists and not (self._s3_action and self.key_id):
             self.require("configure", bucket)
         else:
-            action = "FindNameTaken" if known.is_there else "CreateBucket"
+            action = "FindNameTaken" if known.exists else "CreateBucket"
             _require(self._can(action, known), self._client, "create buckets")
 
     def owner_of_new_bucket(self) -> str:

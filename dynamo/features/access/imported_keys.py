@@ -32,7 +32,7 @@ async def import_key(
     keys.require_policies()
     sealed = await keys.sealing.seal(wanted.id, keys.choose_secret(wanted.secret))
     known = await keys.buckets.latest(key_entry_name(wanted.id))
-    if not known.is_there:
+    if not known.exists:
         if known.generation:
             return ImportResult("revoked")
         new = StoredKey(wanted.id, b"", expires_ms, policy=policy, imported_secret=sealed)

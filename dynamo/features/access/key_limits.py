@@ -14,7 +14,7 @@ def admit(request: Request, key_id: str, share: float) -> None:
     """Raise `Overloaded` if a key uses more than the fraction `share` of connections or memory."""
     connections, memory = request.site.connections, request.site.budget
     connections.assign(request.channel, key_id)
-    if not connections.make_room_for(key_id, int(connections.limit * share)):
+    if not connections.enforce_key_limit(key_id, int(connections.limit * share)):
         raise Overloaded("connection limit per access key")
     bytes_max = memory.limit * share
     if memory.used <= bytes_max:

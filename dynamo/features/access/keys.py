@@ -41,18 +41,18 @@ from dynamo.features.access.rules.entries import (
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.client_disconnects import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
-from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, IDENTITY_POLICIES
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
 KEY_ID_PREFIX = "DK"
 ID_CHARS = 20
 """Number of random characters in a generated key ID."""
 CACHED_SECRETS_MAX = 10_000
-RIGHTS_MAX = 1000
+GRANTS_PER_BUCKET_MAX = 1000
 """Maximum grants per key and bucket. Every request by the key scans them all."""
 
 
@@ -137,7 +137,7 @@ class AccessKeys:
         made = NewKey(key_id or self._new_id(), self.choose_secret(secret))
         if key_id is not None:
             known = await self.buckets.latest(key_entry_name(key_id))
-            if known.generation and not known.is_there:
+            if known.generation and not known.exists:
                 await self._disallow_all(key_id)  # The revocation may have been interrupted.
         try:
             await self.create(made, StoredKey(name, b"", expires_ms, create_buckets, email))
@@ -196,7 +196,7 @@ class AccessKeys:
 
     def require_upgrade(self, what: str) -> None:
         """Raise `NotOffered` for the feature `what` unless all members run 0.4 or later."""
-        self.buckets.require_version(TWIN_TRIES, f"{what} needs release 0.4")
+        self.buckets.require_version(DEDUPLICATED_RETRIES, f"{what} needs release 0.4")
 
     def _new_id(self) -> str:
         return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
@@ -245,7 +245,7 @@ class AccessKeys:
         key_id: str,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> Revocation:
         """Revoke a key permanently. On return, all live members reject it.
 
@@ -274,7 +274,7 @@ class AccessKeys:
         right: Right,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> None:
         """Store a grant.
 
@@ -287,11 +287,15 @@ class AccessKeys:
             raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
         if right.bucket_id == ALL_BUCKETS:
             self.require_upgrade("A grant for all buckets")
-        is_new = not self.buckets.table.get(right.entry_name).is_there
-        if is_new and self.table.count_rights(right.bucket_id, right.key_id) >= RIGHTS_MAX:
+        is_new = not self.buckets.table.get(right.entry_name).exists
+        if (
+            is_new
+            and self.table.count_grants(right.bucket_id, right.key_id) >= GRANTS_PER_BUCKET_MAX
+        ):
             raise BadRequest(
                 "too_many_rights",
-                f"This key already has {RIGHTS_MAX} grants in the bucket. Remove one first.",
+                f"This key already has {GRANTS_PER_BUCKET_MAX} grants in the bucket. Remove one
+                first.",
             )
         content = BucketProperties(entry=b"")
         await self.buckets.make(
@@ -303,7 +307,7 @@ class AccessKeys:
         right: Right,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> None:
         """Remove a grant if it exists. A retry does not remove one that was re-added meanwhile.
 
@@ -354,9 +358,9 @@ class AccessKeys:
         """
         digest, known = token_digest(token), await self.buckets.latest(ADMIN)
         if known.properties.entry != digest:
-            if (await self.buckets.latest(FORMER_ADMIN + digest.hex())).is_there:
+            if (await self.buckets.latest(FORMER_ADMIN + digest.hex())).exists:
                 raise FormerToken
-            if known.is_there:
+            if known.exists:
                 await self._store(FORMER_ADMIN + known.properties.entry.hex(), b"")
         await self._store(ADMIN, digest)
 
@@ -369,11 +373,11 @@ class AccessKeys:
 
     @property
     def has_admin_token(self) -> bool:
-        return self.buckets.table.get(ADMIN).is_there
+        return self.buckets.table.get(ADMIN).exists
 
     def is_admin_token(self, token: str) -> bool:
         entry = self.buckets.table.get(ADMIN)
-        return entry.is_there and hmac.compare_digest(entry.properties.entry, token_digest(token))
+        return entry.exists and hmac.compare_digest(entry.properties.entry, token_digest(token))
 
     async def _store(self, name: str, content: bytes) -> None:
         await self.buckets.make(name, BucketProperties(entry=content), change=True)

@@ -13,7 +13,7 @@ from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, Settin
 from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, KeyPolicy, Right, RightName
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
@@ -30,7 +30,7 @@ from dynamo.kernel.model.names import (
 )
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
-from dynamo.rest.write_headers import refuse_unheeded
+from dynamo.rest.write_headers import reject_unsupported_headers
 from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.timestamps import read_deadline, timestamp
 from dynamo.text.values import SECONDS
@@ -268,7 +268,7 @@ class KeysApi:
     async def revoke_key(self, request: Request, key_id: str) -> Answer:
         """Revoke an access key."""
         read_query(request, NO_PARAMETERS)
-        refuse_unheeded(request.head.fields)
+        reject_unsupported_headers(request.head.fields)
         name = decode_path(key_id.encode())
         revoked = await self._keys.revoke(
             name, attempt=read_attempt(request), client_left=request.has_client_left
@@ -380,7 +380,7 @@ class KeysApi:
 
     async def _take(self, request: Request, bucket_id: bytes, key_id: str) -> Answer:
         given, attempt = read_query(request, _CHOICE_OF_RIGHTS), read_attempt(request)
-        refuse_unheeded(request.head.fields)
+        reject_unsupported_headers(request.head.fields)
         if given.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
         for right in self._keys.table.rights(bucket_id, decode_path(key_id.encode())):
@@ -417,7 +417,7 @@ class KeysApi:
             secret = access_of(request).secret
             method = wanted.method.encode()
             seconds = wanted.seconds
-            url += b"?" + make_link(method, path, host, key_id, secret, now, seconds, query)
+            url += b"?" + presign_query(method, path, host, key_id, secret, now, seconds, query)
             until: str | None = timestamp(int((now + wanted.seconds) * 1000))
         else:
             until = None  # Access is open, so the URL needs no signature.

@@ -7,7 +7,7 @@ from typing import cast
 
 import attrs
 
-from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.access.condition_values import override_policy_headers
 from dynamo.features.access.rules.acl import Acl, decode_acl
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.signature_v4 import FrameSigner
@@ -127,5 +127,5 @@ def require_tag_access(
     action = "GetObjectTagging"
     if new_tags is not None:
         action = "PutObjectTagging"
-        show_to_policy(request, {b"x-amz-tagging": new_tags.encode()})
+        override_policy_headers(request, {b"x-amz-tagging": new_tags.encode()})
     access_of(request).require(action, bucket, key, object_permissions(version))

@@ -31,7 +31,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.rest.write_headers import read_small, refuse_unheeded
+from dynamo.rest.write_headers import read_small, reject_unsupported_headers
 from dynamo.text.decoding import BadText, decode_text
 
 _ACTION_NAMES = {name.lower(): name for name in (*ACTIONS, *ACCOUNT_ACTIONS)} | {
@@ -114,7 +114,7 @@ class PoliciesApi:
     async def set_key_policy(self, request: Request, key_id: str) -> Answer:
         """Replace the identity policy of an access key."""
         read_query(request, NO_PARAMETERS)
-        refuse_unheeded(request.head.fields)
+        reject_unsupported_headers(request.head.fields)
         data = await read_small(request, POLICY_BYTES_MAX, "policy")
         request.access.confirm()
         require_json(request.head.fields)
@@ -130,7 +130,7 @@ class PoliciesApi:
     async def remove_key_policy(self, request: Request, key_id: str) -> Answer:
         """Remove the identity policy of an access key. Its grants stay."""
         read_query(request, NO_PARAMETERS)
-        refuse_unheeded(request.head.fields)
+        reject_unsupported_headers(request.head.fields)
         await self.keys.set_policy(decode_path(key_id.encode()), None)
         return Answer(204, [])
 

@@ -175,7 +175,7 @@ class AccessSetup:
         if keys.lacks_first and not self.preparation.config.bootstrap.key_id:
             made = await keys.make_first()
             if made is not None:
-                tell_first_key(self.preparation, made)
+                announce_first_key(self.preparation, made)
                 self._shown_key = made.id
             return False
         if self._shown_key not in ("", keys.table.first_key):
@@ -217,7 +217,7 @@ class AccessSetup:
             )
 
 
-def tell_cluster(preparation: Preparation) -> None:
+def log_new_cluster(preparation: Preparation) -> None:
     """Log the creation of a cluster, with the command for adding nodes and the admin token."""
     config = preparation.config
     log.info(
@@ -254,7 +254,7 @@ def log_admin_token(preparation: Preparation, token: str) -> None:
     )
 
 
-def tell_first_key(preparation: Preparation, made: NewKey) -> None:
+def announce_first_key(preparation: Preparation, made: NewKey) -> None:
     """Store the first key of the cluster, and log commands that use it."""
     secret, folder = f"{made.id}.{made.secret}", preparation.folder
     if folder is None:

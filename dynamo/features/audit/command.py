@@ -13,7 +13,7 @@ from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, key_words, moment, names, printable, spoken_count
+from dynamo.text.phrases import MISSING, format_access_key, format_count, moment, names, printable
 from dynamo.text.timestamps import read_moment, timestamp
 
 PAGE = 1000
@@ -123,7 +123,14 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = f"{key[:ID_CHARS]}…"
     when = moment(entry["time"], now, with_seconds=True)
-    return when, key_words(key, name), action, what, entry["address"] or MISSING, entry["node"]
+    return (
+        when,
+        format_access_key(key, name),
+        action,
+        what,
+        entry["address"] or MISSING,
+        entry["node"],
+    )
 
 
 def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterable[str]:
@@ -131,7 +138,7 @@ def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterabl
     if page["next"] is not None:
         yield "There may be older entries. --limit shows more."
     if missing := sum(entry.get("left_out", 0) for entry in entries):
-        count = spoken_count(missing, "entry", "entries")
+        count = format_count(missing, "entry", "entries")
         yield f"{count} in this period could not be recorded, for example due to rate limiting."
     oldest = entries[-1]["time"] if page["next"] and entries else ""
     lost: dict[str, list[Any]] = {}

@@ -11,7 +11,7 @@ from dynamo.features.audit.rules import REFUSED, AuditEntry, Kind, outcome_of
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.kernel.model.formats.authors import decode_author
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 
 TARGET_CHARS_MAX = 1400
 """Long enough for a route, a bucket name and a key."""
@@ -65,7 +65,7 @@ def describe_request(request: Request) -> AuditEntry:
         kind = "refusal"
     elif action in _END_OF_BUCKET:
         kind = "delete"
-    author = decode_author(rights_of(request).author())
+    author = decode_author(permissions_of(request).author())
     return AuditEntry(
         key=request.access.key_id or request.access.kind,
         name="" if author is None else author.name,

@@ -44,23 +44,23 @@ from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_MARK, Bucket, BucketProperties
+from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_PREFIX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
-    REMOTE_MARK,
+    REMOTE_PREFIX,
     SECRET_CHANGE,
-    WEBHOOK_MARK,
-    bucket_id_of_right,
+    WEBHOOK_PREFIX,
+    bucket_id_of_permission,
 )
 from dynamo.kernel.model.names import check_bucket
-from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
 
 LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, SECRET_CHANGE)
 """Name prefixes of cluster-specific entries in the bucket table, which are not backed up."""
 
 _TARGETS: dict[str, type[Remote | StoredWebhook]] = {
-    REMOTE_MARK: Remote,
-    WEBHOOK_MARK: StoredWebhook,
+    REMOTE_PREFIX: Remote,
+    WEBHOOK_PREFIX: StoredWebhook,
 }
 """The entry types that contain a `bucket_id`, by name prefix."""
 
@@ -81,8 +81,8 @@ class ClusterCatalog:
         coordinator = self.coordinator
         coordinator.replicas.require_joined()
         states = await coordinator.buckets.register.list_latest(self._deadline())
-        buckets = [state for state in states if state.is_there and not state.is_entry]
-        live = [state for state in states if state.is_there and state.is_entry]
+        buckets = [state for state in states if state.exists and not state.is_entry]
+        live = [state for state in states if state.exists and state.is_entry]
         entries, totals = _sort_entries(live), await coordinator.totals.of(buckets)
         saved = []
         for bucket in buckets:
@@ -92,7 +92,7 @@ class ClusterCatalog:
                 each = replace(each, versions=versions, size=total.bytes)
             saved.append(each)
         for state in states:  # Skip deleted buckets' entries: another cluster may reuse their ids.
-            for generation in range(1, 0 if state.is_entry else state.generations_gone + 1):
+            for generation in range(1, 0 if state.is_entry else state.deleted_generations + 1):
                 entries.pop(Bucket(state.name, generation).bucket_id, None)
         contents = {state.name: state.properties.entry for state in live}
         sealing = [self.sealing.unwrap(v) for n, v in contents.items() if n.startswith(SEALING)]
@@ -121,7 +121,9 @@ class ClusterCatalog:
     def require_restores(self) -> None:
         """Raise unless this node has joined and all members run release 0.4 or later."""
         self.coordinator.replicas.require_joined()
-        self.coordinator.buckets.require_version(TWIN_TRIES, "A restore needs release 0.4")
+        self.coordinator.buckets.require_version(
+            DEDUPLICATED_RETRIES, "A restore needs release 0.4"
+        )
 
     async def restore_entries(self, wanted: EntriesToRestore) -> list[Outcome]:
         """Add cluster encryption keys and missing entries, and apply permission changes."""
@@ -145,20 +147,20 @@ class ClusterCatalog:
 
     async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
         name, content, buckets = entry.name, entry.content, self.coordinator.buckets
-        if not name.startswith(ENTRY_MARK) or name.startswith(LOCAL_ENTRIES):
+        if not name.startswith(ENTRY_PREFIX) or name.startswith(LOCAL_ENTRIES):
             raise BadRequest(
                 "bad_body", f"The entry {name[:60]!r} cannot be restored from a backup."
             )
         target = _decode_target(name, content)
         if (right := right_of(name)) is not None:
-            if not (await buckets.latest(key_entry_name(right.key_id))).is_there:
+            if not (await buckets.latest(key_entry_name(right.key_id))).exists:
                 return "differs"  # A future key with this id must not inherit the permission.
             if bucket is not None:
                 name = replace(right, bucket_id=bucket.bucket_id).entry_name
         elif target is not None and bucket is not None:
             content = msgspec.msgpack.encode(replace(target, bucket_id=bucket.bucket_id))
         known = await buckets.latest(name)
-        if known.is_there and known.properties.entry == content:
+        if known.exists and known.properties.entry == content:
             return "same"
         # A webhook or remote restricted to a deleted bucket is unusable, so replace it.
         is_replaceable = target is not None and bucket is not None and not self._has_bucket(known)
@@ -172,13 +174,13 @@ class ClusterCatalog:
     def _has_bucket(self, entry: Bucket) -> bool:
         """Return True if an entry exists, and does not belong to a deleted bucket."""
         table = self.coordinator.buckets.table
-        return entry.is_there and table.deleted_name(_bucket_id_of(entry)) is None
+        return entry.exists and table.deleted_name(_bucket_id_of(entry)) is None
 
     async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
         """Create a bucket from a backup if missing. Fail if an unrelated bucket has its name."""
         saved, buckets = wanted.saved, self.coordinator.buckets
         known = await buckets.latest(check_bucket(saved.name))
-        if known.is_there and known.created_ms == saved.created_ms:
+        if known.exists and known.created_ms == saved.created_ms:
             return _save_bucket(known)
         documents = [each for each in saved.documents if each[0] not in ACTIVE + _LOCAL_DOCUMENTS]
         properties = replace(
@@ -186,7 +188,7 @@ class ClusterCatalog:
             documents=load_documents((*documents, (RESTORING, 0, "true"), (RESTORED, 0, "{}"))),
             entry=b"",
         )
-        if known.is_there:
+        if known.exists:
             refusal = Refused("other_bucket", "The cluster has another bucket of this name.")
             if not wanted.replaces_empty:
                 raise refusal
@@ -242,7 +244,7 @@ def _sort_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
 def _bucket_id_of(entry: Bucket) -> bytes:
     if (target := _decode_target(entry.name, entry.properties.entry)) is not None:
         return target.bucket_id
-    return bucket_id_of_right(entry.name) or b""
+    return bucket_id_of_permission(entry.name) or b""
 
 
 def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:

@@ -39,7 +39,7 @@ from dynamo.features.s3.multipart.import_parts import ImportParts
 from dynamo.features.s3.multipart.stored_parts import (
     remove_upload,
 )
-from dynamo.features.versioning.rules.file_versions import with_place_kept
+from dynamo.features.versioning.rules.file_versions import with_position_kept
 from dynamo.http.request_body import BufferedBody, incomplete
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
@@ -186,7 +186,7 @@ class RestoreTarget:
         bucket, parts = self.bucket, self._parts_of(record.key)
         if record.version_id == NULL and has_versions(bucket.properties):
             # Otherwise it would hide the versions that were written before its delete.
-            saved = replace(saved, meta=with_place_kept(saved.meta, saved.stamp, stamp))
+            saved = replace(saved, meta=with_position_kept(saved.meta, saved.stamp, stamp))
         with VersionImport(self.coordinator, bucket, record.name.encode(), self._options) as target:
             part_list = saved.body if PARTS_META in saved.meta else b""
             is_large = _is_large(saved)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dynamo.text.phrases import spoken_time
+from dynamo.text.phrases import format_time
 
 CLOCK_SKEW_S = 600
 """Clocks that differ by more than this are reported."""
@@ -18,4 +18,4 @@ def describe_last_backup(last: Mapping[str, Any] | None) -> str:
     if last["age_s"] < -CLOCK_SKEW_S:
         return f"Last backup: dated {last['time']}, which is in the future. Check the clocks."
     blocked = " That run could not prune: see `dynamo backup prune`." * last["pruning_blocked"]
-    return f"Last backup: {spoken_time(max(last['age_s'], 0))} ago.{blocked}"
+    return f"Last backup: {format_time(max(last['age_s'], 0))} ago.{blocked}"

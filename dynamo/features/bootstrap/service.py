@@ -18,7 +18,7 @@ from dynamo.config.schema import BootstrapConfig
 from dynamo.errors import BadRequest, BucketExists, DynamoError, NotOffered
 from dynamo.features.access.keys import AccessKeys, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
-from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
+from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
@@ -103,12 +103,12 @@ class Bootstrap:
         if self._has_wanted_key() and not self._has_recorded_secret(key_id):
             self._is_done = True  # Readiness does not wait for a majority just for this record.
             content = BucketProperties(entry=self.keys.table.keys[key_id].secret)
-            await self.coordinator.buckets.make(BOOTSTRAP_MARK + key_id, content, change=True)
+            await self.coordinator.buckets.make(BOOTSTRAP_PREFIX + key_id, content, change=True)
 
     def _has_recorded_secret(self, key_id: str) -> bool:
         """Return True if a key still has the secret that `bootstrap` once configured."""
-        record = self.coordinator.buckets.table.get(BOOTSTRAP_MARK + key_id)
-        if not record.is_there:
+        record = self.coordinator.buckets.table.get(BOOTSTRAP_PREFIX + key_id)
+        if not record.exists:
             return False
         recorded = self.keys.sealing.unseal(key_id, record.properties.entry)
         return recorded == self._secret_of(key_id)
@@ -124,10 +124,10 @@ class Bootstrap:
         return not (buckets.table.get(name).generation or (await buckets.latest(name)).generation)
 
     async def _make_bucket(self, name: str) -> None:
-        if self.coordinator.buckets.table.get(name).is_there:
+        if self.coordinator.buckets.table.get(name).exists:
             return
         # Some MinIO container images accept NAME:POLICY.
-        if ":" in name and not (await self.coordinator.buckets.latest(name)).is_there:
+        if ":" in name and not (await self.coordinator.buckets.latest(name)).exists:
             raise BadRequest(
                 "bad_name",
                 f"bootstrap.buckets contains {name!r}, but NAME:POLICY is not supported. Remove "

@@ -37,7 +37,7 @@ from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 
 _ACTIONS = {
     "versioning": "BucketVersioning",
@@ -128,7 +128,7 @@ class SettingsApi:
         found = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
             if name not in ("versioning", "website"):  # These two need no extra permission.
-                rights_of(request).require(f"Get{action}", found.name)
+                permissions_of(request).require(f"Get{action}", found.name)
         return json_answer(_settings_json(found))
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["PUT"])
@@ -147,7 +147,7 @@ class SettingsApi:
         await self.coordinator.find_bucket(name)
         named = [setting for setting in _ACTIONS if getattr(changes, setting) is not UNSET]
         for setting in named or _ACTIONS:
-            rights_of(request).require(f"Put{_ACTIONS[setting]}", name)
+            permissions_of(request).require(f"Put{_ACTIONS[setting]}", name)
         changed = await self.coordinator.change_documents(
             name,
             changes.documents,

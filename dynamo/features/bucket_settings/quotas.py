@@ -31,7 +31,7 @@ class BucketFull(CallersFault):
 class Quotas:
     totals: BucketTotals
 
-    async def require_room(
+    async def require_capacity(
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a write would exceed the quota, net of the file it replaces."""

@@ -20,7 +20,7 @@ from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.replica.transfer import with_chunks
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
@@ -42,10 +42,10 @@ class _Vote(MajorityInquiry):
 
     outbid: Outbid | None = None
 
-    def note_answer(self, name: str, answer: PeerReply) -> None:
+    def on_response(self, name: str, answer: PeerReply) -> None:
         if type(answer) is Outbid:
             self.outbid = answer
-        MajorityInquiry.note_answer(self, name, answer)
+        MajorityInquiry.on_response(self, name, answer)
 
     def is_enough(self) -> bool:
         return self.outbid is not None or MajorityInquiry.is_enough(self)
@@ -130,7 +130,7 @@ class Round:
         poll.ask(name, view.replica(name).call(Read(*self.record_id, False)))
         while poll.open:
             await poll.wait(PATIENCE_S)
-            if poll.open and not is_there(view, name):
+            if poll.open and not may_be_up(view, name):
                 raise PeerUnreachable(name, "holds hints for an owner, and is down")
         if poll.errors:
             raise poll.errors[name]

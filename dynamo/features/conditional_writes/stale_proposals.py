@@ -27,7 +27,7 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class OldProposals(Task):
+class StaleProposals(Task):
     """A background task that resolves proposals found in two consecutive scans."""
 
     name = "proposals"

@@ -21,7 +21,7 @@ from dynamo.features.conditional_writes.key_locks import KeyLocks
 from dynamo.features.conditional_writes.rounds import Round, RoundLost
 from dynamo.features.conditional_writes.rules import proposals
 from dynamo.features.conditional_writes.rules.ballots import BallotClock
-from dynamo.features.versioning.reader import find_newest, find_tries
+from dynamo.features.versioning.reader import find_attempts, find_newest
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     make_delete_marker,
@@ -92,7 +92,7 @@ class ConditionalWriter:
     def is_offered(self, bucket: Bucket) -> bool:
         """Return True if writes to this bucket can have a condition."""
         quorum = self.replicas.quorum_for(bucket, STRICT, "write")
-        return quorum.is_exact and self.replicas.view.protocol.all_speak(CONDITIONAL_WRITES)
+        return quorum.is_exact and self.replicas.view.protocol.all_support(CONDITIONAL_WRITES)
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
         """Validate a write before reading its body. For a large body, test the condition too.
@@ -107,7 +107,7 @@ class ConditionalWriter:
                 "Change these settings, and do not weaken them in the request."
             )
         protocol = self.replicas.view.protocol
-        if not protocol.all_speak(CONDITIONAL_WRITES):
+        if not protocol.all_support(CONDITIONAL_WRITES):
             older = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
             raise NotOffered(
                 f"Conditional writes need release 0.2 or later on all nodes. Upgrade {older}."
@@ -193,7 +193,7 @@ class ConditionalWriter:
 
     def _remembered(self) -> int:
         """Return how many overwritten write ids per file all members retain for deduplication."""
-        is_new = self.replicas.view.protocol.all_speak(HOSTS_AND_FEEDS)
+        is_new = self.replicas.view.protocol.all_support(HOSTS_AND_FEEDS)
         return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
 
     async def _evaluate(self, request: _Request, round_: Round) -> WriteResult:
@@ -272,7 +272,7 @@ class ConditionalWriter:
         record, version_id = round_.known, ""
         if versioning_of(bucket.properties):
             quorum = self._for_reads(round_.quorum)
-            _, attempts = await find_tries(
+            _, attempts = await find_attempts(
                 self.replicas, bucket.bucket_id, quorum, request.order.key, request.write
             )
             version_id, record = attempts[0] if attempts else ("", record)

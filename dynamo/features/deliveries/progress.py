@@ -17,7 +17,7 @@ from dynamo.features.feed.rules.changes import Change
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
+from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 
 _META = "::progress"
 _OPTIONS = RequestOptions(r="quorum", w="quorum", quorum="strict")
@@ -56,7 +56,7 @@ class ProgressRecord:
 
     @property
     def _key(self) -> str:
-        return f"{PROGRESS_MARK}{self.delivery.kind}/{self.delivery.id}"
+        return f"{CHECKPOINT_PREFIX}{self.delivery.kind}/{self.delivery.id}"
 
     async def load(self) -> tuple[DeliveryProgress, list[Change]]:
         """Return the checkpoint, or the initial position, and the changes awaiting retry."""

@@ -25,7 +25,7 @@ from dynamo.features.deliveries.rules.deliveries import (
     is_troubled,
     sending_order,
 )
-from dynamo.features.deliveries.rules.problems import by_matter
+from dynamo.features.deliveries.rules.problems import sort_by_urgency
 from dynamo.features.deliveries.worker import (
     DeliveryWorker,
     TargetScheduler,
@@ -146,7 +146,7 @@ class DeliveryService:
         """Return the problems of all targets of the cluster, for the self-check."""
         troubled, now = self.troubled(), self._wall_ms() / 1000
         kinds = (kind for _, kind in sorted(self.kinds.items()))
-        return by_matter(each for kind in kinds for each in kind.find_problems(troubled, now))
+        return sort_by_urgency(each for kind in kinds for each in kind.find_problems(troubled, now))
 
     def troubled(self) -> list[DeliveryStatus]:
         """Return the cluster's failing or lagging deliveries, as of the last poll."""
@@ -211,7 +211,7 @@ class DeliveryService:
             self._assigned_at = None
 
     def _load_deliveries(self, bucket: Bucket) -> None:
-        kinds = self.kinds.values() if bucket.is_there else ()
+        kinds = self.kinds.values() if bucket.exists else ()
         deliveries = (each for kind in kinds for each in kind.list_deliveries(bucket))
         orders = tuple(_BucketDelivery(bucket.name, bucket.bucket_id, each) for each in deliveries)
         if orders == self._orders.get(bucket.name, ()) or not self._is_running:

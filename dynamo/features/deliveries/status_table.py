@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dynamo.client.terminal import print_table, print_text
-from dynamo.text.phrases import MISSING, names, number, span, spoken_count
+from dynamo.text.phrases import MISSING, format_count, names, number, span
 
 Json = Mapping[str, Any]
 
@@ -77,7 +77,7 @@ def has_only_refused(delivery: Json) -> bool:
 def name_refused(delivery: Json) -> tuple[str, str]:
     """Return the formatted count of rejected files, and some example keys."""
     count = "more than " * delivery.get("has_more_refused", False)
-    count += spoken_count(delivery["refused"], "file")
+    count += format_count(delivery["refused"], "file")
     keys = delivery["refused_keys"]
     are_all = delivery["refused"] <= len(keys)
     return count, names(keys) if are_all else f"{', '.join(keys)} and others"
@@ -87,7 +87,7 @@ def _failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
         # Without another failure, `last_error` lists the conflicts and how to resolve them.
         short = (
-            f"It skips {spoken_count(delivery['held'], 'file')} in conflict. Run `dynamo doctor` "
+            f"It skips {format_count(delivery['held'], 'file')} in conflict. Run `dynamo doctor` "
             "for advice."
         )
         why = short if delivery["failing_since_ms"] else delivery["last_error"]

@@ -14,7 +14,7 @@ from typing import Protocol
 import msgspec
 
 from dynamo.errors import DynamoError
-from dynamo.features.disks.rules.disk_list import DiskList, Label, Sighting
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, Label
 from dynamo.kernel.storage.disk.files import disk_space
 from dynamo.kernel.storage.disk.label import read_label
 from dynamo.runtime.atomic_file import is_leftover, replace_file
@@ -33,7 +33,7 @@ _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
 class DiskFolders(Protocol):
     """The file system operations of a disk change, which the simulator replaces."""
 
-    def look_in_thread(self, folder: str, tell: Callable[[Sighting], object]) -> None: ...
+    def probe_in_thread(self, folder: str, tell: Callable[[DiskProbe], object]) -> None: ...
 
     def write_label(self, folder: str, label: Label) -> None: ...
 
@@ -44,14 +44,14 @@ class DiskFolders(Protocol):
     ) -> DiskList: ...
 
 
-def look_at(folder: str) -> Sighting:
+def look_at(folder: str) -> DiskProbe:
     """Probe a directory's label, contents and free space. Blocks forever if the disk hangs."""
     try:
         names = {name for name in os.listdir(folder) if not is_leftover(name)}
         space = disk_space(folder)
         label = _read_label(Path(folder)) if LABEL in names else None
         of_chunks = read_label(Path(folder)) if label is None else None
-        return Sighting(
+        return DiskProbe(
             label=label,
             member="" if of_chunks is None else of_chunks.node,
             has_store="store" in names,
@@ -65,10 +65,10 @@ def look_at(folder: str) -> Sighting:
         )
     except OSError as error:
         is_missing = error.errno == errno.ENOENT
-        return Sighting(fault="is missing" if is_missing else f"cannot be read ({error.strerror})")
+        return DiskProbe(fault="is missing" if is_missing else f"cannot be read ({error.strerror})")
 
 
-def look_in_thread(folder: str, tell: Callable[[Sighting], object]) -> None:
+def probe_in_thread(folder: str, tell: Callable[[DiskProbe], object]) -> None:
     """Probe a directory in a daemon thread, and pass the result to `tell`."""
     threading.Thread(target=lambda: tell(look_at(folder)), name="disk", daemon=True).start()
 

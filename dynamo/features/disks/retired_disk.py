@@ -82,7 +82,7 @@ class RetiredDisk:
             for table in filter(trees.__contains__, record_rows.TABLES):
                 yield from _list_records(path, table, trees[table], gaps)
             if gaps or not trees:
-                yield from (_fragment_in(*row) for row in file.stray_rows())
+                yield from (_fragment_in(*row) for row in file.read_orphaned_rows())
                 raise StorageFault(f"{path} is damaged, so some fragments may have been missed.")
 
 

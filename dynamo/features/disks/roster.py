@@ -20,8 +20,8 @@ from dynamo.features.disks import folders
 from dynamo.features.disks.rules.disk_list import (
     SILENT,
     DiskList,
+    DiskProbe,
     ListedDisk,
-    Sighting,
     find_fault,
     follow_labels,
     is_at,
@@ -64,7 +64,7 @@ class DiskRoster(Roster):
         self,
         config: Config,
         listed: DiskList,
-        seen: Mapping[str, Sighting],
+        seen: Mapping[str, DiskProbe],
         reactor: Any,
         in_thread: Run,
     ) -> None:
@@ -150,7 +150,7 @@ class DiskRoster(Roster):
     def note_refusal(self, index: int, why: str) -> None:
         self._own_faults[index] = f"cannot be opened: {why.rstrip('.')}"
 
-    def note_emptied(self, index: int) -> None:
+    def on_emptied(self, index: int) -> None:
         if (disk := self._find(index)) is not None and disk.state != "stays":
             self._emptied.add(disk.id)
 
@@ -193,7 +193,7 @@ class DiskRoster(Roster):
             if folder not in self._unanswered:
                 self._unanswered[folder] = 0
                 on_result = partial(self._reactor.callFromThread, self._probed, folder)
-                folders.look_in_thread(folder, on_result)
+                folders.probe_in_thread(folder, on_result)
             elif self._unanswered[folder] < UNRESPONSIVE_POLLS:
                 self._unanswered[folder] += 1
             else:
@@ -206,7 +206,7 @@ class DiskRoster(Roster):
         self._log_faults()
         self.on_change()
 
-    def _probed(self, folder: str, seen: Sighting) -> None:
+    def _probed(self, folder: str, seen: DiskProbe) -> None:
         del self._unanswered[folder]
         before, self._seen[folder] = self._seen.get(folder), seen
         if self._polls.running and (before is None or before.label != seen.label):
@@ -227,7 +227,7 @@ class DiskRoster(Roster):
     def _revise(
         self,
         known: DiskList,
-        seen: Mapping[str, Sighting],
+        seen: Mapping[str, DiskProbe],
         gone: list[ListedDisk],
         first: ProcessStatus | None,
     ) -> DiskList:

@@ -50,7 +50,7 @@ from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.outcomes import all_results, results_in_batches
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 BATCH = 64
 FILES_AT_ONCE = 8
@@ -171,8 +171,8 @@ class DiskSalvage:
             raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
         if not view.joined:
             raise NotReady(view.why_not_joined())
-        if not view.protocol.all_speak(REDUNDANCY_REPORTS):
-            older = spoken_names(view.protocol.members_before(REDUNDANCY_REPORTS))
+        if not view.protocol.all_support(REDUNDANCY_REPORTS):
+            older = format_names(view.protocol.members_before(REDUNDANCY_REPORTS))
             raise Refused("older_members", f"A salvage needs this release on {older} too.")
         if self._is_running:
             raise Refused("salvage_running", f"{me} is salvaging a folder. Wait until that ends.")

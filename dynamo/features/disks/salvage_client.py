@@ -13,7 +13,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
 from dynamo.client.session import Session
 from dynamo.client.terminal import Bar
-from dynamo.text.phrases import printable, spoken_count
+from dynamo.text.phrases import format_count, printable
 
 
 def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
@@ -54,7 +54,7 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
     if unlisted:
         raise Failure(
-            f"The cluster has no record of {spoken_count(len(unlisted), 'file')} in the folder. "
+            f"The cluster has no record of {format_count(len(unlisted), 'file')} in the folder. "
             "Such a file was either deleted or replaced, or this disk has its only copy. Restore "
             "the files that you still need from a backup, and keep the disk until then."
         )
@@ -67,6 +67,6 @@ def _name(file: dict[str, str]) -> str:
 
 
 def _describe(progress: dict[str, Any]) -> str:
-    examined, chunks = (spoken_count(progress[name], "chunk") for name in ("examined", "chunks"))
-    fragments = spoken_count(progress["fragments"], "fragment")
+    examined, chunks = (format_count(progress[name], "chunk") for name in ("examined", "chunks"))
+    fragments = format_count(progress["fragments"], "fragment")
     return f"Examined {examined}. Salvaged {chunks} and {fragments}."

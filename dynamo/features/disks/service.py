@@ -35,8 +35,8 @@ from dynamo.features.disks.rules.changes import (
 from dynamo.features.disks.rules.disk_list import (
     SILENT,
     DiskList,
+    DiskProbe,
     ListedDisk,
-    Sighting,
     follow_labels,
     is_at,
 )
@@ -53,7 +53,7 @@ from dynamo.kernel.ring.layout.layout import on_host, with_member
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.files import remedy
 from dynamo.kernel.wire.protocol import DISK_SIZES
-from dynamo.text.phrases import spoken_names, spoken_size
+from dynamo.text.phrases import format_names, format_size
 
 # How often a request checks whether the supervisor has picked up its change.
 POLL_S, POLLS_MAX = 0.1, 40
@@ -204,7 +204,7 @@ class DiskService:
         if asked.size is not None and not (asked.add and SIZE_MIN <= asked.size < 2**62):
             why = (
                 "A size applies only to an added disk, and must be at least "
-                f"{spoken_size(SIZE_MIN)}."
+                f"{format_size(SIZE_MIN)}."
             )
             raise BadRequest("bad_body", why)
         if asked.node != (me := host_of(view.name)):
@@ -213,13 +213,13 @@ class DiskService:
             raise Refused("needs_linux", "A node with several disks needs Linux.")
         if not view.joined:
             raise NotReady(view.why_not_joined())
-        if not view.protocol.all_speak(DISK_SIZES):
-            older = spoken_names(view.protocol.members_before(DISK_SIZES))
+        if not view.protocol.all_support(DISK_SIZES):
+            older = format_names(view.protocol.members_before(DISK_SIZES))
             raise Refused(
                 "older_members", f"Disks need this release on all nodes. Upgrade {older}."
             )
 
-    async def _reject_duplicate(self, folder: str, seen: Sighting, listed: DiskList) -> None:
+    async def _reject_duplicate(self, folder: str, seen: DiskProbe, listed: DiskList) -> None:
         """Raise `Refused` if a directory duplicates the label of a disk mounted elsewhere."""
         for disk in listed.disks:
             is_elsewhere = is_at(disk, seen) and disk.folder != folder
@@ -230,9 +230,9 @@ class DiskService:
                     f"use it in its place, unmount {disk.folder} first.",
                 )
 
-    def _probe(self, folder: str) -> Deferred[Sighting]:
-        reactor, seen = self.kernel.env.reactor, Deferred[Sighting]()
-        self.folders.look_in_thread(folder, partial(reactor.callFromThread, seen.callback))
+    def _probe(self, folder: str) -> Deferred[DiskProbe]:
+        reactor, seen = self.kernel.env.reactor, Deferred[DiskProbe]()
+        self.folders.probe_in_thread(folder, partial(reactor.callFromThread, seen.callback))
         return seen.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
 
 
@@ -245,7 +245,7 @@ class _PendingChange:
         data_dir: Path,
         asked: DiskChange,
         stored: DiskList | None,
-        seen: Mapping[str, Sighting],
+        seen: Mapping[str, DiskProbe],
         coded: CodedFilesForecast,
         load: Mapping[str, float],
     ) -> None:
@@ -384,8 +384,8 @@ class _PendingChange:
         if capacity is not None and shrinks and capacity.size < used and not self._asked.force:
             raise Refused(
                 "too_little_room",
-                f"The files take {spoken_size(used)}, and only "
-                f"{spoken_size(capacity.size)} would fit. "
+                f"The files take {format_size(used)}, and only "
+                f"{format_size(capacity.size)} would fit. "
                 f'Add a disk to {capacity.limited_by} first, or send {{"force": true}}.',
             )
         leaving = [d.index for d in (self._stored or DiskList()).disks if d.state == "leaves"]

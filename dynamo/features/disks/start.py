@@ -22,14 +22,14 @@ from dynamo.features.disks.rules.changes import Use, check_new_folder, measure, 
 from dynamo.features.disks.rules.disk_list import (
     SILENT,
     DiskList,
+    DiskProbe,
     ListedDisk,
-    Sighting,
     follow_labels,
     recall_disks,
 )
 from dynamo.features.multicore.directories import find_used
 from dynamo.kernel.storage.directory.opening import CONSENT
-from dynamo.kernel.storage.disk.files import make_private_folder, remedy
+from dynamo.kernel.storage.disk.files import make_private_directory, remedy
 
 ANSWER_S = 5.0
 """The timeout for probing disks, in seconds."""
@@ -42,7 +42,7 @@ class FoundDisks:
     listed: DiskList | None
     """The node's disk list, or None if it stores everything in its data directory."""
 
-    seen: dict[str, Sighting]
+    seen: dict[str, DiskProbe]
 
     warnings: tuple[str, ...]
     """Warnings about unusable entries in `node.disks`."""
@@ -54,7 +54,7 @@ def find_disks(config: Config) -> FoundDisks:
         stored = folders.read_list(config.node.data_dir)
         if stored is None and not config.node.disks:
             return FoundDisks(None, {}, ())
-        make_private_folder(str(config.node.data_dir))
+        make_private_directory(str(config.node.data_dir))
         return _Start(config, stored).run()
     except OSError as error:
         problem = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}"
@@ -160,9 +160,9 @@ class _Start:
         return listed
 
 
-def _probe_all(paths: Iterable[str]) -> dict[str, Sighting]:
-    probes = {path: Future[Sighting]() for path in paths}
+def _probe_all(paths: Iterable[str]) -> dict[str, DiskProbe]:
+    probes = {path: Future[DiskProbe]() for path in paths}
     for path, probe in probes.items():
-        folders.look_in_thread(path, probe.set_result)
+        folders.probe_in_thread(path, probe.set_result)
     wait(probes.values(), ANSWER_S)
     return {path: probe.result() if probe.done() else SILENT for path, probe in probes.items()}

@@ -20,10 +20,10 @@ from dynamo.features.encryption.rules.sealing import (
     wrap,
 )
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, BucketProperties
+from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, BucketProperties
 from dynamo.log import make_logger
 
-SEALING = ENTRY_MARK + "sealing"
+SEALING = ENTRY_PREFIX + "sealing"
 """Prefix of sealing key entries. The first key is also stored under exactly this name, which is the
 only one that earlier releases read."""
 

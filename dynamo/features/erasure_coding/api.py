@@ -44,8 +44,8 @@ from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
-from dynamo.rest.permissions import rights_of
-from dynamo.text.phrases import spoken_count, spoken_names
+from dynamo.rest.permissions import permissions_of
+from dynamo.text.phrases import format_count, format_names
 
 _TRIAL: Named = {"code": about(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")}
 _OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
@@ -186,7 +186,7 @@ class _Fragments(msgspec.Struct):
 
 
 @attrs.define(eq=False)
-class CodesApi:
+class ErasureCodingApi:
     """The routes `/v1/codes`, and `code` and `fragments` below a bucket."""
 
     coordinator: Coordinator
@@ -201,7 +201,7 @@ class CodesApi:
         """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
-        buckets = list(filter(rights_of(request).sees, buckets))
+        buckets = list(filter(permissions_of(request).sees, buckets))
         measures = request.header(b"prefer") != "return=minimal"
         return json_answer(_Codes(await self._describe(buckets, measures=measures)))
 
@@ -240,8 +240,8 @@ class CodesApi:
 
         def edit(properties: BucketProperties) -> dict[str, str]:
             new = change.apply_to(properties, copies)
-            if new.k > 1 and not protocol.all_speak(CODED_FILES):
-                old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
+            if new.k > 1 and not protocol.all_support(CODED_FILES):
+                old = format_names(hosts_of(protocol.members_before(CODED_FILES)))
                 raise Refused(
                     _TOO_OLD.code, f"Upgrade {old} first. Erasure coding needs release 0.4."
                 )
@@ -304,9 +304,9 @@ def _require_fitting(setting: Setting, copies: int) -> None:
     if setting.m >= copies:
         raise BadRequest(
             "bad_code",
-            f"File metadata has {spoken_count(copies, 'replica')}"
+            f"File metadata has {format_count(copies, 'replica')}"
             f" in this bucket, so {setting.code} could not survive the loss of "
-            f"{spoken_count(setting.m, 'node')}. Raise n to {setting.m + 1} first.",
+            f"{format_count(setting.m, 'node')}. Raise n to {setting.m + 1} first.",
         )
 
 

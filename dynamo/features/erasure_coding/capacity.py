@@ -16,10 +16,10 @@ from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.kernel.coordinator.bodies.uploads import BodyTransfer
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.storage.records import fragment_rows, record_rows
-from dynamo.text.phrases import spoken_size
+from dynamo.text.phrases import format_size
 
 
 @attrs.define(eq=False)
@@ -40,7 +40,7 @@ class ConversionCapacity:
         grows = any(fragment_rows.split_row(row)[1] > plan.k for row in old_rows)
         if not grows or plan.k == plan.setting.k:
             return ""
-        records, name = self.plans.records, spoken_member(self.plans.view.name)
+        records, name = self.plans.records, format_member(self.plans.view.name)
         free = await records.preloader.call(records.chunks.free_bytes)
         if free is None:
             return ""
@@ -55,8 +55,8 @@ class ConversionCapacity:
         if growth <= free:
             return ""
         return (
-            f"{name} needs {spoken_size(growth)} more for the scheme that the ring allows, and has "
-            f"{spoken_size(free)} free."
+            f"{name} needs {format_size(growth)} more for the scheme that the ring allows, and has "
+            f"{format_size(free)} free."
         )
 
     def has_ample_space(self, fragment: Fragment, free: int | None) -> bool:

@@ -20,7 +20,7 @@ from dynamo.features.erasure_coding.scanner import SavedScan
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
 CHECKPOINT = b"coding checkpoint"
 
@@ -87,7 +87,7 @@ class Checkpoint:
     def restore(self) -> None:
         """Load and delete the checkpoint. Call this before the node starts."""
         engine = self._records.engine
-        if not (data := read_sound_fact(engine.view(), CHECKPOINT)):
+        if not (data := read_optional_fact(engine.view(), CHECKPOINT)):
             return
         engine.commit([frees_space(lambda txn: txn.delete("meta", CHECKPOINT))])
         with suppress(msgspec.DecodeError):  # Another release has written it.

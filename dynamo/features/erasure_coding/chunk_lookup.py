@@ -77,7 +77,7 @@ class ChunkLookup:
         record = record_rows.look(view, record_rows.RECORDS, op.bucket_id, op.key).record
         versions = [(v.id, content_id(v.chunks), v.coded) for v in large_versions(op.key, record)]
         rows = fragment_rows.rows_under(view, fragment_rows.prefix_of(op.bucket_id, op.key))
-        sound = [row for row in list(rows) if fragment_rows.read_sound_row(view, row) is not None]
+        sound = [row for row in list(rows) if fragment_rows.read_intact_row(view, row) is not None]
         return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, sound)))
 
 
@@ -92,7 +92,7 @@ def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) ->
         for chunks in record_rows.look(view, table, bucket_id, key).record.chunk_lists():
             yield Fragment(key, chunks, 1, 0)
     for row in list(fragment_rows.rows_under(view, fragment_rows.prefix_of(bucket_id, key))):
-        if (fragment := fragment_rows.read_sound_row(view, row)) is not None:
+        if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
             yield fragment
         else:
             corrupt.append(row)

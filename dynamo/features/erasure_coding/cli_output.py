@@ -12,7 +12,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.option_types import Quantity
 from dynamo.client.terminal import print_table, print_text
-from dynamo.text.phrases import names, size, span, spoken_count
+from dynamo.text.phrases import format_count, names, size, span
 from dynamo.text.quantities import read_duration
 
 Json = Mapping[str, Any]
@@ -122,7 +122,7 @@ def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
         print_table(head, list(map(_row, shown)), right="CODED WAITING SAVED")
     if more := len(wanted) - len(shown):
         print_text(
-            f"{spoken_count(more, 'more bucket has', 'more buckets have')} a scheme (--all)."
+            f"{format_count(more, 'more bucket has', 'more buckets have')} a scheme (--all)."
         )
     if sentence := unfinished_fragments(codes):
         print_text(sentence)
@@ -134,7 +134,7 @@ def code_facts(code: Json) -> list[tuple[str, str]]:
 
 
 def _row(code: Json) -> tuple[str, ...]:
-    survives = spoken_count(code["survives"], "node")
+    survives = format_count(code["survives"], "node")
     return code["bucket"], code_name(code), survives, *_sizes(code).values()
 
 

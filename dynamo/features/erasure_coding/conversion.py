@@ -34,7 +34,7 @@ from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import mark_coded
 from dynamo.kernel.wire.protocol import CODED_FILES
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 
 @attrs.define(eq=False, slots=False)
@@ -96,8 +96,8 @@ class Conversion(ScanningTask):
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans, protocol = self.plans, self.plans.view.protocol
         keys = [key for key in keys if plan.k > 1 and plans.view.name in plans.owners(plan, key)]
-        if keys and not protocol.all_speak(CODED_FILES):
-            old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
+        if keys and not protocol.all_support(CODED_FILES):
+            old = format_names(hosts_of(protocol.members_before(CODED_FILES)))
             return dict.fromkeys(keys, Verdict("failed", f"{old} must run release 0.4 or later."))
         verdicts = {key: found for key in keys if (found := self._find_blocker(plan, key))}
         keys = [key for key in keys if key not in verdicts]

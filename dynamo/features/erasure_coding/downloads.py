@@ -16,7 +16,7 @@ from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkOrigin
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId, Version
-from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.runtime.outcomes import all_results
 
 
@@ -132,7 +132,9 @@ class _Fragments(_Replicas):
         if not view.is_healthy(name):
             return None
         read = view.replica(name).read_chunk
-        asked = Inquiry(lambda _: read(span.digest, span.start, stop), [name], 1, shared.silence)
+        asked = HedgedRequest(
+            lambda _: read(span.digest, span.start, stop), [name], 1, shared.silence
+        )
         await asked.start(SILENT_S)
         if asked.open:
             self.reader.avoid(name)

@@ -95,7 +95,7 @@ class FragmentCollector(Task):
         return self._why_no_round(self.rounds.names()) if self.candidates else ""
 
     def _why_no_round(self, names: list[str]) -> str:
-        is_mixed = not self.plans.view.protocol.all_speak(FULL_CLUSTERS)
+        is_mixed = not self.plans.view.protocol.all_support(FULL_CLUSTERS)
         return self.rounds.why_waiting(names, needs_steady_ring=is_mixed)
 
     # The leader's side.

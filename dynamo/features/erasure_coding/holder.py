@@ -27,7 +27,7 @@ from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
@@ -150,12 +150,12 @@ class Holder:
             return
         why = await self.capacity.why_too_large(plan, [r for q in new for r in q.other_rows])
         free = await records.preloader.call(records.chunks.free_bytes)
-        has_turns = view.protocol.all_speak(FULL_CLUSTERS)
+        has_turns = view.protocol.all_support(FULL_CLUSTERS)
         for each in new:
             if why and each.other_rows:
                 each.why = why
             elif has_turns and not self.capacity.has_ample_space(each.fragment(plan), free):
-                each.why = f"The disk of {spoken_member(view.name)} is too full for new fragments."
+                each.why = f"The disk of {format_member(view.name)} is too full for new fragments."
             else:
                 self._find_build(plan, each)
 
@@ -186,7 +186,7 @@ class Holder:
         for each in states:
             prefix = fragment_rows.prefix_of(op.bucket_id, each.file.key, each.file.content)
             each.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != each.row]
-            fragment = fragment_rows.read_sound_row(view, each.row)
+            fragment = fragment_rows.read_intact_row(view, each.row)
             if fragment is not None:
                 each.is_stored, each.chunks = True, fragment.own_chunks
             if each.checks_files and records.missing_chunks(each.chunks):

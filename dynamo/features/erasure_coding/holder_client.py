@@ -16,7 +16,7 @@ from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.hosts import hosts_of
 from dynamo.runtime.outcomes import all_results
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 CHUNKS_AT_ONCE = 2000
 """The approximate limit on chunks per request. A single file may exceed it."""
@@ -38,7 +38,7 @@ class Verdict(NamedTuple):
 
 def wait_for(names: Sequence[str]) -> Verdict:
     """Return the verdict for a file that is blocked because these holders are down."""
-    return Verdict("away", f"{spoken_names(hosts_of(names))} must be up to store fragments.", names)
+    return Verdict("away", f"{format_names(hosts_of(names))} must be up to store fragments.", names)
 
 
 @attrs.define(eq=False)

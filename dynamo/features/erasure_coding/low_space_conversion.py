@@ -24,7 +24,7 @@ async def convert(
 ) -> list[Verdict]:
     """Have the holders build these files' fragments. After `kept`, the old data may be freed."""
     view, verdicts = client.plans.view, await client.ask(plan, files, frees=True)
-    if not (client.full and view.protocol.all_speak(FULL_CLUSTERS)):
+    if not (client.full and view.protocol.all_support(FULL_CLUSTERS)):
         return verdicts
     has_worked = False
     for at, file in enumerate(files):

@@ -24,7 +24,7 @@ from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
-from dynamo.kernel.quorum.poll import Inquiry, Poll
+from dynamo.kernel.quorum.poll import HedgedRequest, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
 from dynamo.kernel.replica.transfer import Fetch
@@ -276,7 +276,9 @@ class FragmentReader:
             return
         view, holders = self.shared.plans.view, self._holders.get(digest, {})
         names = self.holders_of(digest)
-        asked = Inquiry(lambda n: view.replica(n).read_chunk(digest), names, 1, self.shared.silence)
+        asked = HedgedRequest(
+            lambda n: view.replica(n).read_chunk(digest), names, 1, self.shared.silence
+        )
         await asked.start(seconds)
         self._unresponsive |= asked.open
         for name, error in asked.errors.items():

@@ -200,7 +200,7 @@ class FragmentRebalance(ScanningTask):
         records, found, chunks = self.plans.records, [], 0
         view = records.engine.view()
         for at, row in enumerate(rows):
-            fragment = fragment_rows.read_sound_row(view, row)
+            fragment = fragment_rows.read_intact_row(view, row)
             if fragment is None:
                 found += [_LocalFragment(row, None, [], False)] * fragment_rows.has_row(view, row)
                 continue
@@ -262,7 +262,7 @@ class FragmentRebalance(ScanningTask):
             for number in lacking:
                 if REPAIRED_AT_ONCE in (len(written), lost):
                     break
-                await self.give_way()
+                await self.throttle()
                 try:
                     made = await self.builder.stripes.make(reader, fragment, number)
                 except FileLost:
@@ -290,7 +290,7 @@ class FragmentRebalance(ScanningTask):
             self.scans[plan.bucket_id].awaited.update(away)
             for row in rows:
                 self.scans[plan.bucket_id].defer(row)
-        is_mixed = not plans.view.protocol.all_speak(FULL_CLUSTERS)
+        is_mixed = not plans.view.protocol.all_support(FULL_CLUSTERS)
         if away or (is_mixed and plans.view.layout.stage != "steady"):
             return {}  # Nothing can be purged until the member returns or the ring change ends.
         named: dict[str, dict[bytes, Content]] = {}
@@ -329,7 +329,7 @@ def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) ->
 def _repair_rows(damaged: list[_LocalFragment], txn: Transaction, effects: CommitEffects) -> None:
     """Restore lost reference counts, and delete corrupt rows so that they are rebuilt."""
     for each in damaged:
-        fragment = fragment_rows.read_sound_row(txn, each.row)
+        fragment = fragment_rows.read_intact_row(txn, each.row)
         if fragment is None:
             fragment_rows.delete_fragment(txn, effects, each.row)
         else:

@@ -48,7 +48,7 @@ class ErasureCoding:
     """A member's erasure coding components. As a `CommitHook`, it passes changes to the tasks."""
 
     def __init__(self, kernel: Kernel) -> None:
-        downloads, background = kernel.coordinator.seams.coded, kernel.background
+        downloads, background = kernel.coordinator.extensions.coded, kernel.background
         assert isinstance(downloads, CodedDownloads)
         readers, replica = downloads.readers, kernel.replica
         self.plans, clock = readers.plans, readers.clock

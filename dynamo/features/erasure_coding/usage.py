@@ -90,7 +90,7 @@ class _Measurement:
         for number, row in enumerate(list(islice(rows, READS_PER_STEP + 1))):
             if number == READS_PER_STEP or chunks > CHUNKS_PER_STEP:
                 return row
-            if (fragment := fragment_rows.read_sound_row(view, row)) is not None:
+            if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
                 self._add(view, row, fragment)
                 chunks += len(fragment.chunks)
         return None

@@ -18,7 +18,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.names import check_prefix
 from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
 WAIT_S_MAX = 60.0
@@ -96,7 +96,7 @@ class ChangesApi:
         )
         # The key or permission may have been revoked during the long poll.
         request.access.confirm()
-        rights_of(request).require("list", name, prefix)
+        permissions_of(request).require("list", name, prefix)
         changes = [_change_json(change) for change in page.changes]
         return json_answer(_ChangePage(changes, page.next, page.has_more))
 

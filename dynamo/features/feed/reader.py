@@ -40,9 +40,9 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.replica.fan_out import gather_replies
-from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
-from dynamo.text.phrases import spoken_time
+from dynamo.text.phrases import format_time
 
 SETTLE_S = 0.1
 """Delay that lets a write reach all owners before the file is read."""
@@ -134,7 +134,7 @@ class FeedReader:
         if until_ms >= now_ms + self.keep_ms:
             return bucket
         protocol = coordinator.view.protocol
-        if not until_ms and not protocol.all_speak(HOSTS_AND_FEEDS):
+        if not until_ms and not protocol.all_support(HOSTS_AND_FEEDS):
             older = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
             raise NotOffered(f"A feed needs release 0.3 or later on all nodes. Upgrade {older}.")
         # The margin limits configuration updates to about one a day.
@@ -176,7 +176,7 @@ class FeedReader:
         share = min(limit, max(LOOKUP_FILES_MAX, 4 * limit // len(members)))
         calls = {}
         for name in members:
-            if name == view.name or is_there(view, name):
+            if name == view.name or may_be_up(view, name):
                 tag = tag_of(name)
                 passed = position.passed if tag in position.passing else None
                 waiter = view.name if is_waiting else ""
@@ -203,7 +203,7 @@ class FeedReader:
         page = PageBuilder(position, news, set(members), limit, with_minor=scope.with_minor)
         is_late = position.since_ms < asked_ms - self.keep_ms
         if is_late and page.strangers:
-            days = spoken_time(self.keep_ms / 1000)
+            days = format_time(self.keep_ms / 1000)
             raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
         await self._settle(page, is_waiting)
         first, remembered = allocate_sequence_numbers(news, position.order, limit)
@@ -212,7 +212,9 @@ class FeedReader:
         behind, has_more = page.finish(first + limit, asked_ms)
         # A member that returned entries sends no wake-up, so poll it again soon.
         pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else POLL_S
-        if page.is_blocked or any(n not in news and is_there(coordinator.view, n) for n in members):
+        if page.is_blocked or any(
+            n not in news and may_be_up(coordinator.view, n) for n in members
+        ):
             pause_s = RETRY_S
         changes = _changes_of(page, bucket, first, asked_ms)
         outcome = _Outcome(changes, behind, has_more, pause_s, page.is_complete)

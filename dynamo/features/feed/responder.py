@@ -91,7 +91,7 @@ class FeedResponder:
         """Return this member's watermark: no in-flight work or hint predates it."""
         in_flight = self.records.in_flight
         if in_flight.has_passed(self._marked[0]) and not self.records.hints.has_any():
-            self._resolved_ms, self._marked = self._marked[1], (in_flight.mark_moment(), now_ms)
+            self._resolved_ms, self._marked = self._marked[1], (in_flight.advance_epoch(), now_ms)
             if in_flight.has_passed(self._marked[0]):
                 self._resolved_ms = now_ms
         return self._resolved_ms

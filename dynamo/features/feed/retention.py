@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.feed.rules.replica_states import is_deleted_since
-from dynamo.features.feed.rules.subscriptions import is_listened, subscribed_until_ms
+from dynamo.features.feed.rules.subscriptions import has_feed_consumers, subscribed_until_ms
 from dynamo.features.feed.storage import logs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.membership.cluster_clock import AgreedClock
@@ -33,7 +33,7 @@ class LogTrimming(Task):
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
         """Return True if a consumer's full scan of a new member may still need this tombstone."""
         bucket = self.records.buckets.by_id.get(bucket_id)
-        if bucket is None or not is_listened(bucket.properties, now_ms):
+        if bucket is None or not has_feed_consumers(bucket.properties, now_ms):
             return False
         return is_deleted_since(key, tombstone, now_ms - self.keep_ms)
 
@@ -61,4 +61,4 @@ class LogTrimming(Task):
             return bucket_id in self.records.buckets.gone
         # The first read may arrive before the subscription in the bucket configuration.
         had_reader = subscribed_until_ms(bucket.properties) > 0
-        return had_reader and not is_listened(bucket.properties, now_ms)
+        return had_reader and not has_feed_consumers(bucket.properties, now_ms)

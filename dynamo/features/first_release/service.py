@@ -38,7 +38,7 @@ from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.wire.context_token import ContextTokens
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 FORWARD_S = 2.0
 """Timeout before a forwarded write fails over to the next node, as in the first release."""
@@ -63,7 +63,7 @@ class FirstRelease:
     async def shut_out(self, what: str) -> None:
         if older := first_release_members(self.view.protocol):
             raise NotReady(
-                f"The release on {spoken_names(older)} does not support {what}. Upgrade all "
+                f"The release on {format_names(older)} does not support {what}. Upgrade all "
                 "members, then try again."
             )
         await self.view.protocol.raise_oldest(RESERVED_DOTS)
@@ -102,7 +102,7 @@ class FirstRelease:
         raise QuorumNotMet("write", 0, order.quorum.w, str(refusal))
 
     async def fit_bucket(self, known: Bucket, wanted: Bucket) -> Bucket:
-        if wanted.is_there and _later_properties(wanted) not in (_later_properties(known), _NONE):
+        if wanted.exists and _later_properties(wanted) not in (_later_properties(known), _NONE):
             await self.shut_out("access keys" if wanted.is_entry else "this setting of a bucket")
         if first_release_members(self.view.protocol):
             # Old members drop this timestamp. Raising it would make their later changes lose.
@@ -117,7 +117,7 @@ class FirstRelease:
 def _later_properties(bucket: Bucket) -> tuple[object, ...]:
     properties = bucket.properties
     documents = [each for each in properties.documents if each.name not in (CLOSING, DELETION)]
-    entry = bucket.is_entry and bucket.is_there
+    entry = bucket.is_entry and bucket.exists
     return (entry, properties.entry, properties.public, properties.max_bytes, documents)
 
 

@@ -18,7 +18,7 @@ import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.audit.recorder import AuditLog
-from dynamo.features.conditional_writes.rules.proposals import place_behind
+from dynamo.features.conditional_writes.rules.proposals import position_after
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
 from dynamo.features.s3.multipart.stored_parts import remove_upload
@@ -27,9 +27,9 @@ from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
     VersionOrder,
-    id_behind,
     latest_null,
     make_delete_marker,
+    version_id_after,
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
@@ -127,7 +127,7 @@ class FileExpiry:
         stamp = max(file.stamp, file.version.stamp) + 1
         # The marker must not hide a conditional write that directly follows the version.
         is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
-        marker_id = id_behind(file) if is_between else make_id(stamp, SALT_MAX)
+        marker_id = version_id_after(file) if is_between else make_id(stamp, SALT_MAX)
         draft = with_history(make_delete_marker(marker_id.encode()), file)
         draft = with_author(draft, LIFECYCLE_RULE)
         draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
@@ -139,7 +139,7 @@ class FileExpiry:
             )
             if any(version.stamp >= stamp for version in found.record.versions):
                 return  # The file was overwritten meanwhile.
-            follows = place_behind(found.record, file) if is_between else None
+            follows = position_after(found.record, file) if is_between else None
             draft = msgspec.structs.replace(draft, stamp=stamp, follows=follows)
         await replace_version(
             self.coordinator, found, draft, options=STRICT, client_left=client_left

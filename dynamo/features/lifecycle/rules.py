@@ -127,7 +127,7 @@ def expiry_of(
     return min(found, default=None)
 
 
-def abandonment_of(
+def abort_time_of(
     rules: Sequence[LifecycleRule], key: str, begun_ms: int, day_ms: int = DAY_MS
 ) -> tuple[int, str] | None:
     """Return the abort time of a multipart upload and the rule's id, or None."""
@@ -145,7 +145,7 @@ def is_given_up(
     rules: Sequence[LifecycleRule], key: str, begun_ms: int, now_ms: int, day_ms: int
 ) -> bool:
     """Return True if a multipart upload has expired, by a rule or by the default age limit."""
-    by_rule = abandonment_of(rules, key, begun_ms, day_ms)
+    by_rule = abort_time_of(rules, key, begun_ms, day_ms)
     return (end_of(begun_ms, ABANDONED_DAYS, day_ms) if by_rule is None else by_rule[0]) <= now_ms
 
 

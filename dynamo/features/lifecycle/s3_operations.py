@@ -17,7 +17,7 @@ from dynamo.features.lifecycle.rules import (
     RULES_MAX,
     Filter,
     LifecycleRule,
-    abandonment_of,
+    abort_time_of,
     decode_rules,
     encode_rules,
     expiry_of,
@@ -113,7 +113,7 @@ class ExpiryHeaders:
         return [(b"X-Amz-Expiration", b'expiry-date="%b", rule-id="%b"' % (date, rule_id))]
 
     def of_upload(self, properties: BucketProperties, key: str, begun_ms: int) -> Headers:
-        end = abandonment_of(decode_rules(properties.document(LIFECYCLE)), key, begun_ms)
+        end = abort_time_of(decode_rules(properties.document(LIFECYCLE)), key, begun_ms)
         return [] if end is None else list(zip(_ABORT, _header_values(*end), strict=True))
 
 

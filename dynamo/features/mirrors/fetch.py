@@ -28,7 +28,7 @@ from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.formats.authors import MIRROR, with_author
-from dynamo.kernel.model.formats.metadata import HTTP_MARK
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.names import check_key
@@ -122,5 +122,5 @@ def _meta_in(head: TargetResponse) -> dict[str, str]:
         if name.startswith(start):
             meta[name.removeprefix(start)] = text
         elif name.encode() in STORED:
-            meta[HTTP_MARK + name] = text
+            meta[HTTP_HEADER_PREFIX + name] = text
     return meta

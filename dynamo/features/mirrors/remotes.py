@@ -12,9 +12,9 @@ from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.formats.entries import REMOTE_MARK
+from dynamo.kernel.model.formats.entries import REMOTE_PREFIX
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, HOSTS_AND_FEEDS
 from dynamo.text.keys import StoreKey
 
 _TOKEN_SEPARATOR = "\0"
@@ -24,11 +24,11 @@ _remote = msgspec.msgpack.Decoder(Remote)
 
 
 def read_remotes(table: BucketTable) -> dict[str, Remote]:
-    entries = [state for name, state in table.states.items() if name.startswith(REMOTE_MARK)]
+    entries = [state for name, state in table.states.items() if name.startswith(REMOTE_PREFIX)]
     return {
-        entry.name.removeprefix(REMOTE_MARK): _remote.decode(entry.properties.entry)
+        entry.name.removeprefix(REMOTE_PREFIX): _remote.decode(entry.properties.entry)
         for entry in sorted(entries, key=lambda entry: entry.name)
-        if entry.is_there
+        if entry.exists
     }
 
 
@@ -50,7 +50,7 @@ class Remotes:
         if not secret:
             return remote
         if session_token:
-            self.buckets.require_version(TWIN_TRIES, "Temporary keys need release 0.4")
+            self.buckets.require_version(DEDUPLICATED_RETRIES, "Temporary keys need release 0.4")
             secret += _TOKEN_SEPARATOR + session_token
         sealed = await self.sealing.seal(remote.url, secret)
         return msgspec.structs.replace(remote, secret=sealed)
@@ -68,9 +68,9 @@ class Remotes:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
         self.buckets.require_version(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
         content = BucketProperties(entry=msgspec.msgpack.encode(remote))
-        await self.buckets.make(REMOTE_MARK + name, content, change=True)
+        await self.buckets.make(REMOTE_PREFIX + name, content, change=True)
 
     async def remove(self, name: str) -> None:
         """Delete a remote if it exists. Raises `QuorumNotMet`."""
         with suppress(NoSuchBucket):
-            await self.buckets.delete(REMOTE_MARK + name)
+            await self.buckets.delete(REMOTE_PREFIX + name)

@@ -44,7 +44,7 @@ from dynamo.features.s3.xml import (
     xml_answer,
 )
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.client_disconnects import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_prefix
 
@@ -234,5 +234,5 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
         store.coordinator, store.encryption, bucket, request, access, call.request.deleting
     )
     # Finish even if the sender times out, since assembling a huge file can be slow.
-    replies = await to_the_end(receiver.take_all())
+    replies = await run_shielded(receiver.take_all())
     return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

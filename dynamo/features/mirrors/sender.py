@@ -30,7 +30,7 @@ from dynamo.features.mirrors.rules.problems import describe_conflicts, describe_
 from dynamo.features.mirrors.s3_client.labels import label_in
 from dynamo.features.mirrors.source_bucket import SyncTask, WantedFile
 from dynamo.features.mirrors.sync_to_s3 import AT_ONCE
-from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import results_in_batches
 
@@ -167,7 +167,9 @@ class MirrorSender:
         """Record the replication protocol in use and its start time. Return True if it changed."""
         findings, makes_offers = self._findings, capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
-        if is_known or not self.replicator.coordinator.view.protocol.all_speak(TWIN_TRIES):
+        if is_known or not self.replicator.coordinator.view.protocol.all_support(
+            DEDUPLICATED_RETRIES
+        ):
             return False
         findings.foreign_after_ms, findings.makes_offers = capabilities.now_ms, makes_offers
         return True

@@ -18,7 +18,7 @@ from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
+from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 RENEW_MS = 1000
@@ -68,7 +68,7 @@ class StoredState:
 
     def _key(self, name: str) -> str:
         digest = blake2b(msgspec.json.encode(self.destination), digest_size=8).hexdigest()
-        return f"{PROGRESS_MARK}place/{digest}/{name}"
+        return f"{CHECKPOINT_PREFIX}place/{digest}/{name}"
 
     async def _load(self, name: str, kind: type[T]) -> T | None:
         found = await self.coordinator.get(self.bucket, self._key(name), options=_READ)

@@ -6,7 +6,7 @@ import attrs
 
 from dynamo.config.schema import KEEP_S
 from dynamo.features.feed.rules.replica_states import is_deleted_since
-from dynamo.features.feed.rules.subscriptions import is_listened
+from dynamo.features.feed.rules.subscriptions import has_feed_consumers
 from dynamo.features.mirrors.rules.offers import COPIED
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Record
@@ -21,6 +21,6 @@ class CopiedDeletes:
         """Return True for a recent replicated delete, unless the change feed already retains it."""
         bucket = self.buckets.by_id.get(bucket_id)
         is_copied = any(text_of(version.notes, COPIED) for version in tombstone.versions)
-        if not is_copied or (bucket and is_listened(bucket.properties, now_ms)):
+        if not is_copied or (bucket and has_feed_consumers(bucket.properties, now_ms)):
             return False
         return is_deleted_since(key, tombstone, now_ms - int(KEEP_S * 1000))

@@ -44,7 +44,7 @@ def is_handed_over(folder: Path) -> bool:
     return os.path.exists(folder / HANDED_OVER)
 
 
-def note_handed_over(folder: Path) -> None:
+def mark_handed_over(folder: Path) -> None:
     """Durably mark a member's directory as safe to delete."""
     (folder / HANDED_OVER).touch()
     sync_directory(str(folder))
@@ -55,7 +55,7 @@ def delete(folder: Path) -> Path | None:
 
     Quarantined data was not transferred, so it is kept. Return its directory, if any.
     """
-    note_handed_over(folder)
+    mark_handed_over(folder)
     aside = [path.parent for path in folder.glob(f"store/{DAMAGED}*/{LOST_FILES}")]
     aside += filter(has_entries, [folder / "chunks" / UNCLAIMED])
     kept = _make_kept(folder) if aside else None

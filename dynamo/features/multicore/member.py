@@ -17,7 +17,7 @@ from dynamo.config import Config
 from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
 from dynamo.features.multicore import supervisor_messages
-from dynamo.features.multicore.directories import note_handed_over
+from dynamo.features.multicore.directories import mark_handed_over
 from dynamo.features.multicore.directory_marker import maintain_marker
 from dynamo.features.multicore.forwarding.connection import link_address
 from dynamo.features.multicore.forwarding.owners import OwnerFinder
@@ -72,7 +72,7 @@ class SupervisedNode(Protocol):
     def start(self, *, is_supervised: bool) -> None:
         """Start without opening client ports, or raise `DynamoError`."""
 
-    async def send_clients_away(self) -> None:
+    async def drain_clients(self) -> None:
         """Keep serving during the shutdown delay, while clients fail over to other nodes."""
 
     async def finish_clients(self) -> None:
@@ -132,7 +132,7 @@ class Member:
     def obey(self, order: supervisor_messages.Order) -> None:
         """Execute a supervisor command."""
         if isinstance(order, supervisor_messages.LogFault):
-            logging.note_relay_error(order.why)
+            logging.record_relay_error(order.why)
         elif isinstance(order, supervisor_messages.RollCall):
             _report(supervisor_messages.Present())
         elif isinstance(order, supervisor_messages.Stop):
@@ -225,7 +225,7 @@ class Member:
         )
         if left.has_handed_over and left.is_host_in_ring and self._config.node.process:
             with suppress(OSError):  # The marker matters only if the host is killed meanwhile.
-                note_handed_over(self._config.node.data_dir)
+                mark_handed_over(self._config.node.data_dir)
         _report(left)
 
     def leave(self) -> None:
@@ -252,7 +252,7 @@ class Member:
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        await self._node.send_clients_away()
+        await self._node.drain_clients()
         await self._node.client_ports.close()
         _report(supervisor_messages.Closed())
         # The requests of the other processes may need this member's data until they are finished.

@@ -70,7 +70,7 @@ class OwnProcesses(HostProcesses):
             answers |= await self._ask(unresponsive, topic, argument)
         return _in_order(answers), asked.keys() - answers.keys()
 
-    async def ask_eldest(self, topic: str, argument: str = "") -> bytes:
+    async def ask_oldest_process(self, topic: str, argument: str = "") -> bytes:
         others = self._others()
         eldest = min((self.me, *others), key=lambda name: (self._started(name), index_of(name)))
         answers = await self._ask([others[eldest]] if eldest in others else (), topic, argument)

@@ -91,6 +91,6 @@ class Roster:
     def note_refusal(self, index: int, why: str) -> None:
         """Record why a process cannot start."""
 
-    def note_emptied(self, index: int) -> None:
+    def on_emptied(self, index: int) -> None:
         """Record that a process's member has left the ring and its directory is empty."""
         self._emptied_surplus.add(index)

@@ -301,7 +301,7 @@ class HostSupervisor(Service):
                     number=index + 1,
                     folder=kept,
                 )
-            self._roster.note_emptied(index)
+            self._roster.on_emptied(index)
             self._release(index)
 
         def failed(failure: Failure) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.access.condition_values import override_policy_headers
 from dynamo.features.object_lock.rules import (
     MODES,
     DefaultRetention,
@@ -126,7 +126,7 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
     if mode is not None or until is not None:
         new = Retention(_read_mode(mode), read_date(until or "", "MalformedXML"))
     shown = (None, None) if new is None else (new.mode.encode(), timestamp(new.until_ms).encode())
-    show_to_policy(call.request, {_MODE.encode(): shown[0], _UNTIL.encode(): shown[1]})
+    override_policy_headers(call.request, {_MODE.encode(): shown[0], _UNTIL.encode(): shown[1]})
     found, _ = await find_allowed(store, call)
     _require_lock(found.bucket)
     now_ms, bypass = store.coordinator.wall_ms(), store.locks.may_bypass(call)
@@ -159,7 +159,7 @@ async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
     if status not in ("ON", "OFF"):
         raise malformed_xml("The Status of a legal hold must be ON or OFF.")
     text = status
-    show_to_policy(call.request, {_HOLD.encode(): text.encode()})
+    override_policy_headers(call.request, {_HOLD.encode(): text.encode()})
     found, _ = await find_allowed(store, call)
     _require_lock(found.bucket)
     version_id = await change_stored(store, call, found, lambda _: {LEGAL_HOLD: text})

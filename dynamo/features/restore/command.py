@@ -17,7 +17,7 @@ from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
-from dynamo.text.phrases import moment, printable, spoken_count
+from dynamo.text.phrases import format_count, moment, printable
 from dynamo.text.timestamps import read_moment
 
 NAMED_MAX = 20
@@ -68,7 +68,7 @@ def command(
     click.echo("\n".join(report.sum_up()), err=True)
     if failed := report.outcomes["failed"]:
         advice = " It is safe to run the command again." * bool(report.errors)
-        raise Failure(f"Not restored: {spoken_count(failed, 'file')}.{advice}")
+        raise Failure(f"Not restored: {format_count(failed, 'file')}.{advice}")
 
 
 def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -135,7 +135,7 @@ class _Report:
             yield f"{unnamed:,} more lines were omitted. --dry-run --json shows all of them."
         done = [
             f"{f'Would {does.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
-            f"{spoken_count(outcomes[outcome], 'file')}."
+            f"{format_count(outcomes[outcome], 'file')}."
             for outcome, does in _DOES.items()
             if outcomes[outcome]
         ]
@@ -144,14 +144,14 @@ class _Report:
             as_of = [f"Restore point: {then}."] if self.body["as_of"] else []
             yield " ".join([*(done or [self._explain_nothing()]), *as_of])
         if outcomes["newer"]:
-            yield f"Kept: {spoken_count(outcomes['newer'], 'file')} that did not exist then."
+            yield f"Kept: {format_count(outcomes['newer'], 'file')} that did not exist then."
         if self._gone:
-            yield f"No versions remain of {spoken_count(self._gone, 'deleted file')}."
+            yield f"No versions remain of {format_count(self._gone, 'deleted file')}."
         if last.get("whole_since"):
             since = moment(last["whole_since"], self.now, with_seconds=True)
             yield f"Files deleted before {since} may be missing from the version history."
         if done and last.get("kept_days") and (self.body["as_of"] or self.body["version"]):
-            yield f"Replaced versions are kept for {spoken_count(last['kept_days'], 'day')}."
+            yield f"Replaced versions are kept for {format_count(last['kept_days'], 'day')}."
 
     def _explain_nothing(self) -> str:
         if self.body["as_of"] is not None:

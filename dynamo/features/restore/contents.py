@@ -15,7 +15,7 @@ from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK, KEY_META
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.record import Version
 
@@ -87,11 +87,11 @@ def upload_again(
     is_same = not needs_encryption(found.bucket, version)
 
     def is_kept(name: str, text: str) -> bool:
-        if name.startswith(CHECKSUM_MARK):
+        if name.startswith(CHECKSUM_META_PREFIX):
             return is_same or "-" not in text  # A hyphen marks a composite checksum.
         if name in (KEY_META, PARTS_META):
             return is_same
-        return not name.startswith(HIDDEN_MARK)
+        return not name.startswith(SYSTEM_META_PREFIX)
 
     body: StoredBody | StreamedBody
     if is_same and version.chunks:

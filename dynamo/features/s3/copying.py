@@ -15,7 +15,7 @@ from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
 from dynamo.features.s3.digests import ObjectBody, SentDigests
 from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption_headers, read_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
-from dynamo.features.s3.mutable_metadata import read_notes
+from dynamo.features.s3.mutable_metadata import read_upload_attributes
 from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
     storage_class_meta,
@@ -28,7 +28,7 @@ from dynamo.features.tags.rules import tags_of
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, KEY_META, shown_meta
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, shown_meta
 from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
@@ -73,7 +73,7 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
         key = default_key(bucket)
     require_allowed(bucket, key)
     upload = await _copied_upload(store, call, found, version, kind, meta, key)
-    notes = read_notes(store, call, bucket, _source_of_tags(call, found, version))
+    notes = read_upload_attributes(store, call, bucket, _source_of_tags(call, found, version))
     written = await store_object(store, call, upload, notes)
     assert written.version is not None
     answer = copied(call, "CopyObjectResult", written.version)
@@ -176,7 +176,7 @@ async def _copied_upload(
     # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
     is_encrypted_alike = key_kind(version) == kind_of(key)
     if version.chunks and is_encrypted_alike and (asked is None or algorithm in checksums):
-        for name in (PARTS_META, *(CHECKSUM_MARK + each for each in checksums)):
+        for name in (PARTS_META, *(CHECKSUM_META_PREFIX + each for each in checksums)):
             if name in version.meta:
                 meta[name] = version.meta[name]
         if key is not None:

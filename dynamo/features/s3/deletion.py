@@ -14,7 +14,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, Replaced
-from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.access.condition_values import override_policy_headers
 from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.delete_conditions import (
     Expected,
@@ -240,7 +240,9 @@ async def _delete_one(
             action = "DeleteObjectVersion" if version_id else "DeleteObject"
             await call.access.load_file_owner(call.bucket, check_object_key(key))
             etag = child_text(asked, "ETag")
-            show_to_policy(call.request, {b"if-match": None if etag is None else etag.encode()})
+            override_policy_headers(
+                call.request, {b"if-match": None if etag is None else etag.encode()}
+            )
             call.access.require(action, call.bucket, key)
             if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
                 raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")

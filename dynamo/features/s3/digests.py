@@ -20,7 +20,7 @@ from dynamo.features.s3.checksums import (
     read_algorithm,
 )
 from dynamo.features.s3.errors import S3Error, invalid_request
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.rest.digests import CheckedBody, Checksum, Claim, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Run
@@ -92,7 +92,7 @@ class ObjectBody(CheckedBody):
         md5 = self._running["md5"].digest()
         described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
         for name in self._stored:
-            described[CHECKSUM_MARK + name] = encoded(self._running[name].digest())
+            described[CHECKSUM_META_PREFIX + name] = encoded(self._running[name].digest())
         return described
 
 

@@ -20,7 +20,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import Name, element, text, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.text.timestamps import timestamp
 
@@ -150,8 +150,8 @@ def checksum_kinds(meta: Mapping[str, str]) -> str:
     """Return an object's ChecksumAlgorithm and ChecksumType elements."""
     kinds = ""
     for mark in meta:
-        if mark.startswith(CHECKSUM_MARK):
-            algorithm = mark.removeprefix(CHECKSUM_MARK).upper()
+        if mark.startswith(CHECKSUM_META_PREFIX):
+            algorithm = mark.removeprefix(CHECKSUM_META_PREFIX).upper()
             kinds += f"<ChecksumAlgorithm>{algorithm}</ChecksumAlgorithm>"
             kinds += f"<ChecksumType>{checksum_type(meta[mark])}</ChecksumType>"
     return kinds

@@ -14,7 +14,7 @@ from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Version
 
 
-def read_notes(
+def read_upload_attributes(
     store: S3Store, call: S3Call, bucket: Bucket, source: Version | None = None
 ) -> Mapping[str, str]:
     """Authorize and return an upload's tags, locks and ACL.

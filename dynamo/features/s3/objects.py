@@ -17,7 +17,7 @@ from dynamo.features.s3.encryption import (
     reject_sse_on_read,
 )
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
-from dynamo.features.s3.mutable_metadata import read_notes
+from dynamo.features.s3.mutable_metadata import read_upload_attributes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_headers
 from dynamo.features.s3.storage_classes import (
@@ -70,7 +70,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     if call.method == "POST":
         upload = replace(upload, meta={**upload.meta, **store.events.meta_of_origin(call, None)})
     bucket = call.known_bucket
-    notes = read_notes(store, call, bucket)
+    notes = read_upload_attributes(store, call, bucket)
     written = await store_object(store, call, upload, notes)
     assert written.version is not None
     headers = written_headers(call, written.version)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import header_value
 
-REDIRECT_META = HIDDEN_MARK + "redirect"
+REDIRECT_META = SYSTEM_META_PREFIX + "redirect"
 HEADER = "X-Amz-Website-Redirect-Location"
 BYTES_MAX = 2048
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, not_implemented
-from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 
-_META = HIDDEN_MARK + "storage-class"
+_META = SYSTEM_META_PREFIX + "storage-class"
 _STANDARD, _REDUCED = "STANDARD", "REDUCED_REDUNDANCY"
 _ONLY_ON_AWS = (
     *("STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "EXPRESS_ONEZONE"),

@@ -14,7 +14,7 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import etag_of as etag_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -109,9 +109,9 @@ def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
 def checksums_of(version: Version) -> dict[str, str]:
     """Return the checksums that were stored with an object, by algorithm, in base64."""
     return {
-        name.removeprefix(CHECKSUM_MARK): value
+        name.removeprefix(CHECKSUM_META_PREFIX): value
         for name, value in version.meta.items()
-        if name.startswith(CHECKSUM_MARK)
+        if name.startswith(CHECKSUM_META_PREFIX)
     }
 
 

@@ -10,7 +10,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
 from dynamo.features.versioning.reader import changed_by
-from dynamo.features.versioning.version_changes import change_notes
+from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_attempt
@@ -52,7 +52,7 @@ async def change_stored(
     found: ReadResult,
     edit: Callable[[Version], Mapping[str, str]],
 ) -> str:
-    """Update an object's mutable metadata with `change_notes`, and return the version ID.
+    """Update an object's mutable metadata with `update_attributes`, and return the version ID.
 
     A retry targets the version that the earlier attempt changed, even if a newer one exists.
     """
@@ -67,7 +67,7 @@ async def change_stored(
             or version_id
         )
     try:
-        return await change_notes(
+        return await update_attributes(
             store.coordinator,
             call.bucket,
             call.key,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib.parse import parse_qsl
 from xml.etree import ElementTree
 
-from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.access.condition_values import override_policy_headers
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml
@@ -43,7 +43,7 @@ async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
 @operations.route("PUT /bucket/key?tagging", "PutObjectTagging", takes_version=True)
 async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
     tags = await _read_body(store, call, OBJECT_TAGS_MAX)
-    show_to_policy(call.request, {HEADER.encode(): tags.encode()})
+    override_policy_headers(call.request, {HEADER.encode(): tags.encode()})
     return await _change(store, call, tags, 200)
 
 

@@ -19,7 +19,7 @@ from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.redundancy.rules.shards import FileState
-from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS, UNKNOWN
 from dynamo.kernel.wire.redundancy_messages import FileRef
@@ -134,9 +134,9 @@ class ScrubApi:
         view = self.kernel.cluster.view
         if name == view.name:
             return
-        if not (view.layout.knows(name) or is_there(view, name)):
+        if not (view.layout.knows(name) or may_be_up(view, name)):
             raise NoSuchMember(name)
-        if not is_there(view, name):
+        if not may_be_up(view, name):
             raise Refused("not_alive", f"{name} is down.")
         if UNKNOWN < view.protocol.version_of(name) < REDUNDANCY_REPORTS:
             raise Refused("members_too_old", f"{name} needs release 0.5.0 or later.")

@@ -19,7 +19,7 @@ from dynamo.client.paths import BUCKET_NAME
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
-from dynamo.text.phrases import names, printable, size, spoken_count
+from dynamo.text.phrases import format_count, names, printable, size
 
 Json = Mapping[str, Any]
 
@@ -134,9 +134,9 @@ class _Scrub:
             known = self._files.setdefault(file_id, {**file, "state": "degraded", "faults": {}})
             known["faults"][member] = fault
         self._show(
-            f"Verified {size(self._bytes)} and {spoken_count(self._rows, 'row')}; "
-            f"{self._finished} of {spoken_count(self._members, 'disk')} done; "
-            f"{spoken_count(len(self._files), 'damaged file')}."
+            f"Verified {size(self._bytes)} and {format_count(self._rows, 'row')}; "
+            f"{self._finished} of {format_count(self._members, 'disk')} done; "
+            f"{format_count(len(self._files), 'damaged file')}."
         )
 
     def _show(self, text: str) -> None:
@@ -149,7 +149,7 @@ class _Scrub:
         """Update the state of each damaged file, for as long as repairs make progress."""
         pending, until = list(self._files), self._timing.now() + REPAIR_S
         while pending:
-            self._show(f"Repairing {spoken_count(len(pending), 'file')}.")
+            self._show(f"Repairing {format_count(len(pending), 'file')}.")
             self._timing.sleep(POLL_S)
             for at in range(0, len(pending), IDS_AT_ONCE):
                 self._update_states(client, pending[at : at + IDS_AT_ONCE])
@@ -188,7 +188,7 @@ def _print_result(result: Json) -> None:
     for each in result["tables"]:
         click.echo(
             printable(
-                f"{each['member']} has {spoken_count(each['corrupt_rows'], 'corrupt row')} in "
+                f"{each['member']} has {format_count(each['corrupt_rows'], 'corrupt row')} in "
                 f"table {each['table']}. If the next scrub reports this again, replace that disk."
             )
         )
@@ -197,7 +197,7 @@ def _print_result(result: Json) -> None:
     states = Counter(file["state"] for file in result["files"])
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     click.echo(
-        f"Verified {size(result['bytes'])} and {spoken_count(result['rows'], 'row')}. "
+        f"Verified {size(result['bytes'])} and {format_count(result['rows'], 'row')}. "
         f"Damaged files: {counts or 'none'}."
     )
     if redundancy := result.get("redundancy"):

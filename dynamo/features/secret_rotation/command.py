@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, store_login
 from dynamo.client.option_types import SECONDS
@@ -20,7 +20,7 @@ POLL_S = 0.25
 _STEPS = {1: "receive the new secret", 2: "use it", 3: "reject the old secret"}
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Rotate the cluster secret."""
 

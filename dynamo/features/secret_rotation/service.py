@@ -35,11 +35,11 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.replica.fan_out import ask_members
-from dynamo.kernel.wire.protocol import SECRET_DELIVERY, TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, SECRET_DELIVERY
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 POLL_S = 0.5
 """Polling interval during a rotation."""
@@ -152,11 +152,11 @@ class SecretChanges:
             raise _refusal(f"{host} is up. Only a node that is down can be excluded.")
 
     def _require_release(self, without: Collection[str]) -> None:
-        version, release = (SECRET_DELIVERY, "0.5") if without else (TWIN_TRIES, "0.4")
+        version, release = (SECRET_DELIVERY, "0.5") if without else (DEDUPLICATED_RETRIES, "0.4")
         if older := sorted({*hosts_of(self._view.protocol.members_before(version))} - {*without}):
             why = " Earlier releases cannot keep a secret from an excluded node." if without else ""
             raise _refusal(
-                f"First upgrade {spoken_names(older)} to release {release} or later.{why}"
+                f"First upgrade {format_names(older)} to release {release} or later.{why}"
             )
 
     async def _require_able(self, before: SecretChange | None, without: Collection[str]) -> None:
@@ -165,7 +165,7 @@ class SecretChanges:
         replies = await self.ask_all(without)
         if silent := sorted({host_of(name) for name, reply in replies.items() if reply is None}):
             raise _refusal(
-                f"There is no response from {spoken_names(silent)}, so nothing was changed. Try "
+                f"There is no response from {format_names(silent)}, so nothing was changed. Try "
                 "again when all nodes are up. If `dynamo status` shows one as down, you can "
                 "exclude it with --without NODE, and install the new secret on it later."
             )
@@ -312,7 +312,7 @@ class SecretChanges:
 
 
 def _read(entry: Bucket) -> SecretChange | None:
-    return _change.decode(entry.properties.entry) if entry.is_there else None
+    return _change.decode(entry.properties.entry) if entry.exists else None
 
 
 def _refusal(text: str) -> Refused:

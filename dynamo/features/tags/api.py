@@ -10,7 +10,7 @@ from blake3 import blake3
 
 from dynamo.errors import NoSuchFile, PreconditionFailed
 from dynamo.features.tags.rules import TAGS, InvalidTags, encode_tags, tags_of
-from dynamo.features.versioning.version_changes import ConcurrentVersions, change_notes
+from dynamo.features.versioning.version_changes import ConcurrentVersions, update_attributes
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.route_description import Returned, describe
@@ -87,7 +87,7 @@ class FileTagsApi:
             return {TAGS: text}
 
         request.foreground = True
-        await change_notes(
+        await update_attributes(
             self.coordinator, name, path, edit, options=STRICT, client_left=request.has_client_left
         )
         return Answer(204, [])

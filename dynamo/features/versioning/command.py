@@ -15,7 +15,7 @@ from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, author_words, moment, printable, size
+from dynamo.text.phrases import MISSING, format_author, moment, printable, size
 
 
 @click.command()
@@ -90,14 +90,14 @@ def _row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[s
         written = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", written)
     state = "deleted" if version["deleted"] else "current" if version["latest"] else "old"
     shown = MISSING if version["size"] is None else size(version["size"])
-    return version["id"], written, shown, state, author_words(version.get("author"))
+    return version["id"], written, shown, state, format_author(version.get("author"))
 
 
 def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:
     rows = [(name, "", "") for page in pages for name in page["prefixes"]]
     for file in (file for page in pages for file in page["objects"]):
         when = moment(file["deleted"], now, with_seconds=True)
-        rows.append((file["key"], when, author_words(file.get("author"))))
+        rows.append((file["key"], when, format_author(file.get("author"))))
     if rows:
         named = [(f"{folder.bucket}/{key}", *rest) for key, *rest in rows]
         print_table(("NAME", "DELETED", "BY"), named)

@@ -11,10 +11,10 @@ from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     VersionOrder,
     latest_null,
-    null_place,
+    null_position,
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, BoundedScan, PageQuery
+from dynamo.kernel.coordinator.listing import AFTER_COLOCATED, BoundedScan, PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -75,7 +75,7 @@ async def list_file_versions(
         return await _collect(BoundedScan(merge, query), order, query)
 
     with replicas.in_flight.work():
-        resumed = _Resumed(key.encode() + AFTER_COMPANIONS if key else b"")
+        resumed = _Resumed(key.encode() + AFTER_COLOCATED if key else b"")
         if version_id and key.startswith(prefix):
             resumed = await _resume(replicas, found.bucket_id, quorum, key, version_id, latest)
         first = replace(query.first_scan(found.bucket_id, resumed.after, quorum), all_versions=True)
@@ -107,9 +107,9 @@ async def _resume(
             # The null version was deleted since the last page. Restart at the file's newest
             # version, because duplicates are safer than omissions.
             return _Resumed(key.encode())
-        after = record_key(key, make_id(null_place(null, latest), SALT_MAX))
+        after = record_key(key, make_id(null_position(null, latest), SALT_MAX))
         return _Resumed(after.encode(), key, is_latest=False)
-    if null is not None and null_place(null, latest) > stamp_of(version_id):
+    if null is not None and null_position(null, latest) > stamp_of(version_id):
         null = None  # It was listed before.
     is_latest = null is not None
     if newest is not None and newest.id != NULL:

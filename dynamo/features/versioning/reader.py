@@ -15,7 +15,7 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, record_key, version_id_of
+from dynamo.kernel.model.formats.versions import NULL, VERSION_PREFIX, record_key, version_id_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 
@@ -48,7 +48,7 @@ class VersionScan:
             else:
                 self._ready.extend(self._order.add(found[0].decode(), found[1]))
                 file, _, companion = found[0].partition(b"\0")
-                if companion[:1] > VERSION_MARK:  # Past the versions: skip multipart records.
+                if companion[:1] > VERSION_PREFIX:  # Past the versions: skip multipart records.
                     self._records.skip(file + b"\0")
         return self._ready.popleft() if self._ready else None
 
@@ -63,7 +63,7 @@ class VersionScan:
 
 
 @attrs.define(eq=False)
-class _TriesScan:
+class _AttemptScan:
     """Wraps a record scan, and collects the versions written by attempts of `write`."""
 
     records: RecordScan
@@ -113,7 +113,7 @@ async def find_newest(
         return await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST, find, full=full)
 
 
-async def find_tries(
+async def find_attempts(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
 ) -> tuple[FileVersion | None, list[Try]]:
     """Return a file's newest version, and the versions from attempts of `write`, newest first.
@@ -123,7 +123,7 @@ async def find_tries(
     oldest = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
 
     async def find(merge: MergedScan) -> tuple[FileVersion | None, list[Try]]:
-        scan = _TriesScan(merge, write)
+        scan = _AttemptScan(merge, write)
         versions, newest = VersionScan(scan), None
         for _ in range(RETRIES_MAX):
             version = await versions.next()

@@ -14,7 +14,7 @@ from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.features.versioning.version_counts import OwnedVersions
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
 _OF_BUCKET, _OF_ORIGIN = b"repeated:", b"origin:"
 _NUMBERS = struct.Struct(">qq")
@@ -59,7 +59,7 @@ def _live(record: Record) -> Version | None:
 
 def _read(view: View, row: bytes) -> tuple[int, int]:
     """Return a row's (restored versions, duplicate bytes), or zeros if it is corrupt."""
-    return _NUMBERS.unpack(read_sound_fact(view, row) or bytes(_NUMBERS.size))
+    return _NUMBERS.unpack(read_optional_fact(view, row) or bytes(_NUMBERS.size))
 
 
 def _write(txn: Transaction, row: bytes, count: int, repeated: int) -> None:

@@ -13,7 +13,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.versioning.reader import NEWEST, Try, VersionScan, find_newest, find_tries
+from dynamo.features.versioning.reader import NEWEST, Try, VersionScan, find_attempts, find_newest
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     VersionOrder,
@@ -22,7 +22,7 @@ from dynamo.features.versioning.rules.file_versions import (
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
-from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery, collect_page
+from dynamo.kernel.coordinator.listing import AFTER_COLOCATED, PageQuery, collect_page
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions, WriteResult
@@ -52,7 +52,7 @@ class VersionedFiles:
         )
         is_enabled, attempts = versioning_of(bucket.properties) == "Enabled", list[Try]()
         if attempt is not None and is_enabled:
-            newest, attempts = await find_tries(
+            newest, attempts = await find_attempts(
                 replicas, bucket.bucket_id, quorum, key, attempt.write
             )
         else:
@@ -112,7 +112,7 @@ class VersionedFiles:
                 merge, query, lambda scan: _CurrentFiles(VersionScan(scan, order))
             )
 
-        after = query.start_after.encode() + AFTER_COMPANIONS if query.start_after else b""
+        after = query.start_after.encode() + AFTER_COLOCATED if query.start_after else b""
         first = query.first_scan(bucket.bucket_id, after, quorum)
         return await self.replicas.scanner.scan(quorum, first, collect)
 

@@ -11,7 +11,11 @@ from msgspec.structs import replace
 
 from dynamo.errors import CallersFault, NoSuchFile, NotReady
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
-from dynamo.kernel.coordinator.client_disconnects import SOON_S, never_leaves, require_recent_read
+from dynamo.kernel.coordinator.client_disconnects import (
+    SOON_S,
+    never_disconnects,
+    require_recent_read,
+)
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
@@ -34,7 +38,7 @@ class ConcurrentVersions(CallersFault):
         )
 
 
-async def change_notes(
+async def update_attributes(
     coordinator: Coordinator,
     bucket: str,
     key: str,
@@ -43,7 +47,7 @@ async def change_notes(
     options: RequestOptions,
     version_id: str = "",
     attempt: Attempt | None = None,
-    client_left: Callable[[], bool] = never_leaves,
+    client_left: Callable[[], bool] = never_disconnects,
 ) -> str:
     """Update the mutable metadata of the current version or of `version_id`, and return its ID.
 
@@ -129,7 +133,7 @@ async def remove_version(
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,
-    client_left: Callable[[], bool] = never_leaves,
+    client_left: Callable[[], bool] = never_disconnects,
 ) -> None:
     """Permanently delete `version`, as returned by the read `found`.
 
@@ -152,7 +156,7 @@ async def replace_version(
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,
-    client_left: Callable[[], bool] = never_leaves,
+    client_left: Callable[[], bool] = never_disconnects,
 ) -> None:
     """Overwrite the versions read in `found` with `draft`, or delete them if it is None.
 

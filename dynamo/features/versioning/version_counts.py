@@ -15,7 +15,7 @@ import msgspec
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
 
@@ -66,7 +66,7 @@ class OwnedVersions:
 
 
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
-    held = read_sound_fact(view, _ROW + bucket_id)
+    held = read_optional_fact(view, _ROW + bucket_id)
     return _decode(held) if held else None
 
 

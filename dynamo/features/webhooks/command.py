@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import NodeClient, quoted
@@ -51,7 +51,7 @@ def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
     return {field: value for field, value in body.items() if value is not None}
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Send event notifications when files are created or deleted."""
 

@@ -14,8 +14,8 @@ from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.formats.entries import WEBHOOK_MARK
-from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.kernel.model.formats.entries import WEBHOOK_PREFIX
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
 
 
 class StoredWebhook(msgspec.Struct, frozen=True, array_like=True):
@@ -57,10 +57,10 @@ class WebhookRegistry:
 
     def _on_entry_changed(self, entry: Bucket) -> None:
         self._all = None  # Another entry may be the key that decrypts a webhook.
-        if entry.name.startswith(WEBHOOK_MARK):
-            name = entry.name.removeprefix(WEBHOOK_MARK)
+        if entry.name.startswith(WEBHOOK_PREFIX):
+            name = entry.name.removeprefix(WEBHOOK_PREFIX)
             self._entries.pop(name, None)
-            if entry.is_there:
+            if entry.exists:
                 self._entries[name] = entry.properties.entry
 
     def all(self) -> Mapping[str, AllowedWebhook]:
@@ -79,19 +79,19 @@ class WebhookRegistry:
     def _open(self, name: str, content: bytes) -> AllowedWebhook | None:
         with suppress(NotReady, msgspec.MsgspecError):
             stored = _stored.decode(content)
-            if (text := self.sealing.unseal(WEBHOOK_MARK + name, stored.sealed)) is not None:
+            if (text := self.sealing.unseal(WEBHOOK_PREFIX + name, stored.sealed)) is not None:
                 return AllowedWebhook(msgspec.json.decode(text, type=Webhook), stored.bucket_id)
         return None
 
     async def store(self, name: str, allowed: AllowedWebhook) -> None:
         """Add a webhook, or replace the one with this name. Raises `NotOffered`, `QuorumNotMet`."""
-        self.buckets.require_version(TWIN_TRIES, "Stored webhooks need release 0.4")
+        self.buckets.require_version(DEDUPLICATED_RETRIES, "Stored webhooks need release 0.4")
         text = msgspec.json.encode(allowed.webhook).decode()
-        sealed = await self.sealing.seal(WEBHOOK_MARK + name, text)
+        sealed = await self.sealing.seal(WEBHOOK_PREFIX + name, text)
         content = msgspec.msgpack.encode(StoredWebhook(sealed, allowed.bucket_id))
-        await self.buckets.make(WEBHOOK_MARK + name, BucketProperties(entry=content), change=True)
+        await self.buckets.make(WEBHOOK_PREFIX + name, BucketProperties(entry=content), change=True)
 
     async def remove(self, name: str) -> None:
         """Delete a stored webhook if it exists. Raises `QuorumNotMet`."""
         with suppress(NoSuchBucket):
-            await self.buckets.delete(WEBHOOK_MARK + name)
+            await self.buckets.delete(WEBHOOK_PREFIX + name)

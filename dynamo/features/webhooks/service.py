@@ -111,7 +111,7 @@ class WebhookClient:
             if answer.status in _OVERLOADED:
                 limit.on_overload(self._clock.seconds(), self._read_pause(answer))
             else:
-                limit.note_answer(ticket, self._clock.seconds())
+                limit.on_response(ticket, self._clock.seconds())
             return answer.status
         except NoAnswer as error:
             limit.on_timeout(ticket)

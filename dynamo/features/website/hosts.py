@@ -51,7 +51,7 @@ class SiteHosts:
         if not name or (not is_custom and _is_s3_request(head)):
             return None
         bucket = self.buckets.get(name)
-        site = decode_site(bucket.properties.document(WEBSITE)) if bucket.is_there else None
+        site = decode_site(bucket.properties.document(WEBSITE)) if bucket.exists else None
         return None if site is None else HostedSite(name, site, is_custom)
 
     def is_visit(self, head: RequestHead) -> bool:

@@ -11,7 +11,7 @@ import msgspec
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, Overloaded
 from dynamo.features.access.permissions import access_of
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.zips.service import Zipper, folder_name
 from dynamo.http.chunked_response import ChunkedResponse
 from dynamo.http.errors import Answer, json_answer
@@ -97,7 +97,9 @@ class ZipsApi:
         if access.key_id:
             host, now = request.head.fields.get(b"host", b""), self.wall_clock()
             signer = access.key_id, access.secret
-            query = make_link(b"POST", path.encode(), host, *signer, now, LINK_S, asked).decode()
+            query = presign_query(
+                b"POST", path.encode(), host, *signer, now, LINK_S, asked
+            ).decode()
         return json_answer(_ZipLink(f"{path}?{query}"), headers=[(b"Cache-Control", b"no-store")])
 
     async def _send(

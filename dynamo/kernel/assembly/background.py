@@ -64,7 +64,7 @@ class BackgroundTasks:
         self.admission = replica.admission
         self.runner = Runner(env.reactor, replica.admission, self)
         view, records, node_state = cluster.view, storage.records, storage.node_state
-        clock, tell, rng, repair = env.reactor, env.journal.tell, env.dice(), settings.repair
+        clock, tell, rng, repair = env.reactor, env.journal.tell, env.fork_rng(), settings.repair
         context = RepairContext(view, records, replica.tree_responder)
         # Poll often enough to meet the anti-entropy interval.
         poll_s = min(1.0, repair.interval / 4)

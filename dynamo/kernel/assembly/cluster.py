@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.memory import MemoryParts
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.gossip.datagram_codec import NONCE_BYTES, GossipCodec
@@ -21,7 +21,7 @@ from dynamo.kernel.peers.member_tls import MemberTls, member_certificate
 from dynamo.kernel.peers.treq_client import PeerClient, peer_client
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
-from dynamo.kernel.storage.directory.identity import notice_copy
+from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.state.protocol_store import ProtocolStore
 from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
@@ -43,7 +43,7 @@ class ClusterParts:
         self,
         settings: Settings,
         env: Environment,
-        seams: Seams,
+        extensions: ExtensionPoints,
         storage: StorageParts,
         on_new_authorities: Callable[[], None],
     ) -> None:
@@ -64,19 +64,19 @@ class ClusterParts:
             reactor=env.reactor,
             wall_clock=env.wall_clock,
             signer=self.signer,
-            messages=seams.messages,
+            messages=extensions.messages,
             timeout=settings.limits.request_timeout,
             has_tls=self.tls is not None and not cluster.sends_open,
             is_slow=lambda: storage.disk.preloader.is_needed,
             is_quiet=storage.records.in_flight.is_quiet,
         )
-        self.identity = self._build_identity(seams)
+        self.identity = self._build_identity(extensions)
         self.protocol = self.identity.protocol
         self.view = self._build_view()
-        make_older = seams.older_members
+        make_older = extensions.older_members
         self.older = None if make_older is None else make_older(self.view, env.reactor)
         self.agreed_clock = AgreedClock(self.view.peers, env.reactor, env.wall_clock)
-        notice_copy(storage.engine, settings.node.data_dir, env.rng)
+        detect_copied_directory(storage.engine, settings.node.data_dir, env.rng)
         self.ring_changes = RingChanges(self.view.layouts, self.view, storage.buckets)
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
@@ -86,10 +86,10 @@ class ClusterParts:
         if isinstance(self.tls, MemberTls):
             self.tls.use_secrets(secrets)
 
-    def _build_identity(self, seams: Seams) -> NodeIdentity:
+    def _build_identity(self, extensions: ExtensionPoints) -> NodeIdentity:
         settings, env, storage = self._settings, self._env, self._storage
         oldest, newest = self.speaks
-        speaks = (oldest if seams.older_members else max(oldest, RESERVED_DOTS), newest)
+        speaks = (oldest if extensions.older_members else max(oldest, RESERVED_DOTS), newest)
         versions = ProtocolStore(storage.engine, storage.committer)
         return NodeIdentity(
             config=settings,
@@ -123,7 +123,7 @@ class ClusterParts:
             timings,
             self.identity.member(),
             cluster.name,
-            env.dice(),
+            env.fork_rng(),
             remembered=storage.node_state.remembered,
             secret=not cluster.accepts_open,
         )
@@ -134,7 +134,7 @@ class ClusterParts:
             codec=self._codec,
             pauses=env.pauses,
             timeout=max(timings.probe_deadline, PEER_TIMEOUT_S),
-            rng=env.dice(),
+            rng=env.fork_rng(),
             in_thread=env.in_thread,
             transfers=self.memory.transfers,
         )

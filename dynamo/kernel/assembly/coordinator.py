@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
@@ -29,7 +29,7 @@ from dynamo.runtime.memory_budget import MemoryBudget
 def build_coordinator(
     settings: Settings,
     env: Environment,
-    seams: Seams,
+    extensions: ExtensionPoints,
     storage: StorageParts,
     cluster: ClusterParts,
     replica: ReplicaParts,
@@ -39,7 +39,7 @@ def build_coordinator(
 
     `budget` is the memory budget for client bodies.
     """
-    view, clock, records, rng = cluster.view, env.reactor, storage.records, env.dice()
+    view, clock, records, rng = cluster.view, env.reactor, storage.records, env.fork_rng()
     rep, limits, timeout = settings.replication, settings.limits, settings.limits.request_timeout
     stamps = StampClock(storage.hybrid, cluster.agreed_clock.wall_ms)
     replication = ReplicationContext(
@@ -49,7 +49,7 @@ def build_coordinator(
         replication=replication,
         reserver=replica.reserver,
         doubtful_buckets=storage.buckets.doubtful,
-        is_listened=partial(_is_listened, seams, storage, cluster),
+        has_feed_consumers=partial(_is_listened, extensions, storage, cluster),
         older=cluster.older,
     )
     buckets = BucketCoordinator(
@@ -76,13 +76,13 @@ def build_coordinator(
     bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
     secrets, older = settings.cluster.listed_secrets, cluster.older
     tokens = ContextTokens(secrets, view) if older is None else older.context_tokens(secrets)
-    return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))
+    return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
 
 
 def _is_listened(
-    seams: Seams, storage: StorageParts, cluster: ClusterParts, bucket_id: bytes
+    extensions: ExtensionPoints, storage: StorageParts, cluster: ClusterParts, bucket_id: bytes
 ) -> bool:
     bucket = storage.buckets.by_id.get(bucket_id)
-    return bucket is not None and seams.is_listened(
+    return bucket is not None and extensions.has_feed_consumers(
         bucket.properties, cluster.agreed_clock.wall_ms()
     )

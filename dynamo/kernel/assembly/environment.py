@@ -13,7 +13,7 @@ from dynamo.kernel.journal import Journal
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.disk.disk import OpenDisk
-from dynamo.runtime.cpu_times import ProcessorTimes
+from dynamo.runtime.cpu_times import CpuTimes
 from dynamo.runtime.folder import Folder, MemoryFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
@@ -47,7 +47,7 @@ class Environment:
     spool: Spool | None = None
     """Temporary file for the buffers of paused uploads. If None, they stay in memory."""
 
-    processor_times: Callable[[], ProcessorTimes] = ProcessorTimes
+    processor_times: Callable[[], CpuTimes] = CpuTimes
 
     audit_folder: Folder = attrs.field(factory=MemoryFolder)
     """The directory of the audit log."""
@@ -59,7 +59,7 @@ class Environment:
     def __attrs_post_init__(self) -> None:
         self.journal = Journal(self.wall_clock)
 
-    def dice(self) -> Random:
+    def fork_rng(self) -> Random:
         """Return an independent random generator for one component.
 
         Extra draws in one component then do not change the others' behaviour under a simulator

@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.site import Audit
-from dynamo.kernel.coordinator.extension_points import CoordinatorSeams
+from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.interfaces import ClusterView
@@ -17,7 +17,7 @@ from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
 
 @attrs.frozen(kw_only=True)
-class Seams:
+class ExtensionPoints:
     """The hooks that features install in the kernel (`dynamo.node.features`). All are optional."""
 
     audit: Audit | None = None
@@ -29,8 +29,10 @@ class Seams:
     older_members: Callable[[ClusterView, IReactorTime], OlderMembers] | None = None
     """Factory of the compatibility layer for members that run the first release."""
 
-    coordinator: Callable[[Replicas], CoordinatorSeams] = lambda replicas: CoordinatorSeams()
+    coordinator: Callable[[Replicas], CoordinatorExtensions] = lambda replicas: (
+        CoordinatorExtensions()
+    )
     """Factory of the hooks that features add to the read and write paths."""
 
-    is_listened: Callable[[BucketProperties, int], bool] = lambda properties, now_ms: False
+    has_feed_consumers: Callable[[BucketProperties, int], bool] = lambda properties, now_ms: False
     """Return True if a bucket has change feed subscribers, so deletes need an id and timestamp."""

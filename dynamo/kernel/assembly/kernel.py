@@ -13,7 +13,7 @@ from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.coordinator import build_coordinator
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
@@ -37,15 +37,17 @@ class Kernel:
         self,
         settings: Settings,
         env: Environment,
-        seams: Seams,
+        extensions: ExtensionPoints,
         make_cluster: Callable[..., ClusterParts] = ClusterParts,
     ) -> None:
-        self.settings, self.env, self.seams = settings, env, seams
-        shared = settings, env, seams
+        self.settings, self.env, self.extensions = settings, env, extensions
+        shared = settings, env, extensions
         self.storage = storage = StorageParts(settings, env, self._observe)
-        self.cluster = cluster = make_cluster(*shared, storage, self._trust_anew)
+        self.cluster = cluster = make_cluster(*shared, storage, self._reconnect_peers)
         self.replica = replica = ReplicaParts(settings, env, storage, cluster)
-        self.limits = SharedLimits(settings.limits, env, seams, cluster.memory, replica.admission)
+        self.limits = SharedLimits(
+            settings.limits, env, extensions, cluster.memory, replica.admission
+        )
         self.coordinator = build_coordinator(
             *shared, storage, cluster, replica, self.limits.clients
         )
@@ -66,7 +68,7 @@ class Kernel:
     def start(self) -> None:
         """Start serving peers and join the cluster. Raise `CannotListenError` if a port is in
         use."""
-        shared = self.settings, self.env, self.seams
+        shared = self.settings, self.env, self.extensions
         self.peer_port = PeerPort(*shared, self.cluster, self.replica, self.limits)
         self.peer_port.open()
         self.join()
@@ -119,7 +121,7 @@ class Kernel:
         Peer connections are re-authenticated after their in-flight requests finish.
         """
         self.cluster.use_secrets(secrets)
-        self._trust_anew()
+        self._reconnect_peers()
 
     # Callbacks from lower layers to layers that are built later.
 
@@ -128,7 +130,7 @@ class Kernel:
         if stamp > hybrid.last:
             hybrid.observe(self.cluster.agreed_clock.wall_ms(), stamp)
 
-    def _trust_anew(self) -> None:
+    def _reconnect_peers(self) -> None:
         """Reopen all peer connections, so that they authenticate against the current CAs."""
         self.cluster.peer_agent.start_over()
         self.peer_port.site.close_connections()

@@ -17,7 +17,7 @@ from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import ErrorFormat, Site, site
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.memory import MemoryParts
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.metrics import Gauge
@@ -44,11 +44,11 @@ class SharedLimits:
         self,
         limits: LimitsConfig,
         env: Environment,
-        seams: Seams,
+        extensions: ExtensionPoints,
         memory: MemoryParts,
         admission: AdmissionControl,
     ) -> None:
-        self._limits, self._env, self._seams, self._admission = limits, env, seams, admission
+        self._limits, self._env, self._seams, self._admission = limits, env, extensions, admission
         reactor, open_files = env.reactor, env.open_files
         kept = min(FILES_KEPT_MAX, open_files // 2)
         self.clients, self.peers, self._transfers = memory.clients, memory.peers, memory.transfers
@@ -123,6 +123,6 @@ class SharedLimits:
         closed = {(port, "idle"): c.closed_idle for port, c in ports}
         closed.update({(port, "stalled"): c.broken_off for port, c in ports})
         yield Gauge("connections_closed", closed, ("port", "reason"), counter=True)
-        refused = {(port, "connections"): c.turned_away for port, c in ports}
+        refused = {(port, "connections"): c.rejected_count for port, c in ports}
         refused.update({(port, "memory"): budget.refused for port, budget in budgets.items()})
         yield Gauge("requests_refused", refused, ("port", "reason"), counter=True)

@@ -6,15 +6,15 @@ from typing import Any
 
 from twisted.internet.defer import maybeDeferred
 
-from dynamo.http.listening import BACKLOG, finish_site, listen_alone
+from dynamo.http.listening import BACKLOG, finish_site, listen_exclusively
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.peers.api import PeerApi
-from dynamo.kernel.peers.member_tls import takes_plain
+from dynamo.kernel.peers.member_tls import accepts_plaintext
 from dynamo.kernel.settings import Settings
 
 PEER_GRACE_S = 1.0
@@ -26,7 +26,7 @@ class PeerPort:
         self,
         settings: Settings,
         env: Environment,
-        seams: Seams,
+        extensions: ExtensionPoints,
         cluster: ClusterParts,
         replica: ReplicaParts,
         limits: SharedLimits,
@@ -34,7 +34,7 @@ class PeerPort:
         self._settings, self._reactor, self._cluster = settings, env.reactor, cluster
         fences = replica.tombstone_responder.fences
         api = PeerApi(
-            replica.local, cluster.view, cluster.signer, env.wall_clock, seams.messages, fences
+            replica.local, cluster.view, cluster.signer, env.wall_clock, extensions.messages, fences
         )
         self.site = limits.serve_peers(api.app)
 
@@ -44,7 +44,9 @@ class PeerPort:
         factory: Any = site
         if tls is not None:
             factory = OptionalTls(site, tls, self._reactor, self._takes_plain, site.connections)
-        self._port = listen_alone(self._reactor, self._settings.listen.cluster, factory, BACKLOG)
+        self._port = listen_exclusively(
+            self._reactor, self._settings.listen.cluster, factory, BACKLOG
+        )
 
     async def close(self) -> None:
         """Stop listening and drain in-flight requests."""
@@ -54,4 +56,4 @@ class PeerPort:
     def _takes_plain(self) -> bool:
         """Return True if members may still talk to this node without TLS."""
         members = (known.member for known in self._cluster.view.peers.by_name.values())
-        return takes_plain(self._settings.cluster, members)
+        return accepts_plaintext(self._settings.cluster, members)

@@ -6,13 +6,13 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.replica.chunk_leases import ChunkKeeper
+from dynamo.kernel.replica.chunk_leases import ChunkLeases
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
 from dynamo.kernel.replica.tree_responder import TreeResponder
-from dynamo.kernel.replica.write_barrier import EarlierWrites
+from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import ExchangeHistory
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
@@ -25,7 +25,7 @@ class ReplicaParts:
         self, settings: Settings, env: Environment, storage: StorageParts, cluster: ClusterParts
     ) -> None:
         records, buckets, view = storage.records, storage.buckets, cluster.view
-        keeper = ChunkKeeper(records, env.reactor)
+        keeper = ChunkLeases(records, env.reactor)
         self.admission = AdmissionControl(settings.limits.background_latency, keeper)
         """Throttles background work when client latency rises."""
         exchanges = ExchangeHistory()
@@ -41,7 +41,7 @@ class ReplicaParts:
             read_dependencies=self.read_dependencies,
             share=lambda: self.admission.share_for_peers(env.reactor.seconds()),
             exchanges=exchanges,
-            earlier_writes=EarlierWrites(view, records, env.reactor),
+            earlier_writes=LayoutWriteBarrier(view, records, env.reactor),
         )
         self.reserver = DotReserver(records, lambda: storage.node_state.actor)
         self.local = LocalReplica(

@@ -80,7 +80,7 @@ DOUBLINGS_BELOW, DOUBLINGS_ABOVE = 6, 8
 
 
 class Streams(Protocol):
-    """Reports whether large client transfers are active. `ChunkKeeper` implements it."""
+    """Reports whether large client transfers are active. `ChunkLeases` implements it."""
 
     def is_streaming(self) -> bool:
         """Return True if a client uploads or downloads chunks of this node."""

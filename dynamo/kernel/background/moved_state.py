@@ -29,7 +29,7 @@ class StateSources:
     states: Sequence[MovedState]
     copied: set[str] = attrs.field(factory=set)
 
-    def begin_anew(self) -> None:
+    def restart_from_scratch(self) -> None:
         """Reset the set of copied members, discarding the results of requests in flight."""
         self.copied = set()
 

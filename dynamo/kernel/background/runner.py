@@ -5,7 +5,7 @@ waits until it is woken or its interval elapses. A failed step is retried with e
 
 After each productive step, the task pauses in proportion to the step's duration, including waits
 for disks and peers. `dynamo.kernel.background.admission` sets the overall time budget, which busy
-tasks divide by weight. Long steps also pause between chunks (`Runner.give_way`).
+tasks divide by weight. Long steps also pause between chunks (`Runner.throttle`).
 
 Tasks that restore redundancy or add capacity have a guaranteed minimum. An operator can `hurry` a
 task, which disables throttling until its work is done.
@@ -191,7 +191,7 @@ class Runner:
         if run.running is None:
             self._schedule(run, self._wait(run))
 
-    async def give_way(self, name: str) -> None:
+    async def throttle(self, name: str) -> None:
         """Apply throttling within a long step. All coroutines of the step share one pause."""
         run, now = self._runs[name], self._clock.seconds()
         if run.running is None:

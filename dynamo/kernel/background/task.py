@@ -15,7 +15,7 @@ class TaskRunner(Protocol):
     def wake(self, name: str) -> None: ...
     def is_hurried(self, name: str) -> bool: ...
     def seconds_left(self, name: str) -> float | None: ...
-    async def give_way(self, name: str) -> None: ...
+    async def throttle(self, name: str) -> None: ...
 
 
 class Task(ABC):
@@ -75,11 +75,11 @@ class Task(ABC):
         if self.runner is not None:
             self.runner.wake(self.name)
 
-    async def give_way(self) -> None:
+    async def throttle(self) -> None:
         """Pause as throttling requires. Long steps, such as a large copy, call this between
         chunks."""
         if self.runner is not None:
-            await self.runner.give_way(self.name)
+            await self.runner.throttle(self.name)
 
     def is_hurried(self) -> bool:
         """Return True if an operator has disabled throttling for this task."""

@@ -17,7 +17,7 @@ SOON_S = 2.0
 T = TypeVar("T")
 
 
-def never_leaves() -> bool:
+def never_disconnects() -> bool:
     """Report the client as still connected. This is the default `client_left` callback."""
     return False
 
@@ -29,7 +29,9 @@ def require_client(client_left: Callable[[], bool]) -> None:
 
 
 def require_recent_read(
-    clock: IReactorTime, client_left: Callable[[], bool] = never_leaves, began: float | None = None
+    clock: IReactorTime,
+    client_left: Callable[[], bool] = never_disconnects,
+    began: float | None = None,
 ) -> Callable[[], bool]:
     """Return a `client_left` callback that also aborts a read-modify-write whose read is too old.
 
@@ -46,7 +48,7 @@ def require_recent_read(
     return has_left
 
 
-def to_the_end(work: Coroutine[Any, Any, T]) -> Deferred[T]:
+def run_shielded(work: Coroutine[Any, Any, T]) -> Deferred[T]:
     """Run `work` shielded from cancellation, so that it completes even if the client
     disconnects."""
     answer: Deferred[T] = Deferred()

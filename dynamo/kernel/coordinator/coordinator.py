@@ -17,11 +17,11 @@ from dynamo.errors import FileExists, NoSuchFile
 from dynamo.kernel.coordinator.bodies.contents import FileContents
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
-from dynamo.kernel.coordinator.client_disconnects import never_leaves, to_the_end
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects, run_shielded
 from dynamo.kernel.coordinator.extension_points import (
     ConditionalOrder,
     ConditionalWrites,
-    CoordinatorSeams,
+    CoordinatorExtensions,
     Files,
     offered,
 )
@@ -41,7 +41,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, keeps_versions, record_key
-from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Version
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Context, Version
 from dynamo.kernel.wire.context_token import ContextTokens
 
 
@@ -58,12 +58,12 @@ class Coordinator(BucketOperations):
         replicas: Replicas,
         bodies: BodyTransfer,
         tokens: ContextTokens,
-        seams: CoordinatorSeams,
+        extensions: CoordinatorExtensions,
     ) -> None:
-        super().__init__(replicas, seams.locks)
+        super().__init__(replicas, extensions.locks)
         self.view, self.clock, self.name = replicas.view, replicas.clock, replicas.view.name
-        self.bodies, self.tokens, self.seams = bodies, tokens, seams
-        self.contents = FileContents(replicas, bodies, seams.cipher, seams.coded)
+        self.bodies, self.tokens, self.extensions = bodies, tokens, extensions
+        self.contents = FileContents(replicas, bodies, extensions.cipher, extensions.coded)
         self._plain = PlainFiles(replicas)
 
     async def put(
@@ -77,7 +77,7 @@ class Coordinator(BucketOperations):
         expect: Literal["any", "absent", "present"] = "any",
         condition: Condition | None = None,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
         author: str = "",
     ) -> WriteResult:
         """Store a body as a new version of a file.
@@ -94,8 +94,8 @@ class Coordinator(BucketOperations):
         # Run the checks that can fail before the client sends the body.
         raw, length, quotas = key.encode(), upload.body.length, None
         if found.properties.max_bytes is not None and not upload.is_counted:
-            quotas = offered(self.seams.quotas, "quotas")
-            await quotas.require_room(self, found, key, length or 1, attempt)
+            quotas = offered(self.extensions.quotas, "quotas")
+            await quotas.require_capacity(self, found, key, length or 1, attempt)
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
         asked = self._with_condition(found, key, options, condition, attempt, client_left)
@@ -109,7 +109,7 @@ class Coordinator(BucketOperations):
             if asked is not None or not quorum.keeps_latest:
                 await received.wait_until_stored()  # Otherwise overlapped with the timestamp read.
             if quotas is not None and length is None:
-                await quotas.require_room(self, found, key, draft.size, attempt)
+                await quotas.require_capacity(self, found, key, draft.size, attempt)
             found = self.replicas.latest_of(found)  # The bucket or ring may have changed.
             quorum = self.replicas.quorum_for(found, options, "write")
             order = WriteOrder(found.bucket_id, raw, draft, context, quorum, attempt, client_left)
@@ -164,7 +164,7 @@ class Coordinator(BucketOperations):
         condition: Condition | None = None,
         version_id: str = "",
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
         author: str = "",
     ) -> WriteResult:
         """Delete the versions that `context` covers, or with None, all that a quorum read returns.
@@ -231,14 +231,14 @@ class Coordinator(BucketOperations):
     def files_of(self, bucket: Bucket, key: str) -> Files:
         """Return the versioned or unversioned `Files` implementation that handles this key."""
         if keeps_versions(bucket.properties, key):
-            return offered(self.seams.versioned, "versioning")
+            return offered(self.extensions.versioned, "versioning")
         return self._plain
 
     def _write(
         self, bucket: Bucket, key: str, order: WriteOrder, asked: ConditionalOrder | None
     ) -> Awaitable[WriteResult]:
         if asked is not None:
-            return to_the_end(self._conditions.write(asked, order.draft))
+            return run_shielded(self._conditions.write(asked, order.draft))
         return self.files_of(bucket, key).write(bucket, key, order)
 
     async def _expect(
@@ -264,7 +264,7 @@ class Coordinator(BucketOperations):
 
     @property
     def _conditions(self) -> ConditionalWrites:
-        return offered(self.seams.conditional, "conditional writes")
+        return offered(self.extensions.conditional, "conditional writes")
 
     def _with_condition(
         self,
@@ -280,11 +280,11 @@ class Coordinator(BucketOperations):
         An implicit condition (`Guard`) is dropped if the bucket does not support conditional
         writes.
         """
-        conditional = self.seams.conditional
+        conditional = self.extensions.conditional
         if condition is None or (
             isinstance(condition, Guard) and not (conditional and conditional.is_offered(bucket))
         ):
             return None
         # Records remember write ids of this length even after their version is superseded.
-        attempt = attempt or Attempt(self.replicas.rng.randbytes(RETRY_KEY_BYTES), first=True)
+        attempt = attempt or Attempt(self.replicas.rng.randbytes(IDEMPOTENT_ID_BYTES), first=True)
         return ConditionalOrder(bucket, key, options, condition, attempt, client_left)

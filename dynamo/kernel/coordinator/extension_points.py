@@ -92,7 +92,7 @@ class CurrentFiles(Protocol):
 class QuotaCheck(Protocol):
     """Enforces a bucket's `max_bytes`. Implemented by `dynamo.features.bucket_settings`."""
 
-    async def require_room(
+    async def require_capacity(
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a file of `size` bytes would exceed the bucket's quota."""
@@ -134,7 +134,7 @@ class CodedFiles(Protocol):
 
 
 @attrs.frozen(kw_only=True)
-class CoordinatorSeams:
+class CoordinatorExtensions:
     """The feature implementations injected into a `Coordinator`. All are optional."""
 
     versioned: Files | None = None

@@ -14,7 +14,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import Scan
 
-AFTER_COMPANIONS = b"\0\xff"
+AFTER_COLOCATED = b"\0\xff"
 """Appended to a file's key, this sorts after its object versions and multipart upload parts."""
 
 UNLISTED_MAX = 10_000

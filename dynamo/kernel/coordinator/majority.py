@@ -9,11 +9,11 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 
-class MajorityInquiry(Inquiry[Any]):
+class MajorityInquiry(HedgedRequest[Any]):
     """A hedged request to as few owners as a majority needs. Owners in `done` already count.
 
     Pending requests stay registered in `WorkInFlight`, even after `run` returns.
@@ -39,7 +39,7 @@ class MajorityInquiry(Inquiry[Any]):
                 is_down = name != me and not view.is_healthy(name)
                 costs[name] = (name not in first, name != me, is_down, name < me, name)
         names: Sequence[str] = sorted(costs, key=costs.__getitem__)
-        Inquiry.__init__(self, ask, names, 0, replication.pace)
+        HedgedRequest.__init__(self, ask, names, 0, replication.pace)
 
     async def run(self, operation: str, until: float) -> None:
         """Wait until a majority has responded. Raises `QuorumNotMet` and `StorageFull`.
@@ -51,21 +51,21 @@ class MajorityInquiry(Inquiry[Any]):
             await self.start(left_s)
         if self.is_enough():
             return
-        why = self.missing_answers() or "the request timed out"
+        why = self.describe_failures() or "the request timed out"
         if operation == "write" and any(isinstance(e, StorageFull) for e in self.errors.values()):
             raise StorageFull(f"Too few nodes have enough free space for this write ({why}).")
         raise QuorumNotMet(operation, *self._quorum.shortfall(self._known.union(self.answers)), why)
 
     def ask(self, name: str, asked: Deferred[Any]) -> None:
         self._in_flight.enter(self._since)
-        Inquiry.ask(self, name, asked)
+        HedgedRequest.ask(self, name, asked)
 
-    def note_answer(self, name: str, answer: Any) -> None:
+    def on_response(self, name: str, answer: Any) -> None:
         self.answers[name] = answer
         self._in_flight.leave(self._since)
 
-    def note_error(self, name: str, error: BaseException) -> None:
-        Inquiry.note_error(self, name, error)
+    def on_error(self, name: str, error: BaseException) -> None:
+        HedgedRequest.on_error(self, name, error)
         self._in_flight.leave(self._since)
 
     def is_enough(self) -> bool:

@@ -25,8 +25,8 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
-from dynamo.kernel.replica.read_dependencies import BLOCKED_RETRY_S, is_there
+from dynamo.kernel.quorum.poll import HEDGE_DELAY_S, Poll
+from dynamo.kernel.replica.read_dependencies import BLOCKED_RETRY_S, may_be_up
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import BegunRead
 from dynamo.kernel.wire import peer_messages
@@ -352,7 +352,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             *self._record_id, self._quorum.strict
         )
 
-    def note_answer(self, name: str, answer: peer_messages.ReadReply) -> None:
+    def on_response(self, name: str, answer: peer_messages.ReadReply) -> None:
         if self._begun is not None:
             self._finish_begun()
         self._replication.metrics.operation_ended("read", "ok")
@@ -360,22 +360,22 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         if answer.awaiting and not self.is_over:
             self._ask_hint_holders(answer.awaiting)
 
-    def note_error(self, name: str, error: BaseException) -> None:
+    def on_error(self, name: str, error: BaseException) -> None:
         self._finish_begun()
         self._replication.metrics.operation_ended("read", "failed")
         self.tally.add_fault(name, str(error))
-        Poll.note_error(self, name, error)
+        Poll.on_error(self, name, error)
 
     def finish(self) -> None:
         self._finish_begun()  # The read may time out before any peer responds.
 
-    def note_silence(self, left_s: float) -> float:
+    def on_hedge_timeout(self, left_s: float) -> float:
         self._finish_begun()
         if self.is_enough():
-            return ASK_NEXT_AFTER_S
+            return HEDGE_DELAY_S
         self._replication.metrics.operation_ended("read", "late")
         self.tally.patient = left_s > self._quorum.timeout - PATIENCE_S
-        return Poll.note_silence(self, left_s)
+        return Poll.on_hedge_timeout(self, left_s)
 
     def is_enough(self) -> bool:
         self._verdict = self.tally.verdict
@@ -388,7 +388,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         down."""
         view, errors = self._replication.view, self.errors.items()
         failed = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
-        return failed.union(name for name in self.open if not is_there(view, name))
+        return failed.union(name for name in self.open if not may_be_up(view, name))
 
 
 def _not_loaded(failure: Failure) -> None:

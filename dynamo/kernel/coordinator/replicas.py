@@ -69,7 +69,7 @@ class Replicas:
     def latest_of(self, bucket: Bucket) -> Bucket:
         """Return the newest locally known state of `bucket`, unless it was deleted or recreated."""
         known = self.buckets.table.get(bucket.name)
-        return known if known.generation == bucket.generation and known.is_there else bucket
+        return known if known.generation == bucket.generation and known.exists else bucket
 
     def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
         """Return the replication options of a request.

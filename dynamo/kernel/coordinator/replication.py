@@ -29,10 +29,10 @@ from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.kernel.quorum.poll import HEDGE_DELAY_S, HedgedRequest, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.replica.transfer import deliver_record, tell_until_heard
+from dynamo.kernel.replica.transfer import deliver_record, notify_with_retries
 from dynamo.kernel.ring.preference_list import PreferenceList, Target
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerRequest, Reply
@@ -66,14 +66,16 @@ class ReplicationContext:
 
     def __attrs_post_init__(self) -> None:
         self.preferences = PreferenceCache(self.view)
-        self.pace = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
+        self.pace = TimeoutQueue(self.clock, HEDGE_DELAY_S)
         self.fallback_timer = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
 
     def inquire(
         self, names: Sequence[str], request: PeerRequest[Reply], needed: int = 1
-    ) -> Inquiry[Reply]:
+    ) -> HedgedRequest[Reply]:
         """Prepare a hedged request that tries `names` in order until `needed` nodes respond."""
-        return Inquiry(lambda name: self.view.replica(name).call(request), names, needed, self.pace)
+        return HedgedRequest(
+            lambda name: self.view.replica(name).call(request), names, needed, self.pace
+        )
 
 
 class RingWrite:
@@ -102,7 +104,7 @@ class RingWrite:
         fallback = self.more_fallbacks.pop(0)
         self.tally.spare = len(self.more_fallbacks)
         self.replace(owner, fallback)
-        self.tally.add_question(fallback)
+        self.tally.add_request(fallback)
         return Target(fallback, owner)
 
 
@@ -223,7 +225,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         if self._unsupplied and not self.answered.called:
             target = next(iter(self._unsupplied))
             self._counted_by[target] = [self._rings[0]]
-            self._rings[0].tally.add_question(target.name)
+            self._rings[0].tally.add_request(target.name)
             self.ask(target, self._deliver(target, self._unsupplied.pop(target)))
 
     def _deliver(self, target: Target, merge: Merge) -> Deferred[MergeReply]:
@@ -231,7 +233,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         supplied = Deferred.fromCoroutine(deliver_record(view, view.replica(target.name), merge))
         return supplied.addCallback(lambda known: MergeReply(dict(known)))
 
-    def note_answer(self, name: Target, answer: MergeReply) -> None:
+    def on_response(self, name: Target, answer: MergeReply) -> None:
         context, rings = self._merge.record.context, self._counted_by.pop(name)
         if answer.context != context and not _covers(answer.context, context):
             self._fail_as_deleted(name, rings)
@@ -259,7 +261,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         else:
             self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, why))
 
-    def note_error(self, name: Target, error: BaseException) -> None:
+    def on_error(self, name: Target, error: BaseException) -> None:
         self._replication.metrics.operation_ended("write", "failed")
         self.errors[name] = error
         for ring in self._counted_by.pop(name):
@@ -269,7 +271,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             self._supply_another()
         self._answer_if_decided()
 
-    def note_silence(self, left_s: float) -> float:
+    def on_hedge_timeout(self, left_s: float) -> float:
         """At the first timeout, add fallbacks for slow owners. At the second, fail the write."""
         if self._was_late:
             self._answer_if_decided(is_late=True)
@@ -363,7 +365,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
                 if owner != name:
                     self._replication.records.hints.unstored += 1
                     merge = msgspec.structs.replace(self._merge, record=EMPTY, hint_for=owner)
-                    tell_until_heard(view.replica(name), merge, clock)
+                    notify_with_retries(view.replica(name), merge, clock)
 
     def _answer_if_decided(self, *, is_late: bool = False) -> None:
         """Fire `answered` if the write has succeeded, can no longer succeed, or `is_late`."""

@@ -133,7 +133,7 @@ class Attempt(msgspec.Struct, frozen=True):
     """One attempt of a request that has an idempotency key."""
 
     write: bytes
-    """The write id shared by all attempts, `RETRY_KEY_BYTES` long."""
+    """The write id shared by all attempts, `IDEMPOTENT_ID_BYTES` long."""
     first: bool = False
     """True if the client marks this as its first attempt, which skips the search for earlier
     ones."""

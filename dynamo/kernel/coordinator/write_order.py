@@ -8,10 +8,10 @@ import msgspec
 
 from dynamo.errors import QuorumNotMet, Replaced
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
-from dynamo.kernel.coordinator.client_disconnects import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.ring.preference_list import PreferenceList
 
@@ -29,7 +29,7 @@ class WriteOrder(msgspec.Struct, frozen=True):
     quorum: QuorumOptions
     attempt: Attempt | None = None
     """The client's idempotency key, if it sent one."""
-    client_left: Callable[[], bool] = never_leaves
+    client_left: Callable[[], bool] = never_disconnects
     """Returns True once the client has disconnected, in which case the write must be abandoned."""
     after: int = 0
     """A timestamp that the new version's timestamp must exceed."""
@@ -88,4 +88,4 @@ def require_reachable(preference: PreferenceList, w: int) -> None:
     """Raise `QuorumNotMet` if too few nodes are up to reach the write quorum `w`."""
     for half in preference.by_ring:
         if len(half.targets) < min(w, len(half.owners)) and not half.more_fallbacks:
-            raise QuorumNotMet("write", 0, w, f"down: {', '.join(map(spoken_member, half.missed))}")
+            raise QuorumNotMet("write", 0, w, f"down: {', '.join(map(format_member, half.missed))}")

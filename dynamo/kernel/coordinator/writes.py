@@ -34,10 +34,10 @@ from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
 from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
-from dynamo.kernel.model.size_limits import VERSIONS_MAX, VERSIONS_NOTED, check_growth
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
+from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_growth
+from dynamo.kernel.quorum.poll import HEDGE_DELAY_S, Poll
 from dynamo.kernel.ring.preference_list import PreferenceList
-from dynamo.kernel.storage.state.dot_reservations import Disowned, DotReserver
+from dynamo.kernel.storage.state.dot_reservations import DotReserver, UnissuedDot
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply
 from dynamo.log import make_logger
@@ -64,7 +64,7 @@ class WriteCoordinator:
     reserver: DotReserver
     doubtful_buckets: Container[bytes] = ()
     """Ids of buckets for which an unresolved deletion may still take effect."""
-    is_listened: Callable[[bytes], bool] = lambda bucket_id: False
+    has_feed_consumers: Callable[[bytes], bool] = lambda bucket_id: False
     """Returns True if the change feed of the bucket with this id has consumers."""
     older: OlderMembers | None = None
     reader: ReadCoordinator = attrs.field(init=False)
@@ -104,7 +104,7 @@ class WriteCoordinator:
                 # The bucket may have been recreated across a partition, or a deletion may be
                 # pending.
                 order = self._mark_isolated(order)
-            elif order.draft is None and self.is_listened(order.bucket_id):
+            elif order.draft is None and self.has_feed_consumers(order.bucket_id):
                 order = self._with_time(order)  # Retain the tombstone for feed consumers.
             names, stamps = self._nodes_for_dot(order, preference), None
             if order.needs_timestamp_read and names:
@@ -360,7 +360,7 @@ class WriteCoordinator:
 
         try:
             return reserve()
-        except Disowned as error:
+        except UnissuedDot as error:
             log.error("{why} To keep dots unique, this node switches to a new actor id.", why=error)
         except Overloaded:
             # Some reserved dots may never be used. A new actor id releases them all.
@@ -392,7 +392,7 @@ class WriteCoordinator:
         op = peer_messages.Read(*record_id, whole)
         for name in lacked:
             poll.ask(name, self.replication.view.replica(name).call(op))
-        await poll.wait(2 * ASK_NEXT_AFTER_S, has_wanted)
+        await poll.wait(2 * HEDGE_DELAY_S, has_wanted)
         known = EMPTY
         for reply in poll.answers.values():
             known = known.merge(reply.record, latest=latest)
@@ -441,12 +441,12 @@ def _highest_stamp(record: Record) -> int:
 
 def _result(order: WriteOrder, record: Record, fan_out: ReplicaFanOut, node: str) -> WriteResult:
     """Build the write's result, and log a warning if the file is accumulating siblings."""
-    if len(record.versions) == VERSIONS_NOTED and order.draft is not None:
+    if len(record.versions) == SIBLINGS_LOGGED and order.draft is not None:
         log.warn(
             "The file {key} has {count} siblings. At {limit}, writes that add another "
             "are rejected. To avoid that, clients must send the context of their last read",
             key=repr(order.key[:80]),
-            count=VERSIONS_NOTED,
+            count=SIBLINGS_LOGGED,
             limit=VERSIONS_MAX,
         )
     return order.result(record, fan_out.acks, node)

@@ -57,7 +57,7 @@ class AgreedClock:
         own, known = self.wall_clock(), self.peers.by_name.values()
         asked = [peer for peer in known if peer.is_running or peer.info is not None]
         # A host's members share a clock, so use only its most recent sample.
-        asked.sort(key=lambda peer: peer.told_time)
+        asked.sort(key=lambda peer: peer.hello_times)
         by_host = {host_of(peer.member.name): peer for peer in asked}
         by_host.pop(host_of(self.peers.name), None)
         correction = find_correction(peer.clock_ahead(own, now) for peer in by_host.values())

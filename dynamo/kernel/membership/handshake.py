@@ -63,7 +63,7 @@ class HandshakeHost(Protocol):
     def update_readiness(self, peer: PeerState | None) -> None:
         """Re-evaluate readiness after a change of one member, or of any if `peer` is None."""
 
-    def tell_watchers(self, name: str) -> None:
+    def notify_watchers(self, name: str) -> None:
         """Notify watchers that a member has completed its handshake or become unreachable."""
 
     def complain(self, name: str) -> None:
@@ -93,7 +93,7 @@ class Handshakes:
         # A member that has refuted a suspicion needs a new handshake.
         is_cleared = peer.health is PeerHealth.SUSPECTED and member.liveness is Liveness.ALIVE
         has_changed = is_cleared or peer.lacks_actor or peer.has_other_disks
-        if member.is_running and (has_changed or not peer.health.is_greeted):
+        if member.is_running and (has_changed or not peer.health.has_handshake):
             self.begin(peer)
         return peer
 
@@ -180,9 +180,9 @@ class Handshakes:
         self._host.update_readiness(peer)
         if peer.health is not before and (
             peer.health is PeerHealth.UNREACHABLE
-            or (peer.health.is_greeted and not before.is_greeted)
+            or (peer.health.has_handshake and not before.has_handshake)
         ):
-            self._host.tell_watchers(name)
+            self._host.notify_watchers(name)
         if again is not None:
             self._schedule(peer, again)
 
@@ -198,7 +198,7 @@ class Handshakes:
             elif peer.is_running:
                 self._record_no_response(peer, began)
             raise
-        peer.told_time, peer.failing_since = (began, self._clock.seconds()), None
+        peer.hello_times, peer.failing_since = (began, self._clock.seconds()), None
         if peer.info is not None:  # The rest of the answer counts only if the handshake succeeds.
             peer.info = replace(peer.info, time=hello.time)
         if peer.is_running:
@@ -219,7 +219,7 @@ class Handshakes:
             return  # The process may be gone, which is for gossip to decide.
         if now - peer.failing_since >= UNREACHABLE_AFTER * self._timeout:
             self._peers.apply(peer, Observation.TIMED_OUT)
-        if not peer.health.is_greeted:
+        if not peer.health.has_handshake:
             self._host.complain(peer.member.name)
 
     def _record_success(self, peer: PeerState, hello: NodeInfo) -> float | None:

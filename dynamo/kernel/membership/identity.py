@@ -160,7 +160,7 @@ class NodeIdentity:
             copies=config.replication.n,
             version=__version__,
             started=self._started,
-            disk=self.disk_health.space_with_pace(),
+            disk=self.disk_health.space_with_growth_rate(),
             traffic=self.traffic(),
             speed=self.speed,
             s3=str(config.advertise.s3) if config.listen.s3 else "",

@@ -17,14 +17,14 @@ from dynamo.kernel.membership.handshake import RETRY_S, Handshakes
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 REFRESH_S = 1.0
 """Maximum time that a request waits for this node to refresh its metadata."""
 
 
 @attrs.define(eq=False)
-class OwnHealth:
+class LocalHealth:
     """This node's staleness and reachability, as reported by the other members."""
 
     name: str
@@ -76,7 +76,7 @@ class OwnHealth:
         silent = [peer for peer in alive if peer.member.name not in self._synced_with]
         if not silent or len(alive) + (self.name in layout.hosts) < majority(len(layout.hosts)):
             return ""
-        where = spoken_names([peer.member.address for peer in silent])
+        where = format_names([peer.member.address for peer in silent])
         why = next((f": {peer.failure.rstrip('.')}" for peer in silent if peer.failure), "")
         return (
             f"{self.name} may have missed changes of buckets and keys, and gets no answer about "

@@ -7,9 +7,9 @@ import attrs
 from dynamo.kernel.events import TOGETHER_S, Notice, Tell
 from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import host_of, is_first, spoken_process
+from dynamo.kernel.hosts import format_process, host_of, is_first
 from dynamo.log import make_logger
-from dynamo.text.phrases import spoken_time
+from dynamo.text.phrases import format_time
 
 STALLED_S = 1.0
 """Minimum process stall that is logged as a warning. Shorter ones are normal."""
@@ -57,7 +57,7 @@ class MemberNotices:
                 text = f"{host} runs with a new disk. It copies its data from the other nodes."
                 return Notice("replaced", host, text, cause)
             if change.event == "returned" and is_only:
-                after = "" if since is None else f" after {spoken_time(now - since)}"
+                after = "" if since is None else f" after {format_time(now - since)}"
                 return Notice("returned", host, f"{host} is back{after}.", cause)
             return None
         running.discard(member.name)
@@ -123,7 +123,7 @@ class MemberEvent:
         # A host's processes share one log, so report each host once.
         is_of_process = is_one_of_several and self.event in ("failed", "returned")
         is_reported = is_first(me) and (is_first(self.member) or is_of_process)
-        name = spoken_process(self.member) if is_of_process else self.member
+        name = format_process(self.member) if is_of_process else self.member
         level = log.info if is_reported and not is_transient else log.debug
         words = _EVENT_TEXTS.get(self.event, self.event)
         level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)

@@ -46,7 +46,7 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.membership.local_health import REFRESH_S, OwnHealth
+from dynamo.kernel.membership.local_health import REFRESH_S, LocalHealth
 from dynamo.kernel.membership.member_notices import MemberEvent, MemberNotices, log_notice
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
@@ -143,7 +143,7 @@ class Membership:
         self.tcp_fallback = TcpFallback(self, timeout, me.cluster_name, self.gossip.dropped)
         self.peers = peers = PeerTable(me.name, protocol, clock, self)
         self.handshakes = Handshakes(me, peers, protocol, self._buckets, clock, timeout, self)
-        self.own = OwnHealth(me.name, peers, self.handshakes, clock, timeout)
+        self.own = LocalHealth(me.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
         )
@@ -155,7 +155,7 @@ class Membership:
         self.ring: Ring = self.layouts.ring
         self.second_ring: Ring | None = self.layouts.second_ring
         self.peers.use_layout(self.layout)
-        self.identity.journal.has_processes = self.layout.has_further_members
+        self.identity.journal.has_processes = self.layout.has_secondary_members
 
     def start(self, local: Replica, mover: DataMover) -> None:
         """Start to gossip. The port must be open already. `local` is this node's own replica."""
@@ -237,12 +237,12 @@ class Membership:
     def hint_holders(self) -> tuple[str, ...]:
         return self.peers.hint_holders()
 
-    def was_away(self) -> bool:
+    def may_be_stale(self) -> bool:
         is_unsure = bool(self.peers.unmet) or self.gossip.is_mute
         return self._pauses.since_pause() < CATCH_UP_S or is_unsure
 
-    def may_be_asked_early(self) -> bool:
-        return self.layouts.may_be_asked_early
+    def may_be_read_early(self) -> bool:
+        return self.layouts.may_be_read_early
 
     async def catch_up(self) -> None:
         began = self._clock.seconds()
@@ -319,7 +319,7 @@ class Membership:
     def origin(self) -> MessageOrigin:
         return self.identity.origin(self.layouts.acked_version)
 
-    def note_origin(self, origin: MessageOrigin) -> None:
+    def record_origin(self, origin: MessageOrigin) -> None:
         if origin.name in self.peers.by_name:
             self.identity.sightings.record_message(origin)
             self.layouts.layout_heard(origin.name, origin.layout)
@@ -397,7 +397,7 @@ class Membership:
         self.layouts.check_soon()
         self._notify_ring_watchers()
         if before is not member.liveness:
-            self.tell_watchers(member.name)
+            self.notify_watchers(member.name)
 
     def log_notice(self, effect: OperatorNotice) -> None:
         if effect.code == "elsewhere":
@@ -457,13 +457,13 @@ class Membership:
     def _after_exchange(self, remote: State) -> State:
         """Follow a gossip push-pull with a handshake, as anti-entropy for bucket metadata."""
         peer = self.peers.by_name.get(remote.origin.name)
-        if peer is not None and peer.health.is_greeted:
+        if peer is not None and peer.health.has_handshake:
             self.handshakes.begin(peer)
         elif remote.origin.name == self.name:
             self._clock.callLater(0, self._start_if_alone)  # Gossip handles the state first.
         return remote
 
-    def tell_watchers(self, name: str) -> None:
+    def notify_watchers(self, name: str) -> None:
         """Notify all watchers of a member's current liveness."""
         peer = self.peers.by_name.get(name)
         if peer is not None:

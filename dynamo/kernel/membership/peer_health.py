@@ -28,7 +28,7 @@ class PeerHealth(Enum):
         return self not in (PeerHealth.DOWN, PeerHealth.UNREACHABLE)
 
     @property
-    def is_greeted(self) -> bool:
+    def has_handshake(self) -> bool:
         """True if a handshake has succeeded since the member was last down or unreachable."""
         return self in (PeerHealth.READY, PeerHealth.SUSPECTED)
 

@@ -21,7 +21,7 @@ from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 RETURN_S = 3.0
 """How long a possibly restarted member receives requests before gossip must confirm it is up."""
@@ -64,7 +64,7 @@ class PeerState:
     """The reason why the member cannot belong to this cluster, or "" if it can."""
     revision: int = 0
     """`PeerTable.revision` at this member's last update."""
-    told_time: tuple[float, float] = (0.0, 0.0)
+    hello_times: tuple[float, float] = (0.0, 0.0)
     """Monotonic send and receive times of the last `hello`."""
 
     @property
@@ -86,7 +86,7 @@ class PeerState:
         """
         if self.info is None or not self.info.time:
             return 0.0
-        began, ended = self.told_time
+        began, ended = self.hello_times
         ahead = self.info.time - wall + now
         return nearest_to_zero(ahead - ended, ahead - began)
 
@@ -103,7 +103,7 @@ class PeerState:
     def can_join(self, layout: Layout) -> bool:
         """Return True if the member has a handshake, an actor id and exactly this layout
         version."""
-        is_named = self.health.is_greeted and not self.lacks_actor
+        is_named = self.health.has_handshake and not self.lacks_actor
         return is_named and self.member.layout == layout.version
 
 
@@ -167,7 +167,7 @@ class PeerTable:
         self.revise(peer)
         if not member.is_running:
             self.unmet.discard(member.name)
-            if peer.health.is_greeted:
+            if peer.health.has_handshake:
                 peer.stopped_without_hints = _has_stopped(peer) and member.name not in self._holders
             self.apply(peer, Observation.WENT_DOWN)
             return peer
@@ -277,7 +277,7 @@ class PeerTable:
         if closed := [peer.member.address for peer in self.unreachable()]:
             # After a restart, members are assumed to be up, so gossip may not have heard them.
             return (
-                f"This node is starting, and has no answer over TCP from {spoken_names(closed)} "
+                f"This node is starting, and has no answer over TCP from {format_names(closed)} "
                 "yet. If this persists, check that the members are running and not overloaded, "
                 "and that no firewall blocks their cluster ports."
             )
@@ -374,7 +374,7 @@ class PeerTable:
                 member = peer.member
                 if peer.health is PeerHealth.UNREACHABLE:  # Shown as unresponsive.
                     member = member.with_liveness(Liveness.SUSPECT)
-                found.append(member_status(member, peer.info, since, layout, peer.told_time))
+                found.append(member_status(member, peer.info, since, layout, peer.hello_times))
         return found
 
     def infos(self) -> list[NodeInfo]:
@@ -389,7 +389,7 @@ class PeerTable:
         without hints: after a restart its DNS name may lag, and reads that waited for it would
         fail.
         """
-        is_unknown = not (peer.health.is_greeted or peer.stopped_without_hints)
+        is_unknown = not (peer.health.has_handshake or peer.stopped_without_hints)
         return (
             peer.health.is_asked
             and self._layout.knows(peer.member.name)
@@ -415,7 +415,7 @@ def member_status(
     hello: NodeInfo | None,
     seconds_since: float | None,
     layout: Layout,
-    told_time: tuple[float, float] | None = None,
+    hello_times: tuple[float, float] | None = None,
 ) -> MemberStatus:
     """Build a member's entry in `/v1/cluster` from gossip and its last `hello` response."""
     running = hello if member.is_running else None
@@ -438,7 +438,7 @@ def member_status(
         disk=running.disk if running else None,
         traffic=running.traffic if running else None,
         sync=running.speed.sync if running else None,
-        round_trip=round(told_time[1] - told_time[0], 5) if running and told_time else None,
+        round_trip=round(hello_times[1] - hello_times[0], 5) if running and hello_times else None,
         s3=(hello.s3 or None) if hello else None,
         disks=hello.disks if hello else (),
     )

@@ -74,7 +74,7 @@ class ProtocolVersions:
         layout = self._layouts.layout
         if layout.balances_fragments:
             return max(self._raised, BALANCED_FRAGMENTS)
-        for_processes = HOSTS_AND_FEEDS if layout.has_further_members else UNKNOWN
+        for_processes = HOSTS_AND_FEEDS if layout.has_secondary_members else UNKNOWN
         return max(self._raised, DISK_SIZES if layout.has_disks else for_processes)
 
     @property
@@ -99,7 +99,7 @@ class ProtocolVersions:
         lacks_key = layout.version > 0 and layout.shared_key.isdigit()
         return lacks_key or FORWARDED_WRITES in self.met
 
-    def all_speak(self, version: int) -> bool:
+    def all_support(self, version: int) -> bool:
         """Return True if all ring members support protocol `version`. The result is cached.
 
         A member that is down counts with its last known version. The result is False while that is
@@ -126,7 +126,7 @@ class ProtocolVersions:
     async def raise_oldest(self, version: int) -> None:
         """Refuse members that do not speak `version` from now on, also after a restart.
 
-        Call this when `all_speak(version)`, before anything is stored or sent that older members
+        Call this when `all_support(version)`, before anything is stored or sent that older members
         would damage. It costs one commit the first time, and nothing later. The other members
         follow at their next handshake with this node. Raises `StorageFault`.
         """

@@ -17,11 +17,11 @@ from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.membership.local_health import OwnHealth
+from dynamo.kernel.membership.local_health import LocalHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
 from dynamo.log import make_logger
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 SEEDS_S = 10.0
 """Seconds that a single-member ring waits for its seeds at startup before serving without them."""
@@ -45,7 +45,7 @@ class Readiness:
         identity: NodeIdentity,
         gossip: GossipProtocol,
         layouts: LayoutService,
-        own: OwnHealth,
+        own: LocalHealth,
         rng: Random,
     ) -> None:
         self._identity, self._swim, self._node_state = identity, gossip.swim, identity.node_state
@@ -97,7 +97,7 @@ class Readiness:
             if absent:
                 verb = "belongs" if len(absent) == 1 else "belong"
                 return (
-                    f"{spoken_names(absent)} {verb} to this cluster and must answer first. If a "
+                    f"{format_names(absent)} {verb} to this cluster and must answer first. If a "
                     "node is permanently lost, start an empty one with its name."
                 )
             return "No cluster exists yet. The live node whose name comes first will bootstrap it."

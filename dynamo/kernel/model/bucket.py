@@ -43,7 +43,7 @@ CLOSING = "closing"
 DELETION = "deletion"
 """The configuration entry that records that the bucket was empty and its deletion has begun."""
 
-ENTRY_MARK = "\0"
+ENTRY_PREFIX = "\0"
 """Name prefix of system entries, such as access keys and permissions, which are replicated in the
 bucket table (`dynamo.features.access.rules.entries`)."""
 
@@ -96,7 +96,7 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
     """Id of the access key that created the bucket, or ""."""
 
     entry: bytes = b""
-    """The payload of a system entry (`ENTRY_MARK`)."""
+    """The payload of a system entry (`ENTRY_PREFIX`)."""
 
     documents: Documents = ()
     """Feature configuration, such as lifecycle rules or the bucket policy."""
@@ -180,13 +180,13 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     vote: BucketVote = BucketVote()
 
     @cached_property
-    def is_there(self) -> bool:
+    def exists(self) -> bool:
         return not self.deleted
 
     @property
     def is_entry(self) -> bool:
         """Return True for a system entry, such as an access key, as opposed to a bucket."""
-        return self.name.startswith(ENTRY_MARK)
+        return self.name.startswith(ENTRY_PREFIX)
 
     @property
     def is_in_doubt(self) -> bool:
@@ -196,7 +196,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return any(each.name == DELETION and each.stamp > self.made for each in documents)
 
     @property
-    def generations_gone(self) -> int:
+    def deleted_generations(self) -> int:
         """Return the number of deleted generations."""
         return self.generation if self.deleted else self.generation - 1
 
@@ -218,12 +218,12 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def is_retaining(self) -> bool:
         """Return True if data of a deleted generation is needed. Older releases would free it."""
-        return bool(self.retained or (self.is_there and self.data_generation))
+        return bool(self.retained or (self.exists and self.data_generation))
 
     def stored_buckets(self) -> dict[bytes, Bucket]:
         """Return the retained buckets and the existing one, by bucket id."""
         found = {each.bucket.bucket_id: each.bucket for each in self.retained}
-        return found | {self.bucket_id: self} if self.is_there else found
+        return found | {self.bucket_id: self} if self.exists else found
 
     def without_history(self) -> Bucket:
         """Return a copy without idempotency keys, retained generations and Paxos state."""
@@ -280,7 +280,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def has_overtaken(self, changed: Bucket, ballot: int) -> bool:
         """Return True if a later ballot or creation may overwrite the change made under
         `ballot`."""
-        if self.generations_gone >= changed.generation:
+        if self.deleted_generations >= changed.generation:
             return False  # The change counts as made before the deletion.
         return self.last_ballot > ballot or self.made > changed.made
 
@@ -369,7 +369,7 @@ def _join_retained(first: Bucket, second: Bucket) -> tuple[RetainedBucket, ...]:
                     max(each.stamp, twin.stamp),
                     min(each.until_ms, twin.until_ms),
                 )
-            elif theirs.generations_gone < each.generation:
+            elif theirs.deleted_generations < each.generation:
                 # A change that raced with the deletion may have revoked a permission.
                 bucket = each.bucket.merge(theirs.without_history())
                 joined[each.generation] = msgspec.structs.replace(each, bucket=bucket)
@@ -386,7 +386,7 @@ def _join_changes(mine: Changes, theirs: Changes) -> Changes:
 
 def describe_name(name: str) -> str:
     """Describe a bucket table name for a log line or an error."""
-    return "an access key" if name.startswith(ENTRY_MARK) else f"bucket {name!r}"
+    return "an access key" if name.startswith(ENTRY_PREFIX) else f"bucket {name!r}"
 
 
 @lru_cache(maxsize=10_000)

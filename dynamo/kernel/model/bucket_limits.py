@@ -11,7 +11,7 @@ import attrs
 
 from dynamo.errors import SettingsFull, TooLarge, TooManyBuckets
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
-from dynamo.kernel.model.formats.entries import bucket_id_of_right
+from dynamo.kernel.model.formats.entries import bucket_id_of_permission
 
 STATE_BYTES = 1000
 """Fixed memory overhead of one bucket table entry, measured with CPython 3.12."""
@@ -33,7 +33,7 @@ def check_configuration_size(properties: BucketProperties) -> None:
 
 def bucket_id_of(state: Bucket) -> bytes | None:
     """Return a bucket's id, or for a permission entry its bucket's id. None for other entries."""
-    return bucket_id_of_right(state.name) if state.is_entry else state.bucket_id
+    return bucket_id_of_permission(state.name) if state.is_entry else state.bucket_id
 
 
 @attrs.frozen(kw_only=True)
@@ -50,7 +50,7 @@ class BucketLimits:
     key_share: float
     """Fraction of `settings_bytes` available to the buckets of one access key."""
 
-    def require_room(
+    def require_capacity(
         self, buckets: Mapping[bytes, Bucket], sizes: Mapping[bytes, int], old: Bucket, new: Bucket
     ) -> None:
         """Raise `TooManyBuckets` or `SettingsFull` if replacing `old` by `new` exceeds a limit.
@@ -64,7 +64,7 @@ class BucketLimits:
                 return  # An access key, or a permission for a bucket that is still deleted.
             owner = bucket.properties.owner
         owned = [each for each, bucket in buckets.items() if bucket.properties.owner == owner]
-        if not new.is_entry and not old.is_there:
+        if not new.is_entry and not old.exists:
             self._require_few(len(buckets), len(owned) if owner else 0)
         if more <= 0:
             return

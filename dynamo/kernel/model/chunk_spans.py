@@ -9,7 +9,7 @@ import msgspec
 from dynamo.errors import MissingChunks
 from dynamo.kernel.model.record import Record, Version
 
-BEHIND_ALL = 1 << 62
+PAST_END_OFFSET = 1 << 62
 """An offset beyond the end of any file. It maps to the last chunk."""
 
 

@@ -22,7 +22,7 @@ from dynamo.kernel.model.documents import join_documents, make_documents, text_o
 from dynamo.kernel.model.formats.upload_names import upload_of
 from dynamo.kernel.model.formats.versions import has_versions, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import DRIFT_MS_MAX, wall_ms_of
-from dynamo.kernel.model.record import EMPTY, RETRY_KEY_BYTES, Record, Version, join_contexts
+from dynamo.kernel.model.record import EMPTY, IDEMPOTENT_ID_BYTES, Record, Version, join_contexts
 
 NOTE = "isolated"
 """The attribute that flags a version written in a minority partition."""
@@ -39,7 +39,7 @@ def mark(draft: Version) -> Version:
 
 def make_write_id(node: str, stamp: int) -> bytes:
     """Return a write id for a delete, which makes the record retain the delete's timestamp."""
-    return hashlib.blake2b(f"{node} {stamp}".encode(), digest_size=RETRY_KEY_BYTES).digest()
+    return hashlib.blake2b(f"{node} {stamp}".encode(), digest_size=IDEMPOTENT_ID_BYTES).digest()
 
 
 def is_marked(record: Record) -> bool:
@@ -65,7 +65,7 @@ def move(
     `missed` is True if a hint shows that an owner missed the record. Versions timestamped far
     beyond `now_ms` are ignored. The record is empty if nothing qualifies.
     """
-    if not present.is_there or not _is_file(key):
+    if not present.exists or not _is_file(key):
         return key, EMPTY
     moving = _later(record, present, now_ms, missed=missed)
     if b"\0" in key and not has_versions(present.properties):

@@ -56,7 +56,7 @@ CONTEXT_LONG = 16
 WRITE_BYTES = 12
 """Length of the random id of a write without an idempotency key."""
 
-RETRY_KEY_BYTES = 16
+IDEMPOTENT_ID_BYTES = 16
 """Length of a write id that is derived from an idempotency key."""
 
 RETRIED_MS = 15 * 60 * 1000
@@ -318,7 +318,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
         If the record were purged, a retry of that write could resurrect or delete the file.
         """
-        stored = [v.stamp for v in self.versions if len(v.write) == RETRY_KEY_BYTES]
+        stored = [v.stamp for v in self.versions if len(v.write) == IDEMPOTENT_ID_BYTES]
         return max([*self.replaced.values(), *stored], default=0)
 
     def newest_stamp(self) -> int:
@@ -384,7 +384,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         union = join_contexts(self.context, seen)
         # A delete needs no dot, because the extended context covers what it removes.
         if draft is None and not latest:
-            replaced = {write: stamp} if len(write) == RETRY_KEY_BYTES else {}
+            replaced = {write: stamp} if len(write) == IDEMPOTENT_ID_BYTES else {}
             return _record(union, kept, self.versions, self.replaced, replaced)
         counter = counter or max(union.get(actor, 0), min_counter) + 1
         union[actor] = max(counter, union.get(actor, 0))
@@ -506,7 +506,7 @@ def join_contexts(a: Context, b: Context) -> dict[str, int]:
 
 def _deduplication_tag(write: bytes, seen: Context) -> bytes:
     """Return the deduplication tag for attempts of a write with the causal context `seen`."""
-    if len(write) != RETRY_KEY_BYTES:
+    if len(write) != IDEMPOTENT_ID_BYTES:
         return b""
     encoded = msgspec.msgpack.encode(sorted(seen.items()))
     return b"t" + blake2b(write + encoded, digest_size=REFUSAL_BYTES - 1).digest()
@@ -585,7 +585,7 @@ def _record(
     versions.sort(key=_dot)
     if len(context) > 1:
         context = dict(sorted(context.items()))
-    repeatable = [v for v in before if len(v.write) == RETRY_KEY_BYTES]
+    repeatable = [v for v in before if len(v.write) == IDEMPOTENT_ID_BYTES]
     # Fast path: few writes have an idempotency key.
     if not repeatable and not any(replaced):
         return Record(context, tuple(versions))

@@ -21,7 +21,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.errors import Overloaded
-from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Record, RecordId
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Context, Record, RecordId
 
 FIRST_SLOT = 2
 """The lowest actor id suffix (slot) for reserved dots. Local writes use slot 1."""
@@ -43,7 +43,7 @@ class Open(NamedTuple):
     @property
     def may_repeat(self) -> bool:
         """Return True if the write has an idempotency key."""
-        return len(self.write) == RETRY_KEY_BYTES
+        return len(self.write) == IDEMPOTENT_ID_BYTES
 
 
 @attrs.define

@@ -13,7 +13,7 @@ from dynamo.kernel.model.record import Record
 VERSIONS_MANY = 10
 """A file with more siblings than this is reported as a health problem."""
 
-VERSIONS_NOTED = 25
+SIBLINGS_LOGGED = 25
 """A file that reaches this many siblings is logged."""
 
 VERSIONS_MAX = 100

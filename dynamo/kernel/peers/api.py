@@ -95,7 +95,7 @@ class PeerApi:
         except PeerBroke as error:
             return json_answer({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
-            self._me.note_origin(origin)
+            self._me.record_origin(origin)
         kinds = set(map(type, ops))
         request.foreground = all(map(_IS_FOREGROUND, kinds)) and any(map(_HAS_CLIENT, ops))
         if why := self._why_not(origin, kinds):

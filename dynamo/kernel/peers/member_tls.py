@@ -70,7 +70,7 @@ def member_certificate(
     return FileCertificate(files, load, seconds, on_new_authorities)
 
 
-def takes_plain(cluster: ClusterConfig, members: Iterable[MemberRecord]) -> bool:
+def accepts_plaintext(cluster: ClusterConfig, members: Iterable[MemberRecord]) -> bool:
     """Return True if the cluster port must accept plaintext connections.
 
     That is needed for members that predate TLS, and while a secret is being introduced. It is never

@@ -169,7 +169,7 @@ class RemoteReplica:
             raise PeerBroke(self.name, f"returned HTTP {code} for a batch")
         origin, replies = self._client.messages.replies.open(data)
         if origin is not None:
-            self._me.note_origin(origin)
+            self._me.record_origin(origin)
         return replies
 
     async def _ask(self, method: str, path: str, body: Body = b"") -> tuple[int, bytes]:

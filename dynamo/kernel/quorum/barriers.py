@@ -21,7 +21,7 @@ class WorkInFlight:
     """Reference counts, by starting epoch, of the local operations that carry records."""
 
     _epoch: int = 1
-    """The current epoch, advanced by `mark_moment`."""
+    """The current epoch, advanced by `advance_epoch`."""
 
     _held: dict[int, int] = attrs.field(factory=dict)
     """Reference count by epoch."""
@@ -54,7 +54,7 @@ class WorkInFlight:
         """Return True if at most one request, and the tail of the previous one, is in flight."""
         return sum(self._held.values()) <= 2
 
-    def mark_moment(self) -> int:
+    def advance_epoch(self) -> int:
         """Start a new epoch and return it."""
         self._epoch += 1
         return self._epoch

@@ -13,7 +13,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.record import EMPTY, Context, Record
 
 Verdict = Literal["pending", "won", "lost"]
@@ -73,7 +73,7 @@ class _Tally(msgspec.Struct):
     spare: int = 0
     """Number of additional nodes that could still be contacted."""
 
-    def add_question(self, name: str) -> None:
+    def add_request(self, name: str) -> None:
         self.open.add(name)
 
 
@@ -236,8 +236,8 @@ def fault_clause(faults: Mapping[str, str], pending: Iterable[str] = ()) -> str:
     """Describe each node's failure or missing response, for an error message."""
     # Some faults are sentences, and some begin with the node's name already.
     clauses = [
-        f"{spoken_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
+        f"{format_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
         for name, why in sorted(faults.items())
     ]
-    clauses += [f"{spoken_member(name)}: no answer" for name in sorted(pending)]
+    clauses += [f"{format_member(name)}: no answer" for name in sorted(pending)]
     return "; ".join(clauses)

@@ -1,7 +1,7 @@
 """Scatter-gather: send requests to several nodes and wait until enough have responded.
 
-`Poll` tracks pending, answered and failed requests. `Inquiry` adds hedging: it queries as few nodes
-as possible, and another whenever one fails or is slow.
+`Poll` tracks pending, answered and failed requests. `HedgedRequest` adds hedging: it queries as few
+nodes as possible, and another whenever one fails or is slow.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dynamo.kernel.quorum.timeout_queue import Timeout, TimeoutQueue
 from dynamo.log import make_logger
 from dynamo.runtime import timeline
 
-ASK_NEXT_AFTER_S = 0.15
+HEDGE_DELAY_S = 0.15
 """Delay before a hedged request goes to the next node."""
 
 K = TypeVar("K", bound=Hashable)
@@ -32,8 +32,8 @@ class Poll(Generic[K, T]):
     """Collects responses of type `T` from several nodes.
 
     Requests are keyed by node name, or by a tuple that starts with it. `pace` sets the hedging
-    delay (`note_silence`). Requests are never cancelled, which would close the connection to a slow
-    node, so responses are still recorded after a wait ends.
+    delay (`on_hedge_timeout`). Requests are never cancelled, which would close the connection to a
+    slow node, so responses are still recorded after a wait ends.
     """
 
     def __init__(self, clock: IReactorTime, pace: TimeoutQueue | None = None) -> None:
@@ -110,7 +110,7 @@ class Poll(Generic[K, T]):
             self._is_awaited = False
             self._timeline.end(self)
 
-    def missing_answers(self) -> str:
+    def describe_failures(self) -> str:
         """Describe the failed and pending requests, for an error message."""
         errors = sorted(self.errors.items(), key=lambda each: str(each[0]))
         failures = [
@@ -129,16 +129,16 @@ class Poll(Generic[K, T]):
         """Send the request to one more node. Return False if none is left."""
         return False
 
-    def note_answer(self, name: K, answer: T) -> None:
+    def on_response(self, name: K, answer: T) -> None:
         self.answers[name] = answer
 
-    def note_error(self, name: K, error: BaseException) -> None:
+    def on_error(self, name: K, error: BaseException) -> None:
         """Record a node's error and query another node instead."""
         self.errors[name] = error
         if not self.is_over:
             self.ask_next()
 
-    def note_silence(self, left_s: float) -> float:
+    def on_hedge_timeout(self, left_s: float) -> float:
         """Send a hedged request, with `left_s` until the deadline. Return the delay until the
         next."""
         assert self._hedge_timer is not None
@@ -154,12 +154,12 @@ class Poll(Generic[K, T]):
         self._hook_depth += 1
         try:
             if not isinstance(result, Failure):
-                self.note_answer(name, result)
+                self.on_response(name, result)
             else:
                 if not result.check(DynamoError, CancelledError, TimeoutError):
                     log.failure("Internal error in a request to a peer", result)
                 assert result.value is not None
-                self.note_error(name, result.value)
+                self.on_error(name, result.value)
         except Exception:  # An errback for this would cost time with every answer.
             log.failure("Internal error while handling a peer's response")
         finally:
@@ -183,7 +183,7 @@ class Poll(Generic[K, T]):
             return
         self._hook_depth += 1
         try:
-            seconds = self.note_silence(left_s)
+            seconds = self.on_hedge_timeout(left_s)
         finally:
             self._hook_depth -= 1
         self._set_timer(seconds, left_s)
@@ -209,7 +209,7 @@ def _node_of(question: Hashable) -> str:
     return str(question[0] if isinstance(question, tuple) else question)
 
 
-class Inquiry(Poll[str, T]):
+class HedgedRequest(Poll[str, T]):
     """A hedged request that queries nodes in preference order until `needed` have responded.
 
     The callback `ask` sends it to one node. Each failure or hedging timeout adds the next node.

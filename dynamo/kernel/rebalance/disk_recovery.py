@@ -17,7 +17,7 @@ import attrs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
-from dynamo.kernel.replica.read_dependencies import is_given_up, is_there
+from dynamo.kernel.replica.read_dependencies import is_given_up, may_be_up
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
@@ -77,7 +77,7 @@ class DiskRecovery(Task):
 
     def restart(self) -> None:
         """Discard all progress, in preparation for another recovery."""
-        self.puller.begin_anew()
+        self.puller.restart_from_scratch()
         self._expected = None
 
     def member_appeared(self, peer: str) -> None:
@@ -125,7 +125,7 @@ class DiskRecovery(Task):
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
             if is_given_up(view, pair[1]):
                 found[REMOVED].add(pair[1])
-            elif not is_there(view, pair[1]):
+            elif not may_be_up(view, pair[1]):
                 found[DOWN].add(pair[1])
             else:
                 found[RETRYING].add(pair[1])

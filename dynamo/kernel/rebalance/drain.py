@@ -153,7 +153,7 @@ class Drain:
             await confirm_record(self.context, owner, merge, self.pace)
         digests, layout = sorted(record.chunk_digests()), view.layout
         for at in range(0, len(digests), VERIFIED_AT_ONCE):
-            await self.pace.give_way()
+            await self.pace.throttle()
             if view.layout != layout:
                 raise NotReady("The ring has changed.")
             some = digests[at : at + VERIFIED_AT_ONCE]

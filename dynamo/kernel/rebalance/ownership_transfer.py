@@ -186,7 +186,7 @@ class OwnershipTransfer(Task):
         self._drain, self._owes_pull = None, False
         self.puller.restart_log()
         self.hint_transfer.restart()
-        self.puller.begin_anew()
+        self.puller.restart_from_scratch()
 
     def _restart_if_too_early(self) -> str:
         """Restart the transfer if a live member has used an older layout, whose writes may have
@@ -323,7 +323,7 @@ class OwnershipTransfer(Task):
     def _end(self) -> None:
         self._done, self._has_reported = self._layout.version, True
         progress = self.puller.state.progress(self.puller.clock.seconds())
-        level = log.info if self.puller.is_worth_a_line() else log.debug
+        level = log.info if self.puller.is_worth_logging() else log.debug
         level(
             "This node is ready for the new ring. It copied {done} partitions ({size} bytes), and "
             "sent {passed} hinted writes to their future owners",

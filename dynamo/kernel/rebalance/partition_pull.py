@@ -35,7 +35,7 @@ from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.wire.peer_messages import Pull, TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.byte_source import LARGE_READ
-from dynamo.text.phrases import spoken_size
+from dynamo.text.phrases import format_size
 
 ROUND_MIN, ROUND_MAX = 8, 64
 """Partitions compared per round. Early rounds are small, to yield a time estimate quickly."""
@@ -164,13 +164,13 @@ class PartitionPuller:
         """
         if self.context.are_trees_current():
             return True
-        self.begin_anew()
+        self.restart_from_scratch()
         return False
 
-    def begin_anew(self) -> None:
+    def restart_from_scratch(self) -> None:
         """Discard all progress, so that every partition is compared again."""
-        self.state.begin_anew()
-        self.sources.begin_anew()
+        self.state.restart_from_scratch()
+        self.sources.restart_from_scratch()
         self._queue.clear()
         self._underway = []
         self._unready.clear()
@@ -181,7 +181,7 @@ class PartitionPuller:
         """Make the next `log_progress` announce a new transfer."""
         self._logged_tenths, self._began = -1, None
 
-    def is_worth_a_line(self) -> bool:
+    def is_worth_logging(self) -> bool:
         """Return True if the current transfer is large or slow enough to be logged."""
         if self._began is None:
             self._began = (self.clock.seconds(), self.state.bytes)
@@ -196,7 +196,7 @@ class PartitionPuller:
         partitions.
         """
         tenths = self.state.tenths()
-        if tenths == self._logged_tenths or self.state.is_done or not self.is_worth_a_line():
+        if tenths == self._logged_tenths or self.state.is_done or not self.is_worth_logging():
             return
         began, self._logged_tenths = self._logged_tenths < 0, tenths
         progress = self.state.progress(self.clock.seconds())
@@ -209,8 +209,8 @@ class PartitionPuller:
                 n=progress.partitions_done,
                 done=done,
                 left=progress.partitions_left,
-                size=spoken_size(progress.bytes),
-                rate=spoken_size(progress.bytes_per_second),
+                size=format_size(progress.bytes),
+                rate=format_size(progress.bytes_per_second),
             )
 
     def appeared(self, peer: str) -> None:
@@ -349,7 +349,7 @@ class PartitionPuller:
     async def _fetch(self, digest: bytes, peer: str) -> int:
         view = self.context.view
         await self._renew_grant(peer)
-        await self.pace.give_way()
+        await self.pace.throttle()
         with await view.transfers.take(LARGE_READ):
             if not await read_each(view.replica(view.name), [digest]):
                 return 0

@@ -86,7 +86,7 @@ def _scan_records(
 
 def _scan_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
     for row in fragment_rows.rows_under(view, bucket_id, start):
-        if (fragment := fragment_rows.read_sound_row(view, row)) is None:
+        if (fragment := fragment_rows.read_intact_row(view, row)) is None:
             yield row, [ReferencedFile(FileRef(bucket_id, b""))], 0
         else:
             file = FileRef(bucket_id, fragment.key, fragment_rows.split_row(row)[0])
@@ -121,7 +121,7 @@ class HoldingsReader:
         fragments = [Fragment(file.key, v.chunks, 1, 0) for v in versions if not v.coded][:1]
         prefix = fragment_rows.prefix_of(file.bucket_id, file.key, file.content)
         for row in list(fragment_rows.rows_under(view, prefix)):
-            fragments += filter(None, [fragment_rows.read_sound_row(view, row)])
+            fragments += filter(None, [fragment_rows.read_intact_row(view, row)])
         shards, is_uncertain = [], False
         for fragment in fragments:
             own = fragment.own_chunks if self.checks_chunks else ()
@@ -132,7 +132,9 @@ class HoldingsReader:
 
 
 def _read_record(view: View, file: FileRef) -> Holding:
-    rows = [record_rows.look_whole(view, t, file.bucket_id, file.key) for t in record_rows.TABLES]
+    rows = [
+        record_rows.read_verified(view, t, file.bucket_id, file.key) for t in record_rows.TABLES
+    ]
     rows = [row for row in rows if row.is_corrupt or row.record.has_history()]
     shards = tuple(Shard(1, 0, 1, (0,) if row.is_corrupt else ()) for row in rows)
     contents = (content_id(v.chunks) for row in rows for v in row.record.versions if v.chunks)

@@ -152,7 +152,7 @@ class AntiEntropy(Task):
     def _copies_changed(self, bucket_id: bytes) -> None:
         """Start re-replicating a bucket whose replication factor has changed."""
         self.new_owners.copies_changed(bucket_id)
-        self.sources.begin_anew()
+        self.sources.restart_from_scratch()
         for peer in self._rounds:
             self.member_appeared(peer)
         self.wake()

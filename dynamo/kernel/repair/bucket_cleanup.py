@@ -13,7 +13,7 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCKS_MS
 from dynamo.kernel.repair.bucket_expiry import BucketExpiry
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
@@ -135,8 +135,8 @@ class BucketCleanup(Task):
         for bucket_id, name, generation in found:
             if self._seen.get(bucket_id) != generation:
                 self._seen[bucket_id] = generation
-                scanned = read_sound_fact(self.records.engine.view(), SCANNED + bucket_id)
+                scanned = read_optional_fact(self.records.engine.view(), SCANNED + bucket_id)
                 if scanned == b"%d" % generation:
                     continue
-                moment = moment or self.records.in_flight.mark_moment()
+                moment = moment or self.records.in_flight.advance_epoch()
                 self._waiting.append(DeletedBucket(name, bucket_id, moment, generation))

@@ -14,7 +14,7 @@ import attrs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -61,7 +61,7 @@ class Packing(Task):
         if self._at is None:
             if not preloader.is_disk_read:
                 return False
-            before = int.from_bytes(read_sound_fact(engine.view(), PACKED))
+            before = int.from_bytes(read_optional_fact(engine.view(), PACKED))
             if engine.pages(RECORDS) < max(GROWTH * before, self.pages_least):
                 return False
             self._at = b""

@@ -296,7 +296,7 @@ class CorruptionRepair(Task):
 
     async def _flag_unrecoverable(self, bucket_id: bytes, key: bytes) -> None:
         """Flag a record as unrecoverable, so that clients may overwrite it, and retry later."""
-        await self._rows.leave_to_clients(bucket_id, key)
+        await self._rows.flag_unrecoverable(bucket_id, key)
         self._unrecoverable[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
 
     async def _ask(

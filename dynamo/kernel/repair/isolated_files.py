@@ -61,7 +61,7 @@ class IsolatedFiles:
         if is_needed(present) and not await self._is_deleted_on_owners(bucket_id, key, record):
             present = await self.bucket_changes.restore(present.name, is_needed)
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
-        if present.is_there and present.bucket_id == bucket_id:
+        if present.exists and present.bucket_id == bucket_id:
             return  # The bucket was undeleted, so the file need not move.
         new_key, moved = isolated_writes.move(
             bucket_id, key, record, present, now_ms=now_ms, missed=missed
@@ -103,7 +103,7 @@ class IsolatedFiles:
         """
         if bucket_id in self.records.buckets.live:
             return None
-        was_there = self._present(bucket_id).is_there
+        was_there = self._present(bucket_id).exists
         await self.records.load_range(bucket_id, after, KEYS)
         view, hints = self.records.engine.view(), self.records.hints
         found: list[tuple[bytes, bool]] = []
@@ -125,7 +125,7 @@ class IsolatedFiles:
             except Corrupt:
                 continue  # Deleted buckets are not repaired. Other replicas move the file.
             await self.save(bucket_id, key, record, pace, missed=missed)
-        if not was_there and self._present(bucket_id).is_there:
+        if not was_there and self._present(bucket_id).exists:
             return b""
         return last
 

@@ -28,13 +28,13 @@ from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.repair.table_checks import check_table
 from dynamo.kernel.repair.tree_checks import check_leaves
 from dynamo.kernel.storage.disk.preloader import pages_read
-from dynamo.kernel.storage.facts import read_sound_fact
+from dynamo.kernel.storage.facts import read_optional_fact
 from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import SCRUB_SCHEDULE, RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, ScrubPosition
-from dynamo.kernel.storage.row_summaries import needs_outline
+from dynamo.kernel.storage.row_summaries import needs_row_summary
 from dynamo.log import make_logger
 
 ROWS_MAX = 128
@@ -70,7 +70,7 @@ ORPHANS_MAX = 100_000
 HINTS_MAX = 1000
 """Corrupt hints that one pass tries to restore."""
 
-WRITE_DOWN_S = 30.0
+STORE_POSITION_S = 30.0
 """Seconds between two writes of the cursor."""
 
 HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES, BUCKETS, FRAGMENTS, TREES = range(9)
@@ -119,7 +119,7 @@ class Scrubber(Task):
         self._repair = RowRepair(self.records)
         self._audit = ChunkAudit(self.records, self.corruption_repair)
         self._position = scrub_position(self.records.engine.view())
-        self.schedule.restore(read_sound_fact(self.records.engine.view(), SCRUB_SCHEDULE))
+        self.schedule.restore(read_optional_fact(self.records.engine.view(), SCRUB_SCHEDULE))
         self.idle_s = min(1.0, max(self.schedule.period / 10, 0.1))
         self._credited = self._stored_at = self.clock.seconds()
 
@@ -162,9 +162,9 @@ class Scrubber(Task):
             if self._position == START:
                 await self._finish()
                 return self._restarts
-        if now >= self._stored_at + WRITE_DOWN_S:
+        if now >= self._stored_at + STORE_POSITION_S:
             self._stored_at = now
-            await self._repair.write_down(self._position, self.schedule.encode())
+            await self._repair.store_scrub_position(self._position, self.schedule.encode())
         # An idle task's steps are too rare for a high rate.
         return self._credit > 0 or rate * self.idle_s >= STEP_BYTES / 4
 
@@ -185,7 +185,7 @@ class Scrubber(Task):
     async def _finish(self) -> None:
         self.schedule.finish()
         self.passes += 1
-        await self._repair.write_down(self._position, self.schedule.encode())
+        await self._repair.store_scrub_position(self._position, self.schedule.encode())
         log.debug("A scrub pass has verified {bytes} bytes", bytes=self._in_pass)
 
     def _cost_of(self, seconds: float, rate: float) -> float:
@@ -281,7 +281,7 @@ class Scrubber(Task):
             self._position = ScrubPosition(BODIES, b"", body_rows[-1])
         if unnamed:
             log.info("Deleting {n} small bodies that no record refers to", n=len(unnamed))
-            await self._repair.delete_unnamed(unnamed)
+            await self._repair.delete_orphaned_bodies(unnamed)
         return ROWS_MAX * ROW_BYTES
 
     async def _table(self, table: str) -> int:
@@ -386,7 +386,7 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
             corrupt.append(key)
         elif not all(chunk_references.references(view, d) for d in kept.record.chunk_digests()):
             uncounted.append(key)
-        elif needs_outline(kept.record) and not RECORD_ROWS[table].outline(row, data):
+        elif needs_row_summary(kept.record) and not RECORD_ROWS[table].outline(row, data):
             without_outline.append(key)
         size += len(key) + len(data)
         if len(keys) >= ROWS_MAX or size >= ROWS_BYTES:
@@ -406,4 +406,4 @@ def _find_orphaned_bodies(records: RecordStore, after: bytes) -> tuple[list[byte
 def _evict_bodies(records: RecordStore, body_rows: Sequence[bytes]) -> None:
     """Evict bodies that only the scrub has read, to preserve the page cache for clients."""
     for body_row in body_rows:
-        records.engine.give_back(bodies.BODIES, body_row)
+        records.engine.evict_value(bodies.BODIES, body_row)

@@ -139,7 +139,7 @@ class TombstoneCollector(Task):
             self._failure = ""
         if not batch or not (is_due or is_full):
             return 0
-        if not (is_prompt or is_full) and self.view.protocol.all_speak(TombstoneCandidates.since):
+        if not (is_prompt or is_full) and self.view.protocol.all_support(TombstoneCandidates.since):
             return await self._purge_for_all(names)
         self._queued.clear()  # A later scan finds the keys that fail.
         gone = await self._purge_everywhere(names, batch)
@@ -167,7 +167,7 @@ class TombstoneCollector(Task):
     async def _purge_batches(self, names: Sequence[str], candidates: list[PurgeCandidate]) -> int:
         gone = 0
         for at in range(0, len(candidates), BATCH):
-            await self.give_way()
+            await self.throttle()
             gone += await self._purge_everywhere(names, candidates[at : at + BATCH])
         return gone
 

@@ -34,7 +34,7 @@ SUSPECTS_MAX = 3
 
 
 @attrs.define(eq=False)
-class ChunkKeeper:
+class ChunkLeases:
     """The handler of `ChunksKeep` requests. `clock` is monotonic."""
 
     records: RecordStore

@@ -55,7 +55,7 @@ class ReadDependencies:
         return (
             self.node_state.has_all_data
             and not self.new_owners.buckets.spreading
-            and (self.view.second_ring is None or not self.view.may_be_asked_early())
+            and (self.view.second_ring is None or not self.view.may_be_read_early())
         )
 
     def members_awaited(
@@ -85,7 +85,7 @@ class ReadDependencies:
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the key's other live owners that may have writes that this node lacks."""
         lost = () if self._has_all else self._not_down(self._lacks(bucket_id, key))
-        if not (self.view.was_away() or self.view.hint_holders()):
+        if not (self.view.may_be_stale() or self.view.hint_holders()):
             return lost
         ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
         owners = ring.owners(ring.partition(bucket_id, key), copies)
@@ -116,7 +116,7 @@ class ReadDependencies:
 
     def _lacks(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         new = self.new_owners.owners_with_missed_writes(bucket_id, key)
-        if self.view.may_be_asked_early():
+        if self.view.may_be_read_early():
             partition = self.view.ring.partition(bucket_id, key)
             copies = self.merkle_index.copies_of(bucket_id)
             new = _union(new, self._not_pulled_from(partition, copies))
@@ -182,7 +182,7 @@ class ReadDependencies:
 
     def _lacks_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
         new = self.new_owners.any_missing_from(bucket_id)
-        if self.view.may_be_asked_early():
+        if self.view.may_be_read_early():
             copies, names = self.merkle_index.copies_of(bucket_id), set(new)
             for partition in range(self.view.ring.partitions):
                 names.update(self._not_pulled_from(partition, copies))
@@ -217,13 +217,13 @@ class ReadDependencies:
         return tuple([m.name for m in self.view.ring.members if m.name != self.view.name])
 
     def _not_down(self, names: Iterable[str]) -> tuple[str, ...]:
-        return tuple([name for name in names if is_there(self.view, name)])
+        return tuple([name for name in names if may_be_up(self.view, name)])
 
     def _expected(self, names: Iterable[str]) -> tuple[str, ...]:
         return tuple([name for name in names if not is_given_up(self.view, name)])
 
 
-def is_there(view: ClusterView, name: str) -> bool:
+def may_be_up(view: ClusterView, name: str) -> bool:
     """Return True if a member is up, or only suspected to be down."""
     return view.is_healthy(name) or view.is_doubtful(name)
 
@@ -233,7 +233,7 @@ def is_given_up(view: ClusterView, name: str) -> bool:
 
     If it returns before its removal completes, it is treated like any other member.
     """
-    return name in view.layout.removed and not is_there(view, name)
+    return name in view.layout.removed and not may_be_up(view, name)
 
 
 def _union(hinted: tuple[str, ...], lacked: tuple[str, ...]) -> tuple[str, ...]:

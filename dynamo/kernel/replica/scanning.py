@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.model.folders import AFTER_ALL, group_of
 from dynamo.kernel.model.formats.versions import (
-    VERSION_MARK,
+    VERSION_PREFIX,
     has_versions,
     is_delete_marker,
     stamp_of,
@@ -150,13 +150,13 @@ class _VersionedPageGuess(_PageGuess):
             self._file = file
         if self._unneeded and key.startswith(self._unneeded):
             return self._unneeded
-        if name[:1] > VERSION_MARK:  # No version of this file follows.
+        if name[:1] > VERSION_PREFIX:  # No version of this file follows.
             self._unneeded = file + b"\0"
             self._count_version(None)
         elif live := record.siblings():
             if not is_companion:
                 self._own = live[0]
-            elif name.startswith(VERSION_MARK):
+            elif name.startswith(VERSION_PREFIX):
                 is_older = self._own is not None and self._own.stamp > stamp_of(name[1:].decode())
                 self._count_version(None if is_older else live[0])
         return b""

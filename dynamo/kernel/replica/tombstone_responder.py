@@ -84,7 +84,7 @@ class TombstoneResponder:
             raise NotReady("This node has just started and cannot number its requests yet.")
         ended = not op.mark or self.records.in_flight.has_passed(op.mark)
         return control_messages.TombstoneDrainReply(
-            ended, self.records.in_flight.mark_moment(), fence
+            ended, self.records.in_flight.advance_epoch(), fence
         )
 
     def _fence(self, op: control_messages.TombstoneFence) -> PeerReply:

@@ -50,18 +50,18 @@ class ChunkUnavailable(StorageFault):
 class Pace(Protocol):
     """The throttle of the background task that runs a transfer."""
 
-    async def give_way(self) -> None:
+    async def throttle(self) -> None:
         """Pause as long as the task's time budget requires."""
 
 
-def tell_until_heard(
+def notify_with_retries(
     target: Replica, op: AnyRequest, clock: IReactorTime, tries: int = TELL_TRIES
 ) -> None:
     """Send a fire-and-forget request, and retry while the target is unreachable."""
 
     def try_again(failure: Failure) -> None:
         if tries > 1 and failure.check(PeerUnreachable):
-            clock.callLater(TELL_AGAIN_S, tell_until_heard, target, op, clock, tries - 1)
+            clock.callLater(TELL_AGAIN_S, notify_with_retries, target, op, clock, tries - 1)
 
     target.call(op).addErrback(try_again)
 
@@ -114,7 +114,7 @@ async def send_missing_chunks(
             while lacking and sent < bytes_max:
                 digest = lacking.popleft()
                 if pace is not None:
-                    await pace.give_way()
+                    await pace.throttle()
                 with await memory.take(LARGE_READ):
                     await copy(digest)
         except Exception:

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.replica.write_barrier import EarlierWrites
+from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -52,7 +52,7 @@ class TreeResponder:
     """Return the share of time that background work may use on this node, from 0 to 1."""
 
     exchanges: ExchangeHistory
-    earlier_writes: EarlierWrites
+    earlier_writes: LayoutWriteBarrier
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         return {

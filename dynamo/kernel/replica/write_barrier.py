@@ -25,7 +25,7 @@ POLL_S = 0.05
 
 
 @attrs.define(eq=False)
-class EarlierWrites:
+class LayoutWriteBarrier:
     """A barrier for writes that were coordinated without knowledge of the pending ring."""
 
     view: ClusterView

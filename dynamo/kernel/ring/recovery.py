@@ -152,7 +152,7 @@ class RecoveryProgress:
                 incomplete.setdefault(pair[0], []).append(pair)
         self._incomplete, self._partitions = incomplete, len(partitions)
 
-    def begin_anew(self) -> None:
+    def restart_from_scratch(self) -> None:
         """Mark all pairs as incomplete."""
         self._complete.clear()
         self._incomplete = None

@@ -46,7 +46,8 @@ log = make_logger()
 
 @attrs.define
 class BucketTable:
-    """All known bucket states, including deleted buckets and replicated entries (`ENTRY_MARK`)."""
+    """All known bucket states, including deleted buckets and replicated entries
+    (`ENTRY_PREFIX`)."""
 
     engine: Engine
     committer: GroupCommitter
@@ -189,7 +190,7 @@ class BucketTable:
     def expects_files(self, bucket_id: bytes) -> bool:
         """Return True if cleaning up a deleted predecessor may still move files to this bucket."""
         bucket = self.by_id.get(bucket_id)
-        return bucket is not None and self.freed[bucket.name] < bucket.generations_gone
+        return bucket is not None and self.freed[bucket.name] < bucket.deleted_generations
 
     def copies_wanted(self, default: int) -> int:
         """Return the highest replication factor of any bucket."""
@@ -288,7 +289,7 @@ class BucketTable:
         """Update the indexes by bucket id. The commit thread reads them concurrently, so a stored
         bucket must never appear in `gone`."""
         stored = bucket.stored_buckets()
-        ended = range(old.generations_gone + 1, bucket.generations_gone + 1)
+        ended = range(old.deleted_generations + 1, bucket.deleted_generations + 1)
         for bucket_id in [*old.stored_buckets(), *(Bucket(old.name, g).bucket_id for g in ended)]:
             if bucket_id not in stored:
                 self.gone[bucket_id] = bucket.name
@@ -298,7 +299,7 @@ class BucketTable:
         self.retained.update({each.bucket.bucket_id: each for each in bucket.retained})
         self.live.pop(old.bucket_id, None)
         self.doubtful.discard(old.bucket_id)
-        if bucket.is_there:
+        if bucket.exists:
             self.live[bucket.bucket_id] = bucket
             self.retained.pop(bucket.bucket_id, None)
             if bucket.is_in_doubt:

@@ -15,7 +15,7 @@ def read_fact(view: View, key: bytes) -> bytes | None:
     return None if data is None else _unseal(key, data)
 
 
-def read_sound_fact(view: View, key: bytes) -> bytes:
+def read_optional_fact(view: View, key: bytes) -> bytes:
     """Return an optional value from `meta`, or b"" if it is missing or corrupt."""
     try:
         return read_fact(view, key) or b""

@@ -177,7 +177,7 @@ class RecordCodec(RowCodec[Record]):
             packed = tuple([_pack(version, first) for version in value.versions])
             stored = Record(value.context, packed, value.replaced)
         said = _encode(stored)
-        if len(said) >= row_summaries.ROW_BYTES_MIN and row_summaries.needs_outline(value):
+        if len(said) >= row_summaries.ROW_BYTES_MIN and row_summaries.needs_row_summary(value):
             said = row_summaries.add_outline(row, said, value)
         return self._seal.seal(row, said, form)
 
@@ -195,7 +195,7 @@ class RecordCodec(RowCodec[Record]):
         """Return a row's summary if it is intact, without verifying the rest of the row."""
         if len(data) < row_summaries.ROW_BYTES_MIN or data[:1] not in (ROW_FORMAT, PACKED_FORMAT):
             return None
-        return row_summaries.find_outline(row, memoryview(data)[SEAL_BYTES:])
+        return row_summaries.find_row_summary(row, memoryview(data)[SEAL_BYTES:])
 
     def decode(self, row: bytes, data: bytes) -> Record:
         record = RowCodec.decode(self, row, data)  # `super()` would be 10% slower.

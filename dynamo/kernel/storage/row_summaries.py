@@ -92,7 +92,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Outline).decode
 
 
-def needs_outline(record: Record) -> bool:
+def needs_row_summary(record: Record) -> bool:
     """Return True if a record has a long list of chunks."""
     return any(len(version.chunks) > PAGE_CHUNKS for version in record.versions)
 
@@ -107,7 +107,7 @@ def add_outline(row: bytes, payload: bytes, record: Record) -> bytes:
     return b"".join([bytes([_OUTLINED]), memoryview(payload)[1:], _encode(outline + end)])
 
 
-def find_outline(row: bytes, payload: memoryview) -> Outline | None:
+def find_row_summary(row: bytes, payload: memoryview) -> Outline | None:
     """Return the summary in a row's content, or None if it is missing or corrupt."""
     if len(payload) < ROW_BYTES_MIN or payload[0] != _OUTLINED:
         return None

@@ -24,25 +24,25 @@ CONDITIONAL_WRITES = 3
 HOSTS_AND_FEEDS = 4
 """Release 0.3.0: several members per host, and change feeds."""
 
-TWIN_TRIES = 5
+DEDUPLICATED_RETRIES = 5
 """Release 0.4.0: replacing one attempt of a retried write supersedes only its duplicates."""
 
-VERIFIED_CHUNKS = TWIN_TRIES
+VERIFIED_CHUNKS = DEDUPLICATED_RETRIES
 """The protocol version that added requests to verify chunks."""
 
-BRIEF_READS = TWIN_TRIES
+BRIEF_READS = DEDUPLICATED_RETRIES
 """The protocol version that added range reads of a file's chunk list."""
 
-AUDITS_AND_TRACES = TWIN_TRIES
+AUDITS_AND_TRACES = DEDUPLICATED_RETRIES
 """The protocol version that added requests for a member's audit log and request traces."""
 
-DISK_SIZES = TWIN_TRIES
+DISK_SIZES = DEDUPLICATED_RETRIES
 """The protocol version that added dividing a host's partitions by disk capacity."""
 
-CODED_FILES = TWIN_TRIES
+CODED_FILES = DEDUPLICATED_RETRIES
 """The protocol version that added erasure coding."""
 
-CHUNK_BATCHES = TWIN_TRIES
+CHUNK_BATCHES = DEDUPLICATED_RETRIES
 """The protocol version that added sending several chunks in one request."""
 
 REDUNDANCY_REPORTS = 6

@@ -179,7 +179,7 @@ class CapacityWatch:
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics of this node's disk, and of the buckets in the whole cluster."""
-        space = self.store.disk.health.space_with_pace()
+        space = self.store.disk.health.space_with_growth_rate()
         if space is not None:
             yield Gauge("disk_size_bytes", {(): space.size})
             yield Gauge("disk_free_bytes", {(): usable_bytes(space)})

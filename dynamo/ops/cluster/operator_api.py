@@ -46,7 +46,7 @@ from dynamo.ops.cluster.operator_json import (
 from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.startup_log import warnings
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.outcomes import all_results
 from dynamo.text.timestamps import timestamp
 
@@ -186,7 +186,7 @@ class OperatorApi:
                 record = _record_of([reply], is_latest)
                 actors.update(record.context)
                 for version in record.siblings():
-                    rights_of(request).require_stored(name, file, version)
+                    permissions_of(request).require_stored(name, file, version)
         locations = await self.kernel.redundancy.locator.locate_key(*record_id, PATIENCE_S / 2)
         shown, hosts = short_names(actors), group_by_host(self.view.members())
         replicas = [
@@ -200,7 +200,7 @@ class OperatorApi:
         placement = PlacementJson(
             self.view.ring.partition(*record_id), owners, stand_ins, replicas, damaged
         )
-        if self.view.protocol.all_speak(REDUNDANCY_REPORTS):
+        if self.view.protocol.all_support(REDUNDANCY_REPORTS):
             placement.state = min(
                 locations, key=lambda each: (each.spare >= 0, each.spare - each.target)
             ).state

@@ -84,7 +84,7 @@ class EventsApi:
         if "past" in given:
             count = str(read_count("past", given["past"], KEPT))
             # The longest-running process has the most complete history.
-            body = await self.processes.ask_eldest("past", count)
+            body = await self.processes.ask_oldest_process("past", count)
             return Answer(200, [(b"Content-Type", JSON)], body)
         if request.method == b"HEAD":
             return Answer(200, HEADERS)

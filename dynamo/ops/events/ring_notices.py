@@ -11,7 +11,7 @@ from dynamo.kernel.events import Notice, Tell
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.text.phrases import spoken_names, spoken_size, spoken_time
+from dynamo.text.phrases import format_names, format_size, format_time
 
 Rings = tuple[Ring, Ring | None]
 """The ring that reads use, and the second one that writes must reach while the ring changes."""
@@ -148,22 +148,22 @@ _CHANGES = (
 
 def cluster_founded(names: Sequence[str]) -> Notice:
     """Return the notice that these nodes bootstrapped a new cluster."""
-    return Notice("founded", names[0], f"The cluster was bootstrapped with {spoken_names(names)}.")
+    return Notice("founded", names[0], f"The cluster was bootstrapped with {format_names(names)}.")
 
 
 def ring_changing(change: MembersChange, size: float) -> Notice:
     """Return the notice for the start of a ring change that moves about `size` bytes."""
     kind, node, text = _members_changed(change, 0)
-    move = f" About {spoken_size(size)} will move." if size >= SIZE_MIN else ""
+    move = f" About {format_size(size)} will move." if size >= SIZE_MIN else ""
     return Notice(kind, node, text + move)
 
 
 def ring_changed(change: MembersChange, size: float, seconds: float | None) -> Notice:
     """Return the notice for a completed ring change. `seconds` is its duration, if known."""
     kind, node, text = _members_changed(change, 1)
-    took = "" if seconds is None else f" in {spoken_time(seconds)}"
+    took = "" if seconds is None else f" in {format_time(seconds)}"
     if size >= SIZE_MIN:
-        text += f" About {spoken_size(size)} moved{took}."
+        text += f" About {format_size(size)} moved{took}."
     return Notice(kind, node, text)
 
 
@@ -177,7 +177,7 @@ def _members_changed(change: MembersChange, done: Literal[0, 1]) -> tuple[str, s
     for names, words in zip(attrs.astuple(change, recurse=False), _CHANGES, strict=True):
         kind, one, many = words[done]
         if names:
-            text = f"{spoken_names(names)} {one if len(names) == 1 else many}."
+            text = f"{format_names(names)} {one if len(names) == 1 else many}."
             found.append((kind, names[0], text))
     return found[0][0], found[0][1], " ".join(text for _, _, text in found)
 

@@ -6,7 +6,7 @@ from typing import Literal
 
 from dynamo.kernel.events import Notice
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.text.phrases import spoken_time
+from dynamo.text.phrases import format_time
 
 OWN_PROBLEMS = frozenset(
     (
@@ -45,7 +45,7 @@ def problem_began(problem: Problem, me: str) -> Notice:
 
 def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
     """Return the notice that a problem seen by node `me` was resolved after `seconds`."""
-    code, text = problem.code, f"Resolved after {spoken_time(seconds)}: {problem.says}"
+    code, text = problem.code, f"Resolved after {format_time(seconds)}: {problem.says}"
     own, quiet = code in OWN_PROBLEMS, code in LOGGED_ONLY
     node = me if own else problem.about
     return Notice("problem_ended", node, text, own=own, quiet=quiet)

@@ -14,7 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of, index_of, spoken_process
+from dynamo.kernel.hosts import format_process, host_of, index_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
@@ -34,7 +34,7 @@ from dynamo.ops.redundancy.watch import RedundancyWatch
 from dynamo.runtime import stalls
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.stalls import timed
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 log = make_logger()
 
@@ -119,7 +119,7 @@ class SelfCheck:
             return Problem("stopping", "note", host_of(self.view.name), says, "", stops=True)
         why = self.why_not_ready()
         if why is None and (absent := self._awaited_processes()):
-            says = f"This node is still waiting for {spoken_names(map(spoken_process, absent))}."
+            says = f"This node is still waiting for {format_names(map(format_process, absent))}."
             return Problem("process_away", "warn", host_of(self.view.name), says, "", stops=True)
         return why
 
@@ -129,7 +129,7 @@ class SelfCheck:
             return []
         known = view.peers.by_name
         others = (name for name in view.ring.members_of(host_of(view.name)) if name != view.name)
-        absent = [n for n in others if n not in known or not known[n].health.is_greeted]
+        absent = [n for n in others if n not in known or not known[n].health.has_handshake]
         dead = {disk.index for disk in self.kernel.env.disks.listed if disk.fault}
         absent = [name for name in absent if index_of(name) not in dead]
         self._was_whole = not absent

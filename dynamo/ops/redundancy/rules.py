@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator
 from shlex import quote
 
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.redundancy.rules.survey import Grade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
-from dynamo.text.phrases import spoken_count, spoken_names
+from dynamo.text.phrases import format_count, format_names
 
 EXAMPLES_MAX = 3
 CLUSTER = "cluster"
@@ -65,8 +65,8 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
 
 
 def _sentence(start: str, members: Iterable[str]) -> Iterator[str]:
-    if names := {spoken_member(name) for name in members}:
-        yield f"{start} {spoken_names(names)}."
+    if names := {format_member(name) for name in members}:
+        yield f"{start} {format_names(names)}."
 
 
 def _down(survey: Survey) -> Iterator[str]:
@@ -98,7 +98,7 @@ def _affected_buckets(survey: Survey, skipped: Container[str] = (), *, is_coded:
         and grade.state in ("degraded", "unavailable")
         and survey.bucket_names[finding.bucket_id] not in skipped
     }
-    return spoken_names(names) if names else ""
+    return format_names(names) if names else ""
 
 
 def _hints(survey: Survey) -> Iterator[str]:
@@ -110,7 +110,7 @@ def _doubts(survey: Survey) -> Iterator[str]:
     if not survey.ring.members:
         yield "This node does not know the ring yet."
     for name, why in list(survey.unverified.items())[:EXAMPLES_MAX]:
-        yield f"{spoken_member(name)} {why}."
+        yield f"{format_member(name)} {why}."
     comparing = (name for name, report in survey.reports.items() if report.uncompared)
     checking = {*survey.outdated, *comparing} - survey.unverified.keys()
     yield from _sentence("The inventory of replicas and fragments has not finished on", checking)
@@ -136,7 +136,7 @@ def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterat
     if survey.schemes[bucket_id].k == 1 and not has_findings:
         return  # The fragments are replicas on the owners, and `copies_missing` covers these.
     says = " ".join([f"Erasure-coded files in bucket {bucket!r} lack fragments.", *_down(survey)])
-    means = f"They survive the loss of {spoken_count(max(grade.spare, 0), 'more node')}."
+    means = f"They survive the loss of {format_count(max(grade.spare, 0), 'more node')}."
     if grade.state == "unavailable":
         means = "Some of them cannot be read now."
     elif grade.spare <= 0:
@@ -160,7 +160,7 @@ def _lost_files(survey: Survey) -> Iterator[Problem]:
         named = ", ".join(repr(key.decode(errors="replace")) for key in sorted(keys)[:EXAMPLES_MAX])
         says = (
             f"Too few intact replicas or fragments are left of at least "
-            f"{spoken_count(count, 'file')} in bucket {bucket!r}, such as {named}."
+            f"{format_count(count, 'file')} in bucket {bucket!r}, such as {named}."
         )
         restore = f"dynamo backup restore FOLDER {quote(bucket)}"
         remedies = (

@@ -16,7 +16,7 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.speed_rules import SLOW_ANSWER_S
 from dynamo.ops.speed.rules import LATE_S, UNLIKE_SYNC_S, Beat, StallMeter, is_sync_slow
-from dynamo.runtime.cpu_times import ProcessorTimes
+from dynamo.runtime.cpu_times import CpuTimes
 
 BEAT_S = (0.15, 0.35)
 """The range of the sampling interval. A fixed interval could synchronize with periodic pauses."""
@@ -66,7 +66,7 @@ class SpeedWatch:
         self._judge()
         view, known = self.kernel.cluster.view, self.kernel.cluster.view.peers.by_name
         self._round_trips = {
-            name: (*dict.fromkeys((*self._round_trips.get(name, ()), peer.told_time)),)[
+            name: (*dict.fromkeys((*self._round_trips.get(name, ()), peer.hello_times)),)[
                 -ROUND_TRIPS:
             ]
             for name, peer in known.items()
@@ -75,13 +75,15 @@ class SpeedWatch:
         doubted = [name for name, peer in known.items() if self._seems_slow(peer)]
         if doubted or (self.report.sync or 0.0) >= UNLIKE_SYNC_S:
             # Probe some other members as a baseline, least recently measured first.
-            others = sorted(known.keys() - doubted, key=lambda name: (known[name].told_time, name))
+            others = sorted(
+                known.keys() - doubted, key=lambda name: (known[name].hello_times, name)
+            )
             for name in (*doubted[:ASKED_MAX], *others[:2]):
                 view.ask_again(name)
 
     def report_of(self, peer: PeerState) -> SpeedReport:
         """Return a member's speed report, or an empty one if it is stale."""
-        is_recent = self._now() - peer.told_time[1] < KEPT_S
+        is_recent = self._now() - peer.hello_times[1] < KEPT_S
         return peer.info.speed if peer.info is not None and is_recent else SpeedReport()
 
     def round_trip_s(self, peer: PeerState) -> float | None:
@@ -108,7 +110,7 @@ class SpeedWatch:
             yield Gauge("disk_sync_seconds", {(): self.report.sync})
 
     def _seems_slow(self, peer: PeerState) -> bool:
-        reported, (began, ended) = self.report_of(peer), peer.told_time
+        reported, (began, ended) = self.report_of(peer), peer.hello_times
         return peer.is_running and bool(
             reported.stalls or reported.slow_disk or ended - began >= SLOW_ANSWER_S
         )
@@ -117,14 +119,14 @@ class SpeedWatch:
         now: float = self.kernel.env.reactor.seconds()
         return now
 
-    def _await_beat(self, times: ProcessorTimes) -> None:
+    def _await_beat(self, times: CpuTimes) -> None:
         self._step = (self._step + _GOLDEN) % 1
         seconds = BEAT_S[0] + self._step * (BEAT_S[1] - BEAT_S[0])
         self._timer = self.kernel.env.reactor.callLater(
             seconds, self._beat, self._now(), seconds, times
         )
 
-    def _beat(self, began: float, seconds: float, before: ProcessorTimes) -> None:
+    def _beat(self, began: float, seconds: float, before: CpuTimes) -> None:
         elapsed, times = self._now() - began, self.kernel.env.processor_times()
         beat = Beat(
             elapsed, elapsed - seconds, *(a - b for a, b in zip(times, before, strict=True))

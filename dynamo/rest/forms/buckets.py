@@ -15,7 +15,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.rest.forms.fields import Success, answer, bucket_in, either_form, read_form
 from dynamo.rest.parameters import RETRY, BucketName, read_attempt
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 
 
 class _BucketForm(msgspec.Struct):
@@ -41,8 +41,8 @@ class BucketForms:
         """Create a bucket."""
         name = bucket_in(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
-        rights_of(request).require_create_bucket(name)
-        properties = BucketProperties(owner=rights_of(request).owner_of_new_bucket())
+        permissions_of(request).require_create_bucket(name)
+        properties = BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
         node, _ = await self.coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), client_left=request.has_client_left
         )
@@ -61,7 +61,7 @@ class BucketForms:
         """Delete a bucket with all its files."""
         name = bucket_in(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
-        await rights_of(request).load_and_require("DeleteBucket", name)
+        await permissions_of(request).load_and_require("DeleteBucket", name)
         node, _ = await self.coordinator.delete_bucket(
             name, attempt=read_attempt(request), client_left=request.has_client_left
         )

@@ -26,7 +26,7 @@ from dynamo.rest.object_response import (
     serve_despite_replacement,
     serve_version,
 )
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import (
     MIXED,
     SIBLING_COUNT,
@@ -96,7 +96,7 @@ class FileDownload:
                 (b"X-Dynamo-Context", context.encode()),
                 *sibling_headers(len(live)),
             ]
-        rights_of(request).require_stored(name, path, newest)
+        permissions_of(request).require_stored(name, path, newest)
         kind = newest.content_type
         if not kind or kind == UNTYPED:
             kind = _guess_type(

@@ -13,7 +13,7 @@ from dynamo.http.query import parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.rest.forms.multipart import read_fields, reject_v1_options
-from dynamo.rest.write_headers import refuse_unheeded
+from dynamo.rest.write_headers import reject_unsupported_headers
 
 Fields = Mapping[str, bytes]
 
@@ -35,7 +35,7 @@ def either_form(fields: type) -> dict[str, type]:
 
 async def read_form(request: Request) -> dict[str, bytes]:
     """Read a form that needs no file, and return its fields."""
-    refuse_unheeded(request.head.fields)
+    reject_unsupported_headers(request.head.fields)
     reject_v1_query(request)
     return await read_fields(request)
 

@@ -33,7 +33,7 @@ from dynamo.rest.forms.fields import (
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import RETRY, BucketName, FileName, read_attempt
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import LinkedSibling, link_siblings
 
 _OPTIONS = RequestOptions()
@@ -131,7 +131,7 @@ class FileForms:
         fields = await read_form(request)
         bucket, key = bucket_and_key(fields)
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
-        await rights_of(request).load_and_require("DeleteObject", bucket, key)
+        await permissions_of(request).load_and_require("DeleteObject", bucket, key)
         request.foreground = True
         context = await self._context(fields, bucket, key)
         with request.deleting(bucket, key):
@@ -141,10 +141,10 @@ class FileForms:
                 context=context,
                 options=_OPTIONS,
                 expect="present",
-                condition=rights_of(request).guard_of(bucket, key),
+                condition=permissions_of(request).guard_of(bucket, key),
                 attempt=read_attempt(request),
                 client_left=request.has_client_left,
-                author=rights_of(request).author(),
+                author=permissions_of(request).author(),
             )
         return answer(Success("Success", host_of(written.coordinator)))
 
@@ -160,7 +160,7 @@ class FileForms:
         """Get the context, the vector clocks and the URL of a file, and list its siblings."""
         bucket, key = bucket_and_key(await read_form(request))
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
-        await rights_of(request).load_and_require("read", bucket, key)
+        await permissions_of(request).load_and_require("read", bucket, key)
         request.foreground = True
         found = await self.coordinator.get(bucket, key, options=_OPTIONS)
         live = found.record.siblings()
@@ -184,7 +184,7 @@ class FileForms:
             fields, upload = await read_upload_form(request, needed, self.coordinator, scope)
             bucket, key = bucket_and_key(fields)
             request.audit_note = AuditNote(target=f"{bucket}/{key}")
-            await rights_of(request).load_and_require("write", bucket, key)
+            await permissions_of(request).load_and_require("write", bucket, key)
             written = await self.coordinator.put(
                 bucket,
                 key,
@@ -192,10 +192,10 @@ class FileForms:
                 context={} if is_new else await self._context(fields, bucket, key),
                 options=_OPTIONS,
                 expect=expect,
-                condition=rights_of(request).guard_of(bucket, key),
+                condition=permissions_of(request).guard_of(bucket, key),
                 attempt=read_attempt(request),
                 client_left=request.has_client_left,
-                author=rights_of(request).author(),
+                author=permissions_of(request).author(),
             )
         clocks = _vector_clocks(written.clocks)
         return answer(_Written("Success", host_of(written.coordinator), clocks))

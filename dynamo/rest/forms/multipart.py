@@ -26,7 +26,7 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import SMALL_READ, StreamingBody, read_all
 from dynamo.rest.digests import check_signed
 from dynamo.rest.parameters import WRITE_OPTIONS, read_pairs
-from dynamo.rest.write_headers import FILE, read_small, refuse_unheeded
+from dynamo.rest.write_headers import FILE, read_small, reject_unsupported_headers
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryLease
 
@@ -109,7 +109,7 @@ class Form:
         heeded: frozenset[bytes] = FILE,
         signed_in: Mapping[bytes, bytes] = {},
     ) -> None:
-        """`heeded` lists the supported part headers (see `refuse_unheeded`).
+        """`heeded` lists the supported part headers (see `reject_unsupported_headers`).
 
         If the request headers `signed_in` have a signed SHA-256, a mismatch fails the final read.
         """
@@ -134,7 +134,7 @@ class Form:
             segment = await self.event()
             assert isinstance(segment, MultipartSegment)
             part = FormPart(*_names_of(segment), _fields_of(segment), self)
-            refuse_unheeded(part.fields, self._heeded)
+            reject_unsupported_headers(part.fields, self._heeded)
             yield part
             await part.skip()
 

@@ -27,8 +27,8 @@ from dynamo.rest.forms.multipart import (
     read_fields,
 )
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
-from dynamo.rest.permissions import rights_of
-from dynamo.rest.write_headers import FORM, META_PREFIX, read_stored, refuse_unheeded
+from dynamo.rest.permissions import permissions_of
+from dynamo.rest.write_headers import FORM, META_PREFIX, read_stored, reject_unsupported_headers
 from dynamo.runtime.byte_source import ByteSource
 
 
@@ -39,7 +39,7 @@ async def read_upload_form(
 
     `needed` are the fields that change the write. A staged file is kept until the end of `scope`.
     """
-    refuse_unheeded(request.head.fields, FORM)
+    reject_unsupported_headers(request.head.fields, FORM)
     reject_v1_query(request)
     boundary = multipart_boundary(request)
     if boundary is None:
@@ -75,8 +75,8 @@ async def read_upload_form(
 async def _require_sender(request: Request, fields: Fields) -> None:
     """Authorize staging a file, so that unauthorized uploads cannot fill the disk."""
     if "name" in fields and "bucket" in fields:
-        await rights_of(request).load_and_require("write", *bucket_and_key(fields))
-    elif not rights_of(request).can_store():
+        await permissions_of(request).load_and_require("write", *bucket_and_key(fields))
+    elif not permissions_of(request).can_store():
         raise AccessDenied(
             "no_credentials" if request.access.kind == "nobody" else "access_denied",
             "Send the fields 'name' and 'bucket' before a large file. They can only come later "

@@ -23,7 +23,7 @@ from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import COORDINATOR, Headers, header_value
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.rest.write_headers import reject_body
 from dynamo.text.timestamps import timestamp
 from dynamo.text.values import SIZE
@@ -120,7 +120,9 @@ class BucketsApi:
     async def list_buckets(self, request: Request) -> Answer:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
-        buckets = [b for b in await self.coordinator.list_buckets() if rights_of(request).sees(b)]
+        buckets = [
+            b for b in await self.coordinator.list_buckets() if permissions_of(request).sees(b)
+        ]
         totals = await self.coordinator.totals.of(buckets)
         return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
 
@@ -142,13 +144,15 @@ class BucketsApi:
         sent = await read_json(
             request, _BucketChange, code="bad_properties", what="bucket's properties"
         )
-        properties = sent.apply_to(BucketProperties(owner=rights_of(request).owner_of_new_bucket()))
+        properties = sent.apply_to(
+            BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
+        )
         if properties.public:
-            rights_of(request).require("PutBucketPolicy", name)
+            permissions_of(request).require("PutBucketPolicy", name)
 
         def has_left() -> bool:
             # Another client may have created the bucket since the first check.
-            rights_of(request).require_create_bucket(name)
+            permissions_of(request).require_create_bucket(name)
             return request.has_client_left()
 
         node, made, new = await self.coordinator.put_bucket(

@@ -41,7 +41,7 @@ from dynamo.rest.parameters import (
     read_options,
     read_query,
 )
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import (
     MIXED,
     SIBLING_COUNT,
@@ -58,7 +58,7 @@ from dynamo.rest.write_headers import (
     FILE_HEADERS,
     PUT,
     read_upload,
-    refuse_unheeded,
+    reject_unsupported_headers,
 )
 
 _GET_PARAMETERS: Named = {
@@ -109,7 +109,7 @@ class FilesApi:
         """
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
-        refuse_unheeded(request.head.fields, PUT)
+        reject_unsupported_headers(request.head.fields, PUT)
         upload = read_upload(request, self.coordinator.bodies.in_thread)
         request.foreground = True
         context = await self._context(request, name, path)
@@ -122,7 +122,7 @@ class FilesApi:
             condition=read_condition(request, name, path),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
-            author=rights_of(request).author(),
+            author=permissions_of(request).author(),
         )
         version, nodes = written.version, node_headers(written.coordinator, written.replicas)
         assert version is not None, "a put makes a version"
@@ -142,7 +142,7 @@ class FilesApi:
         """Delete a file."""
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
-        refuse_unheeded(request.head.fields, CONTEXT)
+        reject_unsupported_headers(request.head.fields, CONTEXT)
         request.foreground = True
         context = await self._context(request, name, path)
         with request.deleting(name, path):
@@ -154,7 +154,7 @@ class FilesApi:
                 condition=read_condition(request, name, path),
                 attempt=read_attempt(request),
                 client_left=request.has_client_left,
-                author=rights_of(request).author(),
+                author=permissions_of(request).author(),
             )
         return Answer(204, list(node_headers(written.coordinator, written.replicas)))
 
@@ -215,7 +215,7 @@ class FilesApi:
         else:
             context = context_token(self.coordinator, found)
             return json_answer(_Siblings(list_siblings(live), context), 300, headers)
-        rights_of(request).require_stored(name, path, version)
+        permissions_of(request).require_stored(name, path, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
         kind = version.content_type or UNTYPED
         return await serve_version(request, self.coordinator, found, version, kind, headers)
@@ -227,7 +227,7 @@ class FilesApi:
         wanted, options = given["version"], msgspec.structs.replace(read_options(given), brief=True)
         found = await self.coordinator.get(name, path, options=options, version_id=wanted)
         version = next(iter(found.record.siblings()), None)
-        rights_of(request).require_old(name, path, version)
+        permissions_of(request).require_old(name, path, version)
         if version is None or is_delete_marker(version):
             raise NoSuchVersion(f"The version {wanted!r} does not exist, or is a delete marker.")
         headers = [(b"X-Dynamo-Version", header_value(wanted))]

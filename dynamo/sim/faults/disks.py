@@ -18,7 +18,7 @@ from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
-from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
+from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
 from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import Processes
 from dynamo.sim.world.disk import DriveSnapshot
@@ -192,7 +192,7 @@ def _rebuilt(
         elif name not in DERIVED:
             for key in keys:
                 engine.tables[name].set(key, table.values[key])
-    given = Circumstances(
+    given = RebuildInputs(
         damage="", is_alone=False, copies=copies, actor_epoch=random_epoch(rng), facts={}
     )
     finish_store(rebuild, given)

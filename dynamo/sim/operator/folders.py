@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from dynamo.features.disks.rules.disk_list import DiskList, Label, ListedDisk, Sighting
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, Label, ListedDisk
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.sim.world.monitored_disk import AMPLE_BYTES
 
@@ -34,6 +34,6 @@ class SimulatedFolders:
     def write_label(self, folder: str, label: Label) -> None:
         self._labels[folder] = label
 
-    def look_in_thread(self, folder: str, tell: Callable[[Sighting], object]) -> None:
+    def probe_in_thread(self, folder: str, tell: Callable[[DiskProbe], object]) -> None:
         label, size = self._labels.get(folder), AMPLE_BYTES
-        tell(Sighting(label=label, is_empty=not label, file_system=folder, size=size, free=size))
+        tell(DiskProbe(label=label, is_empty=not label, file_system=folder, size=size, free=size))

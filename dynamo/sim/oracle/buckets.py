@@ -30,7 +30,7 @@ class BucketChecks(FinalChecks):
     def _holds(self, last: BucketChange) -> bool:
         """Return True if every node has stored the bucket's last creation or deletion."""
         there = {
-            host: last.bucket in mirror.buckets and mirror.buckets[last.bucket].is_there
+            host: last.bucket in mirror.buckets and mirror.buckets[last.bucket].exists
             for host, mirror in self.registry.mirrors.items()
         }
         must_be = not last.deletes or (any(there.values()) and self._is_used(last))

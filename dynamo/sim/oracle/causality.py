@@ -116,7 +116,7 @@ def stale(
     return None
 
 
-def surely_there(writes: Sequence[Write], begun: float, ended: float) -> Write | None:
+def find_undeleted_write(writes: Sequence[Write], begun: float, ended: float) -> Write | None:
     """Return the latest write that proves that the key existed throughout a read, or None.
 
     The write was acknowledged before the read began, and cannot have been deleted before it ended.

@@ -44,7 +44,7 @@ class Mirror:
         kept = (*self.records.values(), *self.held.values(), *parts)
         return {digest for record in kept for digest in record.chunk_digests()}
 
-    def note_hint(self, row: bytes, there: bool, away: bool) -> None:
+    def track_hint(self, row: bytes, there: bool, away: bool) -> None:
         """Record that a commit wrote a hint, or removed it if `there` is False.
 
         `away` is True if the node believes that the hint's target is down.

@@ -192,7 +192,7 @@ class DiskRegistry:
         for row, (_, new) in changes.get("buckets", {}).items():
             self._bucket(mirror, row, new)
         for row, (_, new) in changes.get("hints", {}).items():
-            mirror.note_hint(row, new is not None, self.away(name, self.target(row)))
+            mirror.track_hint(row, new is not None, self.away(name, self.target(row)))
         for table, kept in (("records", mirror.records), ("held", mirror.held)):
             for row, (_, new) in changes.get(table, {}).items():
                 if new == b"":

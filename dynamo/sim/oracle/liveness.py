@@ -76,7 +76,7 @@ class NodeViews:
         node = self.world.hosts[name].node
         if node is None or node.view.peers.unmet or node.view.gossip.is_mute:
             return False
-        return node.buckets.get(change.bucket).is_there == change.deletes
+        return node.buckets.get(change.bucket).exists == change.deletes
 
 
 def sees(view: ClusterView, name: str) -> bool:

@@ -280,12 +280,12 @@ class SimChunks:
             self._process.later(OVERDUE_S, partial(self._flush_overdue, digest))
 
     def _stage(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
-        self._check_room(len(data), uses_reserve)
+        self._check_free_space(len(data), uses_reserve)
         temp, temps = f"{digest.hex()}.{next(self._temps)}", self._shelves.temps
         temps[temp] = None
         yield self._process.pace.draw()
         try:
-            self._check_room(len(data), uses_reserve)
+            self._check_free_space(len(data), uses_reserve)
         except StorageFull:
             del temps[temp]
             raise
@@ -320,7 +320,7 @@ class SimChunks:
         yield self._process.pace.draw()
         return sorted(digest for digest in self._shelves.live if digest[0] == first)
 
-    def _check_room(self, size: int, uses_reserve: bool) -> None:
+    def _check_free_space(self, size: int, uses_reserve: bool) -> None:
         room = self._room(uses_reserve)
         if room is not None and room < size:
             raise StorageFull

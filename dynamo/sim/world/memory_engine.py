@@ -89,7 +89,7 @@ class SimEngine(DriveReader):
     def has_read(self, number: int) -> bool:
         return True
 
-    def give_back(self, table: str, key: bytes) -> None:
+    def evict_value(self, table: str, key: bytes) -> None:
         """Do nothing, because there is no page cache."""
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:

@@ -77,7 +77,7 @@ class _MonitoredDisk(SimDisk):
         self.run = health.watch("store", self.writer.run)
 
     def check(self) -> Deferred[None]:
-        self.health.note_room(self._drive.measure_space(), 0, self._drive.seconds())
+        self.health.record_passed_check(self._drive.measure_space(), 0, self._drive.seconds())
         if self._drive.is_full:
             self.health.note("check", StorageFull())
         return succeed(None)

@@ -17,7 +17,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeys, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
@@ -26,7 +26,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
-from dynamo.rest.permissions import rights_of
+from dynamo.rest.permissions import permissions_of
 from tests.support.http import Client
 from tests.support.routes import find_apis
 
@@ -183,14 +183,14 @@ class Alone:
     def members(self) -> list[Any]:
         return []
 
-    def was_away(self) -> bool:
+    def may_be_stale(self) -> bool:
         return False
 
 
 class Returning(Alone):
     """The view of a node that was away, and does not reach the others in time."""
 
-    def was_away(self) -> bool:
+    def may_be_stale(self) -> bool:
         return True
 
     async def catch_up(self) -> None:
@@ -218,11 +218,11 @@ class LocalBuckets(BucketCoordinator):
     ) -> BucketClaimReply:
         self._changes_made += 1
         known = self.table.get(name)
-        if known.is_there and not change:
+        if known.exists and not change:
             raise BucketExists(name)
         made = (
             known.change(self._changes_made, properties)
-            if known.is_there
+            if known.exists
             else known.create(self._changes_made, 0, properties)
         )
         self.table._take(made)
@@ -231,7 +231,7 @@ class LocalBuckets(BucketCoordinator):
     async def delete(self, name: str, **options: Any) -> BucketClaimReply:  # type: ignore[override]
         self._changes_made += 1
         known = self.table.get(name)
-        if not known.is_there:
+        if not known.exists:
             raise NoSuchBucket(name)
         self.table._take(known.delete(self._changes_made))
         return BucketClaimReply("n1", self.table.get(name), False)
@@ -391,7 +391,7 @@ def test_only_who_may_store_files_can_send_one_before_its_bucket_is_known() -> N
 
     def check(request: Request, arguments: Any) -> Any:
         checked = node.gate.check(request, arguments)
-        if rights_of(request).can_store():
+        if permissions_of(request).can_store():
             found.add(client)
         return checked
 
@@ -485,7 +485,7 @@ def test_a_secret_is_rejected_if_others_could_have_read_it() -> None:
     assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403
     assert node.ask("admin", "GET", "/v1/cluster") == 403
     key, host, path = node.held["owner"], b"node", b"/v1/buckets/b/objects/k"
-    link = make_link(b"GET", path, host, key.id, key.secret, node.clock.seconds(), 60)
+    link = presign_query(b"GET", path, host, key.id, key.secret, node.clock.seconds(), 60)
     target = f"{path.decode()}?{link.decode()}"
     assert node.client.ask("GET", target).status == 200
     node.clock.advance(61)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from dynamo.features.access.rules.bucket_policy import (
     POLICY_BYTES_MAX,
-    PolicyQuestion,
+    PolicyRequest,
     Verdict,
     parse_policy,
 )
@@ -41,7 +41,7 @@ def ask(
 ) -> Verdict:
     """Return what a policy says about a request without values for conditions."""
     return parse_policy(text, "album").verdict(
-        PolicyQuestion(key_id, action, resource, lambda _: ())
+        PolicyRequest(key_id, action, resource, lambda _: ())
     )
 
 
@@ -197,7 +197,7 @@ def test_a_condition_is_compared_with_the_value_of_the_request(
     found = []
     for given_value in (*value, None):
         values = defaultdict(list, {} if given_value is None else {key: [given_value]})
-        question = PolicyQuestion(None, "GetObject", "album/a", values.__getitem__)
+        question = PolicyRequest(None, "GetObject", "album/a", values.__getitem__)
         found.append(parse_policy(text, "album").verdict(question))
     assert found == verdicts.split()
 
@@ -205,7 +205,7 @@ def test_a_condition_is_compared_with_the_value_of_the_request(
 def test_conditions_on_several_values() -> None:
     def verdict(operator: str, *tags: str) -> str:
         text = policy(statement(Condition={operator: {"s3:RequestObjectTagKeys": ["a", "b"]}}))
-        question = PolicyQuestion(None, "GetObject", "album/a", lambda _: tags)
+        question = PolicyRequest(None, "GetObject", "album/a", lambda _: tags)
         return parse_policy(text, "album").verdict(question)
 
     assert verdict("ForAllValues:StringEquals", "a", "b") == "allow"
@@ -240,7 +240,7 @@ def test_variables_stand_for_values_of_the_request(
         parsed = parse_policy(policy(statement(**change)), "album")
         for text in filter(None, (fitting, other)):
             given_values = defaultdict(list, {**values, "s3:versionid": [text]})
-            question = PolicyQuestion("a*", "GetObject", f"album/{text}", given_values.__getitem__)
+            question = PolicyRequest("a*", "GetObject", f"album/{text}", given_values.__getitem__)
             found.append(parsed.verdict(question))
     assert found == (["silent"] * 2 if fitting is None else ["allow", "silent"] * 2)
 
@@ -257,7 +257,7 @@ def test_a_condition_without_a_value_for_its_variable() -> None:
     def verdict(operator: str) -> str:
         change = {"Condition": {operator: {"s3:prefix": "${aws:username}"}}}
         values = defaultdict(list, {"s3:prefix": ["a"]})
-        question = PolicyQuestion(None, "GetObject", "album/a", values.__getitem__)
+        question = PolicyRequest(None, "GetObject", "album/a", values.__getitem__)
         return parse_policy(policy(statement(**change)), "album").verdict(question)
 
     assert verdict("StringEquals") == verdict("StringLike") == "silent"
@@ -268,7 +268,7 @@ def test_the_case_of_a_tag_counts() -> None:
     text = policy(
         statement(Condition={"StringEquals": {"s3:ExistingObjectTag/Team": "x"}}),
     )
-    question = PolicyQuestion(
+    question = PolicyRequest(
         None, "GetObject", "album/a", {"s3:existingobjecttag/Team": ["x"]}.__getitem__
     )
     assert parse_policy(text, "album").verdict(question) == "allow"

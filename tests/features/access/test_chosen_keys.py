@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from dynamo.features.access.keys import KeyExists
-from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.text.keys import join_key
 from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN, WITH_KEYS, S3Cluster
@@ -28,7 +28,7 @@ class Store(S3Cluster):
     def signed(self, method: str, path: str, key_id: str, secret: str) -> str:
         """Send a request to the S3 port of n2. Return the code of its error, or ""."""
         now = self.cluster.wall_ms() / 1000
-        query = make_link(method.encode(), path.encode(), b"localhost", key_id, secret, now, 60)
+        query = presign_query(method.encode(), path.encode(), b"localhost", key_id, secret, now, 60)
         return self.ask(method, f"{path}?{query.decode()}", at="n2").code
 
 

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 import dynamo.features
-from dynamo.features.access.rules.bucket_policy import PolicyQuestion
+from dynamo.features.access.rules.bucket_policy import PolicyRequest
 from dynamo.features.access.rules.entries import KeyPolicy, StoredKey, decode_key, encode_key
 from dynamo.features.access.rules.identity_policy import evaluate
 from dynamo.features.access.rules.signature_v2 import sign_v2
@@ -301,7 +301,7 @@ def test_a_concurrent_rotation_and_policy_change_both_take_effect() -> None:
 )
 def test_a_permission_for_a_whole_prefix(statements: Any, is_allowed: bool) -> None:
     policy = KeyPolicy((("", json.dumps(document(*statements))),))
-    question = PolicyQuestion("app", "GetObject", "box/in/", lambda _: (), "all")
+    question = PolicyRequest("app", "GetObject", "box/in/", lambda _: (), "all")
     assert (evaluate(policy, question).verdict == "allow") == is_allowed
 
 

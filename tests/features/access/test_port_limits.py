@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from dynamo.http.errors import Answer
-from dynamo.http.gate import WithoutOperators
+from dynamo.http.gate import NoAdminRoutes
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes, site
@@ -19,7 +19,7 @@ def test_operators_may_have_a_port_of_their_own() -> None:
     """The port for clients then refuses them, also if clients need no key."""
     node = Node()
     for gate in (None, node.gate):
-        node.client = node.serve(WithoutOperators(gate))
+        node.client = node.serve(NoAdminRoutes(gate))
         for path in ("/v1/cluster", "/metrics", "/v1/keys"):
             assert node.ask("admin", "GET", path) == 403
         assert node.ask("owner", "GET", FILE) == 200

@@ -12,7 +12,7 @@ from dynamo.errors import AccessDenied
 from dynamo.features.access.rules.signature_v4 import (
     EMPTY,
     RequestLine,
-    make_link,
+    presign_query,
     read_signature,
 )
 
@@ -90,7 +90,7 @@ def test_the_presigned_url_of_the_documentation_is_valid_for_a_day() -> None:
 @given(key=st.text(min_size=1).map(lambda t: t.encode()), seconds=st.integers(1, 604800))
 def test_a_presigned_url_is_good_for_its_own_file_only(key: bytes, seconds: int) -> None:
     path = b"/b/" + b"".join(b"%%%02X" % byte for byte in key)
-    link = make_link(b"GET", path, b"n1:80", "DK1", SECRET, NOW, seconds)
+    link = presign_query(b"GET", path, b"n1:80", "DK1", SECRET, NOW, seconds)
     assert is_valid(RequestLine(b"GET", path, link, {b"host": b"n1:80"}))
     assert not is_valid(RequestLine(b"GET", path + b"x", link, {b"host": b"n1:80"}))
     assert not is_valid(RequestLine(b"GET", path, link, {b"host": b"n2:80"}))
@@ -100,7 +100,7 @@ def test_a_presigned_url_is_good_for_its_own_file_only(key: bytes, seconds: int)
 def test_a_plus_in_a_presigned_url_is_a_space_as_for_the_handlers() -> None:
     """Otherwise a link for one name could be changed into one for another."""
     host = {b"host": b"n1:80"}
-    link = make_link(b"GET", b"/b", b"n1:80", "DK1", SECRET, NOW, 60, [(b"prefix", b"a+b")])
+    link = presign_query(b"GET", b"/b", b"n1:80", "DK1", SECRET, NOW, 60, [(b"prefix", b"a+b")])
     assert is_valid(RequestLine(b"GET", b"/b", link, host))
     assert not is_valid(RequestLine(b"GET", b"/b", link.replace(b"a%2Bb", b"a+b"), host))
 

@@ -9,7 +9,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from dynamo.features.backup.catalog import ClusterCatalog
-from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
+from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from tests.features.backup.conftest import Operator
 from tests.support.s3 import ADMIN, WITH_KEYS
 from tests.support.sites import Site
@@ -33,7 +33,7 @@ def catalogs_of_release_0_4():
 
     async def read_without_revocations(self):
         catalog = await read(self)
-        entries = tuple(e for e in catalog.entries if not e.name.startswith(BOOTSTRAP_MARK))
+        entries = tuple(e for e in catalog.entries if not e.name.startswith(BOOTSTRAP_PREFIX))
         return replace(catalog, permissions=None, entries=entries)
 
     with patch.object(ClusterCatalog, "read", read_without_revocations):

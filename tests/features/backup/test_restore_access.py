@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.access.rules.bucket_policy import PolicyQuestion, parse_policy
+from dynamo.features.access.rules.bucket_policy import PolicyRequest, parse_policy
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.backup.permissions import settings, statements
 from tests.features.backup.conftest import Operator
@@ -228,7 +228,7 @@ def verdicts(found, bucket):
     """Return -1 for a denial, 1 for a permission and 0 for neither, for various requests."""
     policy = found and parse_policy(found["policy"], bucket)
     questions = [
-        PolicyQuestion(key, "GetObject", f"{bucket}/{file}", lambda _: ())
+        PolicyRequest(key, "GetObject", f"{bucket}/{file}", lambda _: ())
         for key in ("k", None)
         for file in ("a", "b", "aa", "ba", "b/a", "ab/a", "a/b/a", "/a")
     ]

@@ -12,7 +12,7 @@ import yaml
 from dynamo.config import ConfigError, load
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.wire.protocol import SPEAKS, TWIN_TRIES
+from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, SPEAKS
 from tests.support.cluster import GossipCluster
 
 ROOT = Path(__file__).parents[3]
@@ -29,7 +29,7 @@ def start(cluster: GossipCluster, *names: str) -> None:
 
     def are_ready() -> bool:
         ready = [node for node in nodes if node.self_check.why_not_ready() is None]
-        assert all(n.buckets.get(b).is_there for n in ready for b in ("photos", "logs"))
+        assert all(n.buckets.get(b).exists for n in ready for b in ("photos", "logs"))
         return len(ready) == len(nodes)
 
     for _ in range(1000):
@@ -81,7 +81,7 @@ def test_a_start_undoes_neither_a_rotation_nor_a_revocation() -> None:
 
 def test_the_first_upgraded_node_is_ready_and_gives_the_right_when_all_are() -> None:
     cluster = GossipCluster(serves=True)
-    cluster.form("n1", "n2", speaks=(SPEAKS[0], TWIN_TRIES - 1))
+    cluster.form("n1", "n2", speaks=(SPEAKS[0], DEDUPLICATED_RETRIES - 1))
     start(cluster, "n1")
     rights = cluster.nodes["n1"].access_setup.keys.table.rights
     assert rights() == []
@@ -103,7 +103,7 @@ def test_a_name_with_a_policy_is_rejected_unless_the_bucket_exists() -> None:
     cluster, name = GossipCluster(serves=True), "photos:public"
     node = cluster.start("n1", "n1", bootstrap={"buckets": [name]})
     cluster.until(lambda: name in str(node.self_check.why_not_ready()), "it is refused")
-    assert not node.buckets.get(name).is_there
+    assert not node.buckets.get(name).exists
     cluster.run(node.coordinator.create_bucket(name, BucketProperties()))
     cluster.until(lambda: node.self_check.why_not_ready() is None, "it is ready")
 

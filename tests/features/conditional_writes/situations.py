@@ -11,7 +11,7 @@ from itertools import pairwise
 
 import attrs
 
-from dynamo.features.versioning.version_changes import change_notes
+from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import REPLACED_IF_DECIDED_MAX, REPLACED_MAX, RETRIED_MS
 from tests.features.conditional_writes.stage import STEP_S, Stage
@@ -85,7 +85,7 @@ def tags_change_during_a_replacement(stage):
     stage.replace("y", "a", "b")
     coordinator, options = stage.node("z").coordinator, RequestOptions()
     stage.cluster.run(
-        change_notes(coordinator, "b", stage.key, lambda _: {"tags": "k=v"}, options=options)
+        update_attributes(coordinator, "b", stage.key, lambda _: {"tags": "k=v"}, options=options)
     )
     stage.reach("y")
     stage.read("z")

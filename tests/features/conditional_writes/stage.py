@@ -22,7 +22,7 @@ from twisted.internet.defer import Deferred, fail
 from dynamo.errors import DynamoError, NoSuchFile, NotReady, PeerUnreachable, PreconditionFailed
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.formats.versions import VERSIONING
-from dynamo.kernel.model.record import RETRY_KEY_BYTES
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.node.messages import PEER_MESSAGES
@@ -180,7 +180,7 @@ class Stage:
             etag = f'"{etag_of(request.needs.encode())}"'
             more["condition"] = write_condition(*((etag, None) if request.needs else (None, "*")))
         if request.needs is not None or name in self._repeatable:
-            write = name.encode().ljust(RETRY_KEY_BYTES)
+            write = name.encode().ljust(IDEMPOTENT_ID_BYTES)
             more["attempt"] = Attempt(write, first=is_first, is_retry=not is_first)
         if request.leaves:
             work = self.cluster.put_later(self.names[at], self.key, name.encode(), **more)

@@ -17,7 +17,7 @@ from dynamo.features.disks import folders
 from dynamo.features.disks.roster import UNRESPONSIVE_POLLS, DiskRoster
 from dynamo.features.disks.rules.disk_list import DiskList
 from dynamo.features.multicore.child import Child
-from dynamo.features.multicore.directories import note_handed_over
+from dynamo.features.multicore.directories import mark_handed_over
 from dynamo.features.multicore.supervisor import HostSupervisor
 from dynamo.features.multicore.supervisor_messages import ProcessStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
@@ -79,10 +79,10 @@ def test_a_disk_has_a_process_while_it_is_mounted(machine: Machine, host: Host) 
 def test_a_disk_that_hangs_is_named_and_takes_one_thread(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    look, hanging = folders.look_in_thread, list[str]()
+    look, hanging = folders.probe_in_thread, list[str]()
     monkeypatch.setattr(
         folders,
-        "look_in_thread",
+        "probe_in_thread",
         lambda path, tell: hanging.append(path) if path == host.folder else look(path, tell),
     )
     host.run()
@@ -132,7 +132,7 @@ def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> N
     host.run(running=(2,))
     host.run(ring=(2,), running=(2,))
     assert host.roster.wanted() == {0, 1, 2}
-    host.roster.note_emptied(1)
+    host.roster.on_emptied(1)
     host.run(ring=(2,), running=(2,))
     assert (host.roster.wanted(), host.faults()) == ({0, 2}, {2: ""})
     assert folders.LABEL not in os.listdir(host.folder)
@@ -155,7 +155,7 @@ def test_a_disk_that_answers_after_it_was_dropped_has_no_other_folder_emptied(
 ) -> None:
     monkeypatch.setattr(Child, "spawn", lambda child, reactor, handles: None)
     monkeypatch.setattr(Child, "order", lambda child, order: None)
-    note_handed_over(Path(host.folder))
+    mark_handed_over(Path(host.folder))
     hanging = list[tuple[Deferred[Any], Any]]()
 
     def in_thread(call: Any) -> Deferred[Any]:

@@ -113,7 +113,7 @@ class CodedCluster(TestCluster):
     def fragments(self, name: str) -> list[Fragment]:
         view = self.nodes[name].engine.view()
         rows = view.keys(fragment_rows.FRAGMENTS, b"")
-        return [each for row in rows if (each := fragment_rows.read_sound_row(view, row))]
+        return [each for row in rows if (each := fragment_rows.read_intact_row(view, row))]
 
     def placed(self) -> dict[str, list[tuple[int, int]]]:
         """Return k and index of all fragments, by node."""

@@ -106,7 +106,7 @@ def test_fragments_stay_for_a_change_of_tags_that_is_on_its_way() -> None:
 
     with patch.object(version_changes, "replace_version", replace_slowly):
         change = cluster.begin(
-            version_changes.change_notes(
+            version_changes.update_attributes(
                 coordinator, "b", "k", lambda _: {"tags": "a=b"}, options=RequestOptions()
             )
         )

@@ -21,7 +21,7 @@ from dynamo.features.lifecycle.rules import (
     encode_rules,
 )
 from dynamo.features.lifecycle.task import Lifecycle
-from dynamo.features.versioning.version_changes import change_notes
+from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import Upload, WriteResult
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -273,7 +273,9 @@ def test_a_version_that_is_locked_while_it_expires_stays(is_null: bool) -> None:
 
     def lock() -> Awaitable[str]:
         coordinator, texts = cluster.nodes["n2"].coordinator, {LEGAL_HOLD: "ON"}
-        return change_notes(coordinator, "b", "k", lambda _: texts, options=STRICT, version_id=old)
+        return update_attributes(
+            coordinator, "b", "k", lambda _: texts, options=STRICT, version_id=old
+        )
 
     world.expire("k", lock)
     for at in cluster.names:

@@ -14,7 +14,7 @@ from dynamo.features.lifecycle.rules import (
     FileReview,
     Filter,
     LifecycleRule,
-    abandonment_of,
+    abort_time_of,
     decode_rules,
     encode_rules,
     end_of,
@@ -140,7 +140,7 @@ def test_an_upload_is_given_up_some_days_after_it_began() -> None:
     rules = [rule(abort_days=2, filter=Filter(prefix="k"))]
     assert [is_given_up(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
     assert not is_given_up(rules, "x", 500, 10 * DAY, DAY)
-    assert abandonment_of(rules, "k", 500, DAY) == (2500, rules[0].id)
+    assert abort_time_of(rules, "k", 500, DAY) == (2500, rules[0].id)
 
 
 def test_a_rule_can_keep_an_upload_longer_than_usual() -> None:

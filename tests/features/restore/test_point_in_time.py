@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.features.restore import service
 from dynamo.features.versioning import version_counts
-from dynamo.features.versioning.version_changes import change_notes
+from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.storage.facts import write_fact
@@ -183,7 +183,7 @@ def test_a_restore_says_what_it_could_not_bring_back():
     box.write(f=b"1")
     then, coordinator = box.now(), box.s3.cluster.nodes["n1"].coordinator
     notes = {"acl": '["",[["AllUsers","READ"]]]', "tags": "a=b"}
-    box.s3.cluster.run(change_notes(coordinator, "box", "f", lambda _: notes, options=STRICT))
+    box.s3.cluster.run(update_attributes(coordinator, "box", "f", lambda _: notes, options=STRICT))
     box.write(f=None)
     said = {"f": "restored changed_since changed_since no_acl"}
     assert tell(box, as_of=then, dry_run=True) == tell(box, as_of=then) == said

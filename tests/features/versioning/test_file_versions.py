@@ -16,8 +16,8 @@ from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.version_changes import (
     ConcurrentVersions,
-    change_notes,
     remove_version,
+    update_attributes,
 )
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
@@ -387,7 +387,7 @@ def test_a_change_of_tags_keeps_concurrent_versions() -> None:
     options = RequestOptions()
     with pytest.raises(ConcurrentVersions):
         cluster.run(
-            change_notes(
+            update_attributes(
                 cluster.nodes["n1"].coordinator, "b", "k", lambda _: {"tags": "a"}, options=options
             )
         )

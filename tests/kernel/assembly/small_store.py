@@ -6,7 +6,7 @@ from pathlib import Path
 
 from dynamo.http.browser_guard import guard_clients
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.extension_points import Seams
+from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.settings import (
     Address,
@@ -30,7 +30,7 @@ def start_node(name: str, ip: str, seed_ip: str, env: Environment) -> Kernel:
         advertise=AdvertiseConfig(api=api, cluster=cluster),
         cluster=ClusterConfig(seeds=(Address(seed_ip, CLUSTER_PORT),), partitions=16),
     )
-    kernel = Kernel(settings, env, Seams())
+    kernel = Kernel(settings, env, ExtensionPoints())
     kernel.start()
     guard = guard_clients(settings.host_names)
     site = kernel.limits.serve_clients(rest_apps(kernel.coordinator), guard)

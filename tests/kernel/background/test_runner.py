@@ -239,7 +239,7 @@ def test_a_long_step_pauses_between_its_pieces(share: float, part: float) -> Non
 
     async def step() -> bool:
         while True:
-            await task.give_way()
+            await task.throttle()
             await deferLater(busy._clock, 0.1)
             worked[0] += 0.1
 

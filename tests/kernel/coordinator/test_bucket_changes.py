@@ -49,7 +49,7 @@ def delete(cluster: TestCluster, at: str, name: str = "new") -> Any:
 
 
 def known(cluster: TestCluster, name: str = "new") -> list[bool]:
-    return [node.buckets.get(name).is_there for node in cluster.nodes.values()]
+    return [node.buckets.get(name).exists for node in cluster.nodes.values()]
 
 
 def serializer(cluster: TestCluster, name: str = "new") -> str:
@@ -63,7 +63,7 @@ def test_a_bucket_change_is_known_everywhere_when_it_is_answered() -> None:
     for at in cluster.names:
         coordinator, bucket = create(cluster, at)
         assert coordinator == serializer(cluster)
-        assert bucket.is_there
+        assert bucket.exists
         assert known(cluster) == [True] * 5
         delete(cluster, at)
         assert known(cluster) == [False] * 5
@@ -298,7 +298,7 @@ def test_a_node_asks_a_quorum_before_it_denies_a_bucket() -> None:
     cluster.cut("n3")
     create(cluster, "n1")
     cluster.heal("n3")
-    assert cluster.run(cluster.nodes["n3"].coordinator.find_bucket("new")).is_there
+    assert cluster.run(cluster.nodes["n3"].coordinator.find_bucket("new")).exists
     assert known(cluster) == [True] * 3
 
 
@@ -533,7 +533,7 @@ def test_a_node_that_fails_while_it_deletes_a_bucket_deletes_no_later_file() -> 
     done.addErrback(lambda failure: failure.trap(QuorumNotMet))
     cluster.pass_time(0.5)
     restarted = cluster.restart("n1")
-    assert restarted.buckets.get("b").is_there
+    assert restarted.buckets.get("b").exists
 
 
 def test_deleted_files_stay_deleted_if_the_bucket_now_keeps_only_the_latest_version() -> None:

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from dynamo.errors import BadRequest, SettingsFull, TooManyBuckets
-from dynamo.features.access.keys import RIGHTS_MAX, AccessKeys
+from dynamo.features.access.keys import GRANTS_PER_BUCKET_MAX, AccessKeys
 from dynamo.features.access.rules.entries import Right
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import size_of
@@ -87,7 +87,7 @@ def test_a_bucket_can_be_deleted_when_there_is_no_room_for_settings() -> None:
     limit(cluster, settings_bytes=0)
     coordinator = cluster.nodes["n1"].coordinator
     cluster.run(coordinator.delete_empty_bucket("one", AssertionError("It has files.")))
-    assert not cluster.nodes["n2"].buckets.get("one").is_there
+    assert not cluster.nodes["n2"].buckets.get("one").exists
 
 
 def test_deleted_buckets_and_rights_leave_room_for_others() -> None:
@@ -137,7 +137,7 @@ def test_a_bucket_that_is_made_again_for_later_files_keeps_its_rights_without_ro
     limit(cluster, settings_bytes=0)
     buckets = cluster.nodes["n1"].coordinator.buckets
     restored = cluster.run(buckets.restore("one", lambda _: True))
-    assert keys.table.count_rights(restored.bucket_id, key_id) == 1
+    assert keys.table.count_grants(restored.bucket_id, key_id) == 1
 
 
 def test_a_key_has_a_limited_number_of_rights_in_a_bucket() -> None:
@@ -145,7 +145,9 @@ def test_a_key_has_a_limited_number_of_rights_in_a_bucket() -> None:
     cluster = TestCluster(1)
     keys, key_id = make_key(cluster)
     place = create(cluster, "one").bucket_id
-    rights = [Right(place, key_id, "read", f"{number}/") for number in range(RIGHTS_MAX + 1)]
+    rights = [
+        Right(place, key_id, "read", f"{number}/") for number in range(GRANTS_PER_BUCKET_MAX + 1)
+    ]
     held = [Bucket(right.entry_name, 1, False, 1) for right in rights[1:]]
     cluster.wait(cluster.nodes["n1"].buckets.merge(held))
     with pytest.raises(BadRequest, match="Remove one first"):

@@ -158,7 +158,7 @@ def test_an_undelete_and_its_rival_never_both_take_effect(seed: int, rival: str)
     results = cluster.wait(DeferredList(started, consumeErrors=True))
     assert all(is_done or result.check(DynamoError) for is_done, result in results)
     assert sum(is_done for is_done, _ in results) <= 1
-    decided = [state for state in seen if state.is_there or not state.retained]
+    decided = [state for state in seen if state.exists or not state.retained]
     assert len({state.data_generation for state in decided}) == 1
 
 

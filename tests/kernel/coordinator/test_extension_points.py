@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.errors import AccessDenied, NotOffered
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.extension_points import CoordinatorSeams
+from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
@@ -21,7 +21,9 @@ def with_bare_n1(**properties: Any) -> tuple[TestCluster, Coordinator]:
     cluster = TestCluster(3, conflicts="latest", quorum="strict", **properties)
     node = cluster.nodes["n1"]
     whole = node.coordinator
-    node.coordinator = Coordinator(whole.replicas, whole.bodies, whole.tokens, CoordinatorSeams())
+    node.coordinator = Coordinator(
+        whole.replicas, whole.bodies, whole.tokens, CoordinatorExtensions()
+    )
     return cluster, node.coordinator
 
 

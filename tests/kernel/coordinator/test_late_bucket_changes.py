@@ -139,7 +139,7 @@ def test_only_the_majority_side_of_a_split_can_create_or_deny_buckets() -> None:
         cluster.run(cluster.nodes["n3"].coordinator.find_bucket("new"))
     make(cluster, "n4")
     for name in ("n3", "n4", "n5"):
-        assert cluster.run(cluster.nodes[name].coordinator.find_bucket("new")).is_there
+        assert cluster.run(cluster.nodes[name].coordinator.find_bucket("new")).exists
 
 
 def test_suspect_members_are_asked_before_a_bucket_is_denied() -> None:
@@ -151,7 +151,7 @@ def test_suspect_members_are_asked_before_a_bucket_is_denied() -> None:
         link.down = False
     for name in ("n3", "n4", "n5"):
         cluster.told("n1", name, "suspect")
-    assert cluster.run(cluster.nodes["n1"].coordinator.find_bucket("new")).is_there
+    assert cluster.run(cluster.nodes["n1"].coordinator.find_bucket("new")).exists
 
 
 def test_a_bucket_reaches_a_majority_before_a_node_reports_it() -> None:
@@ -163,7 +163,7 @@ def test_a_bucket_reaches_a_majority_before_a_node_reports_it() -> None:
     cluster.cut("n3")  # Now n4 has to ask n1.
     with pytest.raises(BucketExists):
         cluster.run(cluster.nodes["n4"].coordinator.create_bucket("new", PLAIN))
-    assert sum(node.buckets.get("new").is_there for node in cluster.nodes.values()) >= 3
+    assert sum(node.buckets.get("new").exists for node in cluster.nodes.values()) >= 3
 
 
 def test_the_claim_of_a_failed_request_blocks_a_name_only_briefly() -> None:
@@ -227,7 +227,7 @@ def test_a_creation_that_failed_long_ago_undoes_no_change() -> None:
     cluster = TestCluster(5)
 
     def refuse(op: object) -> NotReady | None:
-        is_made = isinstance(op, BucketMerge) and op.buckets[0].is_there
+        is_made = isinstance(op, BucketMerge) and op.buckets[0].exists
         return NotReady("no") if is_made or isinstance(op, BucketForward) else None
 
     for at, n in (("n1", 1), ("n5", 2)):

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
-from dynamo.kernel.model.record import RETRY_KEY_BYTES
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from tests.support.cluster import TestCluster
 
 DETECTION_S = 3.0
@@ -65,7 +65,7 @@ def test_an_update_of_an_existing_file_succeeds(at: str, is_silent: bool) -> Non
 
 def test_a_strict_write_with_an_idempotency_key_succeeds(at: str, is_silent: bool) -> None:
     cluster = after_second_failure(is_silent, quorum="strict", conflicts="latest")
-    cluster.put(at, "k", b"newer", attempt=Attempt(bytes(RETRY_KEY_BYTES), first=False))
+    cluster.put(at, "k", b"newer", attempt=Attempt(bytes(IDEMPOTENT_ID_BYTES), first=False))
     assert cluster.bodies(at, "k") == [b"newer"]
 
 

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
+from dynamo.kernel.quorum.poll import HEDGE_DELAY_S
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 from tests.support.cluster import TestCluster
@@ -59,7 +59,7 @@ def test_the_highest_stamp_of_several_owners_counts() -> None:
 
 def test_the_next_owner_is_asked_if_one_is_silent() -> None:
     question = Question("n1")
-    question.clock.advance(ASK_NEXT_AFTER_S)
+    question.clock.advance(HEDGE_DELAY_S)
     question.asked["n3"].callback(StampReply(7))
     assert question.heard == [StampReply(7)]
 

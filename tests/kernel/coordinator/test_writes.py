@@ -194,7 +194,7 @@ def test_a_write_reaches_all_owners_though_its_client_disconnects() -> None:
         cluster.pass_time(0.1)
     for name in (a, b, c):
         assert cluster.nodes[name].owned("k").siblings(), name
-    assert node.in_flight.has_passed(node.in_flight.mark_moment()), (
+    assert node.in_flight.has_passed(node.in_flight.advance_epoch()), (
         "no work is in progress any more"
     )
 

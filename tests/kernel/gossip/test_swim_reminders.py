@@ -54,9 +54,9 @@ def test_a_node_begins_to_catch_up_before_it_answers_a_reminder() -> None:
 def test_a_member_that_was_given_up_is_relied_on_only_after_a_handshake(
     signs: list[Observation],
 ) -> None:
-    health, is_greeted = PeerHealth.DOWN, False
+    health, has_handshake = PeerHealth.DOWN, False
     for sign in signs:
         health = health.after(sign)
         is_lost = sign in (Observation.APPEARED, Observation.WENT_DOWN, Observation.TIMED_OUT)
-        is_greeted = sign is Observation.HANDSHAKE_DONE or (is_greeted and not is_lost)
-        assert is_greeted or health is not PeerHealth.READY
+        has_handshake = sign is Observation.HANDSHAKE_DONE or (has_handshake and not is_lost)
+        assert has_handshake or health is not PeerHealth.READY

@@ -143,7 +143,7 @@ class Bench:
     def update_readiness(self, peer: PeerState | None) -> None:
         self.changes += 1
 
-    def tell_watchers(self, name: str) -> None:
+    def notify_watchers(self, name: str) -> None:
         self.settled.append(name)
 
     def caught_up_with(self, name: str) -> None: ...
@@ -207,9 +207,9 @@ def test_a_new_peer_is_settled_after_the_exchange_of_bucket_states() -> None:
     bench = Bench(ONE)
     known, b = bench.take(B)
     b.buckets = table(TWO, THREE, Bucket("four").create(1, 9, BucketProperties()))
-    assert not known.health.is_greeted
+    assert not known.health.has_handshake
     b.says()
-    assert known.health.is_greeted
+    assert known.health.has_handshake
     assert bench.settled == ["b"]
     assert bench.buckets.digest() == b.buckets.digest() != ""
     assert len(bench.buckets.states) == 4
@@ -220,7 +220,7 @@ def test_bucket_states_with_equal_digests_are_not_sent() -> None:
     known, b = bench.take(B)
     b.buckets = table(ONE)
     b.says()
-    assert known.health.is_greeted
+    assert known.health.has_handshake
     assert b.called == []
 
 
@@ -230,7 +230,7 @@ def test_a_silent_peer_is_asked_again_while_gossip_sees_it_alive() -> None:
     known, b = bench.take(B)
     for turn in range(1, 5):
         b.is_silent()
-        assert (known.asked, known.health.is_greeted, len(b.asked)) == (True, False, turn)
+        assert (known.asked, known.health.has_handshake, len(b.asked)) == (True, False, turn)
         bench.clock.advance(RETRY_S)
         assert len(b.asked) == turn + 1
     bench.take(B.with_liveness(Liveness.DEAD), appeared=False)
@@ -247,11 +247,11 @@ def test_a_peer_that_returns_during_a_handshake_gets_another() -> None:
     bench.take(B.with_liveness(Liveness.DEAD), appeared=False)
     bench.take(B)
     b.says()
-    assert not known.health.is_greeted
+    assert not known.health.has_handshake
     assert bench.settled == []
     bench.clock.advance(0)
     b.says()
-    assert known.health.is_greeted
+    assert known.health.has_handshake
     assert bench.settled == ["b"]
 
 
@@ -292,12 +292,12 @@ def test_a_peer_that_does_not_belong_to_the_cluster_is_not_settled(
     bench = Bench(ONE)
     known, b = bench.take(B)
     b.says(**said)
-    assert not known.health.is_greeted
+    assert not known.health.has_handshake
     assert word in known.problem
     assert b.called == []
     bench.clock.advance(RETRY_S)
     b.says()
-    assert known.health.is_greeted
+    assert known.health.has_handshake
     assert known.problem == ""
 
 
@@ -316,12 +316,12 @@ def test_a_peer_with_invalid_answers_is_not_settled(answer: Callable[[Any], Any]
     known, b = bench.take(B)
     b.answer = answer
     b.says()
-    assert not known.health.is_greeted
+    assert not known.health.has_handshake
     assert len(b.called) < 5
     b.answer = None
     bench.clock.advance(RETRY_S)
     b.says()
-    assert known.health.is_greeted
+    assert known.health.has_handshake
 
 
 def test_a_peer_with_hints_for_this_node_is_asked_until_it_has_none() -> None:
@@ -329,7 +329,7 @@ def test_a_peer_with_hints_for_this_node_is_asked_until_it_has_none() -> None:
     known, b = bench.take(B)
     assert bench.hint_holders() == ("b",)
     b.says(hints={"me": 3, "x": 9})
-    assert known.health.is_greeted
+    assert known.health.has_handshake
     for left in (2, 1):
         assert bench.hint_holders() == ("b",)
         bench.clock.advance(POLL_S)
@@ -378,7 +378,7 @@ def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None
     assert bench.hint_holders() == ()
     bench.handshakes.expect_hints_from_all()
     assert bench.hint_holders() == ("b",)
-    assert known.health.is_greeted
+    assert known.health.has_handshake
     bench.handshakes.expect_hints_from_all()
     b.says()
     assert bench.hint_holders() == ("b",)
@@ -435,9 +435,9 @@ def test_a_peer_with_a_new_address_gets_another_handshake() -> None:
     known, b2 = bench.take(moved, appeared=False)
     assert b2 is not b
     b.says()
-    assert not known.health.is_greeted
+    assert not known.health.has_handshake
     b2.says()
-    assert known.health.is_greeted
+    assert known.health.has_handshake
 
 
 def test_a_stopped_node_asks_no_peer() -> None:
@@ -455,7 +455,7 @@ def test_a_peers_layout_is_learnt_before_the_peer_is_settled() -> None:
     bench = Bench()
     known, b = bench.take(B)
     b.says(layout=7)
-    assert (bench.learnt, known.health.is_greeted) == ([("b", 7)], True)
+    assert (bench.learnt, known.health.has_handshake) == ([("b", 7)], True)
 
 
 def test_the_first_running_node_by_name_founds_the_cluster() -> None:

@@ -124,14 +124,14 @@ def test_a_node_knows_that_its_process_stood_still(profile: str) -> None:
     n1, *_ = cluster.form("n1", "n2", "n3", gossip={"profile": profile})
     n1.pauses.start()
     cluster.pass_time(10)
-    assert not n1.view.was_away()
+    assert not n1.view.may_be_stale()
     cluster.schedule.now += 2.0
-    assert n1.view.was_away()
+    assert n1.view.may_be_stale()
     cluster.pass_time(10)
-    assert not n1.view.was_away()
+    assert not n1.view.may_be_stale()
     cluster.schedule.now += 2.0
     cluster.pass_time(0.1)
-    assert n1.view.was_away()
+    assert n1.view.may_be_stale()
 
 
 def test_a_node_that_stood_still_twice_knows_the_latest_buckets_when_it_has_caught_up() -> None:
@@ -144,7 +144,7 @@ def test_a_node_that_stood_still_twice_knows_the_latest_buckets_when_it_has_caug
         link = cluster.link("n1", name)
         link.delay, link.jitter = 0.01, 0.0
     cluster.schedule.now += 2.0
-    assert n1.view.was_away()
+    assert n1.view.may_be_stale()
     known = list[bool]()
     Deferred.fromCoroutine(n1.view.catch_up()).addCallback(
         lambda _: known.append("b" in n1.buckets.states)
@@ -154,7 +154,7 @@ def test_a_node_that_stood_still_twice_knows_the_latest_buckets_when_it_has_caug
     cluster.pass_time(0.004)
     assert "b" in n2.buckets.states
     cluster.schedule.now += 2.0
-    assert n1.view.was_away()
+    assert n1.view.may_be_stale()
     cluster.pass_time(0.2)
     assert known == [True]
     assert Deferred.fromCoroutine(n1.view.catch_up()).called, "each member is asked once"
@@ -167,7 +167,7 @@ def test_a_node_does_not_wait_for_a_silent_member_when_it_catches_up() -> None:
     cluster.pass_time(10)
     n3.mute = True
     cluster.schedule.now += 2.0
-    assert n1.view.was_away()
+    assert n1.view.may_be_stale()
     caught_up = Deferred.fromCoroutine(n1.view.catch_up())
     cluster.pass_time(0.9)
     assert not caught_up.called

@@ -68,9 +68,9 @@ def test_a_new_node_of_a_release_that_does_not_fit_gets_no_place_in_the_ring() -
     assert n1.ring() == {"n1", "n2"}
 
 
-def all_speak(cluster: GossipCluster) -> set[bool]:
+def all_support(cluster: GossipCluster) -> set[bool]:
     """Return what the running nodes say about the newest version."""
-    return {node.view.protocol.all_speak(CONDITIONAL_WRITES) for node in cluster.up}
+    return {node.view.protocol.all_support(CONDITIONAL_WRITES) for node in cluster.up}
 
 
 def test_a_version_is_used_once_the_last_member_speaks_it_and_no_longer_if_one_goes_back() -> None:
@@ -79,27 +79,27 @@ def test_a_version_is_used_once_the_last_member_speaks_it_and_no_longer_if_one_g
     for name in ("n1", "n2"):
         cluster.start(name, "n3")
     cluster.until(cluster.whole, "all serve")
-    assert all_speak(cluster) == {False}
+    assert all_support(cluster) == {False}
     assert cluster.nodes["n1"].view.protocol.members_before(CONDITIONAL_WRITES) == ["n3"]
     cluster.nodes["n3"].kill()
     cluster.pass_time(30)
-    assert all_speak(cluster) == {False}
+    assert all_support(cluster) == {False}
     cluster.start("n3", "n1")
-    cluster.until(lambda: all_speak(cluster) == {True}, "all know", 3)
+    cluster.until(lambda: all_support(cluster) == {True}, "all know", 3)
     cluster.start("n2", "n1", speaks=OLDER, wipe=True)
-    cluster.until(lambda: all_speak(cluster) == {False}, "all know again", 10)
+    cluster.until(lambda: all_support(cluster) == {False}, "all know again", 10)
 
 
 def test_the_version_of_a_member_that_is_down_is_known_after_a_restart_and_to_a_new_node() -> None:
     cluster = GossipCluster()
-    assert not cluster.start("n1", "n2").view.protocol.all_speak(FORWARDED_WRITES)
+    assert not cluster.start("n1", "n2").view.protocol.all_support(FORWARDED_WRITES)
     cluster.form("n1", "n2", "n3")
     cluster.nodes["n3"].kill()
     cluster.pass_time(30)
-    assert cluster.start("n1", "n2").view.protocol.all_speak(CONDITIONAL_WRITES)
+    assert cluster.start("n1", "n2").view.protocol.all_support(CONDITIONAL_WRITES)
     n4 = cluster.start("n4", "n2")
     cluster.until(lambda: n4.view.joined, "n4 serves")
-    assert all_speak(cluster) == {True}
+    assert all_support(cluster) == {True}
 
 
 def test_a_raised_version_spreads_and_keeps_an_older_release_out() -> None:
@@ -117,7 +117,7 @@ def test_a_raised_version_spreads_and_keeps_an_older_release_out() -> None:
     assert n1.view.protocol.is_refused("n3")
     n2 = cluster.start("n2", "n1")
     cluster.until(lambda: n2.view.joined, "the older node does not stop the others")
-    assert n2.view.protocol.all_speak(CONDITIONAL_WRITES)
+    assert n2.view.protocol.all_support(CONDITIONAL_WRITES)
 
     cluster.start("n3", "n1")
     cluster.until(cluster.whole, "n3 is back after its upgrade")

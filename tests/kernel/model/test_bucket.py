@@ -62,7 +62,7 @@ def test_nodes_agree_after_exchanging_all_changes(steps: list[Any]) -> None:
         held = nodes[node]
         if kind == "merge":
             nodes[node] = held.merge(nodes[(node + 1) % 3])
-        elif held.is_there:
+        elif held.exists:
             nodes[node] = held.delete(stamp)
         else:
             nodes[node] = held.create(stamp, stamp, BucketProperties(n=node + 1))
@@ -82,8 +82,8 @@ def test_a_delete_beats_a_change_of_the_same_generation() -> None:
     """Otherwise a late change of its properties would bring back a deleted bucket."""
     made = Bucket("b").create(5, 1, BucketProperties())
     deleted, changed = made.delete(6), made.change(9, BucketProperties(n=1))
-    assert not deleted.merge(changed).is_there
-    assert not changed.merge(deleted).is_there
+    assert not deleted.merge(changed).exists
+    assert not changed.merge(deleted).exists
 
 
 def test_a_bucket_that_is_created_again_starts_empty() -> None:
@@ -123,7 +123,7 @@ def test_a_restored_bucket_has_its_properties_until_a_client_creates_it_again() 
     old = Bucket("b").create(1, 1, BucketProperties().with_documents(0, {"tags": "a"}))
     closing = old.change(1, old.properties.with_documents(2, {CLOSING: "1"}))
     restored = closing.delete(3).restore()
-    assert restored.is_there
+    assert restored.exists
     assert restored.properties.document("tags") == "a"
     assert restored.properties.document(CLOSING) == ""
     created = closing.delete(3).create(9, 9, BucketProperties(n=1))

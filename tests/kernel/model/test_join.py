@@ -16,9 +16,9 @@ from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import (
     EMPTY,
+    IDEMPOTENT_ID_BYTES,
     REPLACED_MAX,
     RETRIED_MS,
-    RETRY_KEY_BYTES,
     WRITE_BYTES,
     Record,
     join_contexts,
@@ -37,7 +37,7 @@ KINDS = {
 }
 
 
-def draft(name: str, size: int = RETRY_KEY_BYTES):
+def draft(name: str, size: int = IDEMPOTENT_ID_BYTES):
     return make_draft(write=name.encode().ljust(size), size=1, etag=name, body=name.encode())
 
 
@@ -64,11 +64,11 @@ class Story:
         return old.put(new, actor=at, stamp=stamp, context=context, latest=self.latest, write=write)
 
     def new_draft(self):
-        return draft(f"w{self.number}", self.rng.choice((WRITE_BYTES, *[RETRY_KEY_BYTES] * 3)))
+        return draft(f"w{self.number}", self.rng.choice((WRITE_BYTES, *[IDEMPOTENT_ID_BYTES] * 3)))
 
     def send(self, at, old, new, write=b""):
         request = (new, self.rng.choice(self.contexts), write)
-        if len(write or new.write) == RETRY_KEY_BYTES:
+        if len(write or new.write) == IDEMPOTENT_ID_BYTES:
             self.sent.append(request)
         return self.store(at, old, *request)
 

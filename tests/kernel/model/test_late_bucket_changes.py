@@ -73,7 +73,7 @@ class Story:
             return
         asked = self.rng.sample(awake, MOST)
         known = self.merged(asked)
-        if known.is_there == (kind == "create"):
+        if known.exists == (kind == "create"):
             return  # 404 or 409
         for i in asked:
             self.known[i] = known
@@ -131,7 +131,7 @@ class Story:
         assert state is not None
         if self.flaw == "delete takes what there is" and request.kind == "delete":
             return held.delete(self.now)
-        if self.flaw == "create is named anew" and request.kind == "create" and not held.is_there:
+        if self.flaw == "create is named anew" and request.kind == "create" and not held.exists:
             return held.create(self.now, self.now, state.properties)
         if self.flaw == "change is stamped anew" and request.kind == "change":
             return held if held.deleted else held.change(self.now, state.properties)

@@ -10,7 +10,7 @@ from dynamo.errors import Overloaded
 from dynamo.kernel.model import reservations
 from dynamo.kernel.model.record import (
     EMPTY,
-    RETRY_KEY_BYTES,
+    IDEMPOTENT_ID_BYTES,
     Context,
     Record,
     Version,
@@ -149,7 +149,7 @@ def test_a_write_replaces_only_versions_that_it_has_seen(steps: list[tuple[str, 
 
 def retried(number: int) -> bytes:
     """Return the id of a write that its client may repeat."""
-    return b"%0*d" % (RETRY_KEY_BYTES, number)
+    return b"%0*d" % (IDEMPOTENT_ID_BYTES, number)
 
 
 def test_each_try_of_a_repeated_write_gets_a_dot_of_its_own() -> None:

@@ -37,7 +37,12 @@ from dynamo.http.certificates import RELOAD_CHECK_S, RENEW_S, BadCertificate, Fi
 from dynamo.http.connections import Connections
 from dynamo.http.optional_tls import FIRST_BYTE_TIMEOUT_S, ONLY_TLS, OptionalTls
 from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.peers.member_tls import MemberTls, dial_member, member_certificate, takes_plain
+from dynamo.kernel.peers.member_tls import (
+    MemberTls,
+    accepts_plaintext,
+    dial_member,
+    member_certificate,
+)
 from dynamo.kernel.wire.member_certificates import authority, certified_name
 from dynamo.node.client_ports import client_certificate
 from tests.support.logs import hearing
@@ -428,8 +433,8 @@ def test_the_secret_alone_is_not_enough_if_the_operator_signs_certificates() -> 
     files = {"ca": "ca.pem", "cert": "cert.pem", "key": "key.pem"}
     for tls, plain in ((None, True), ({"ca": "ca.pem"}, True), (files, False)):
         config = build({"listen": LISTEN, "cluster": {"secret": SECRET, "tls": tls}})
-        assert takes_plain(config.cluster, [old]) is plain
-        assert not takes_plain(config.cluster, [])
+        assert accepts_plaintext(config.cluster, [old]) is plain
+        assert not accepts_plaintext(config.cluster, [])
 
 
 # One port for both.
@@ -448,18 +453,18 @@ def connect(listener: OptionalTls) -> tuple[Any, StringTransport]:
     return wire, wire
 
 
-def listen(clock: Clock, takes_plain: bool = True, limit: int = 10) -> OptionalTls:
+def listen(clock: Clock, accepts_plaintext: bool = True, limit: int = 10) -> OptionalTls:
     echo, tls = Factory.forProtocol(Echo), member("n1", SECRET)
-    return OptionalTls(echo, tls, clock, lambda: takes_plain, Connections(clock, limit))
+    return OptionalTls(echo, tls, clock, lambda: accepts_plaintext, Connections(clock, limit))
 
 
-@pytest.mark.parametrize("takes_plain", [True, False])
-def test_the_first_byte_tells_plain_connections_from_tls(takes_plain: bool) -> None:
-    listener = listen(Clock(), takes_plain)
+@pytest.mark.parametrize("accepts_plaintext", [True, False])
+def test_the_first_byte_tells_plain_connections_from_tls(accepts_plaintext: bool) -> None:
+    listener = listen(Clock(), accepts_plaintext)
     plain, _ = connect(listener)
     plain.protocol.dataReceived(b"GET / HTTP/1.1\r\n")
-    assert plain.value() == (b"GET / HTTP/1.1\r\n" if takes_plain else ONLY_TLS)
-    assert plain.disconnecting is not takes_plain
+    assert plain.value() == (b"GET / HTTP/1.1\r\n" if accepts_plaintext else ONLY_TLS)
+    assert plain.disconnecting is not accepts_plaintext
     secured, _ = connect(listener)
     secured.protocol.dataReceived(b"\x16\x03")
     assert not secured.disconnected

@@ -31,7 +31,7 @@ def test_a_write_is_decided_as_soon_as_its_outcome_is_certain(
     to reach W."""
     tally = WriteTally(needed, spare=spare)
     for name, outcome in zip(NAMES, outcomes, strict=False):
-        tally.add_question(name)
+        tally.add_request(name)
         if outcome == "ack":
             tally.add_ack(name, {})
         elif outcome == "fail":
@@ -48,7 +48,7 @@ def test_one_node_counts_once_for_a_write() -> None:
     acknowledgement."""
     tally = WriteTally(2)
     for _ in range(2):
-        tally.add_question("a")
+        tally.add_request("a")
         tally.add_ack("a", {"a": 1})
     tally.add_fault("a", "late")
     assert tally.acks == {"a": {"a": 1}}
@@ -92,7 +92,7 @@ def test_a_read_is_decided_as_soon_as_its_outcome_is_certain(
     tally = ReadTally(needed, spare=spare)
     for name, (kind, awaited) in asked.items():
         if kind != "unasked":
-            tally.add_question(name)
+            tally.add_request(name)
         if kind == "answer":
             tally.add_answer(name, EMPTY, awaited)
         elif kind == "fail":
@@ -133,8 +133,8 @@ def test_a_read_of_a_latest_bucket_shows_one_version() -> None:
 def test_the_summary_names_failed_and_silent_nodes() -> None:
     """The text is part of the answer with status 503."""
     tally = WriteTally(2)
-    tally.add_question("b")
-    tally.add_question("a")
+    tally.add_request("b")
+    tally.add_request("a")
     tally.add_fault("a", "refused")
     assert tally.fault_summary() == "a: refused; b: no answer"
     tally.add_fault("b", "b: broke off")  # as the text of a `PeerFault` says it
@@ -150,7 +150,7 @@ def test_a_node_outside_the_preference_list_does_not_count_towards_r() -> None:
     """Such a node is asked only because another answer depends on the hints that it keeps."""
     tally = ReadTally(2, spare=0, hint_holders={"z"})
     for name in ("a", "z"):
-        tally.add_question(name)
+        tally.add_request(name)
     tally.add_answer("a", EMPTY, ["z"])
     assert verdict_of(tally) == "lost"
     tally.needed = 1
@@ -164,10 +164,10 @@ def test_fallbacks_count_only_after_all_targets_answered_or_timed_out() -> None:
     """Until then another target might know more than one owner and one fallback."""
     tally = ReadTally(2, fallbacks=frozenset({"s1", "s2"}), unasked=1, spare=1)
     for name in ("owner", "s1"):
-        tally.add_question(name)
+        tally.add_request(name)
         tally.add_answer(name, EMPTY)
     assert verdict_of(tally) == "pending"
-    tally.add_question("s2")
+    tally.add_request("s2")
     tally.unasked = tally.spare = 0
     assert verdict_of(tally) == "pending"
     tally.patient = False
@@ -180,7 +180,7 @@ def test_fallbacks_count_only_after_all_targets_answered_or_timed_out() -> None:
 def test_a_read_does_not_wait_for_fallbacks_if_r_owners_answered() -> None:
     tally = ReadTally(2, fallbacks=frozenset({"s"}), unasked=1, spare=1)
     for name in ("a", "b"):
-        tally.add_question(name)
+        tally.add_request(name)
         tally.add_answer(name, EMPTY)
     assert tally.verdict == "won"
 
@@ -189,7 +189,7 @@ def test_all_nodes_that_stand_for_one_owner_count_as_one() -> None:
     """The owner itself may be one of them, if it was slow and not down."""
     tally = WriteTally(2, fallback_for={"x": "a", "y": "a"})
     for name in ("a", "b", "x", "y"):
-        tally.add_question(name)
+        tally.add_request(name)
     for name in ("x", "y", "a"):
         tally.add_ack(name, {})
         assert tally.verdict == "pending"

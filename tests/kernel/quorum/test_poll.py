@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import NotReady
-from dynamo.kernel.quorum.poll import Inquiry, Poll
+from dynamo.kernel.quorum.poll import HedgedRequest, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 
 PACE_S, LIMIT_S = 1.0, 100.0
@@ -17,7 +17,7 @@ class Nodes:
 
     def __init__(self, names, needed):
         self.clock, self.asked = Clock(), {}
-        self.inquiry = Inquiry(self.ask, names, needed, TimeoutQueue(self.clock, PACE_S))
+        self.inquiry = HedgedRequest(self.ask, names, needed, TimeoutQueue(self.clock, PACE_S))
         self.done = self.inquiry.start(LIMIT_S)
 
     def ask(self, name):
@@ -48,7 +48,7 @@ def test_the_end_of_a_wait_cancels_no_question():
     nodes = Nodes("a", 1)
     nodes.clock.pump([PACE_S] * int(LIMIT_S))
     assert nodes.done.called
-    assert nodes.inquiry.missing_answers() == "no answer from a"
+    assert nodes.inquiry.describe_failures() == "no answer from a"
     nodes.asked["a"].callback(1)
     assert nodes.inquiry.answers == {"a": 1}
 
@@ -89,7 +89,7 @@ def test_an_inquiry_succeeds_if_and_only_if_enough_nodes_can_answer(kinds, neede
         return succeed(name) if kind == "answers" else later
 
     names = [str(number) for number in range(len(kinds))]
-    inquiry = Inquiry(ask, names, needed, TimeoutQueue(clock, PACE_S))
+    inquiry = HedgedRequest(ask, names, needed, TimeoutQueue(clock, PACE_S))
     done = inquiry.start(LIMIT_S)
     clock.pump([PACE_S] * int(LIMIT_S))
     assert done.called

@@ -233,7 +233,7 @@ def test_a_deleted_bucket_stays_deleted_if_nothing_is_left_there(hints_first: bo
     cluster.delete("n1", "k")
     cluster.pass_time(2)
     meet(cluster, hints_first=hints_first)
-    assert not any(node.buckets.get("b").is_there for node in cluster.nodes.values())
+    assert not any(node.buckets.get("b").exists for node in cluster.nodes.values())
 
 
 @HINTS_FIRST
@@ -263,7 +263,7 @@ def test_a_file_that_was_deleted_again_does_not_come_back_from_a_node_that_was_d
     clean_up(cluster, "n5")
     cluster.hand_off()
     clean_up(cluster)
-    if cluster.nodes["n2"].buckets.get("b").is_there:
+    if cluster.nodes["n2"].buckets.get("b").exists:
         assert cluster.live("n2", key, r=3) == ()
     assert cluster.hints() == {}
 
@@ -276,12 +276,12 @@ def test_a_bucket_that_is_deleted_once_more_stays_deleted() -> None:
     cluster.heal()
     hear(cluster)
     clean_up(cluster, "n1", "n5")
-    assert cluster.nodes["n2"].buckets.get("b").is_there
+    assert cluster.nodes["n2"].buckets.get("b").exists
     delete(cluster)
     clean_up(cluster)
     cluster.hand_off()
     clean_up(cluster)
-    assert not any(node.buckets.get("b").is_there for node in cluster.nodes.values())
+    assert not any(node.buckets.get("b").exists for node in cluster.nodes.values())
 
 
 def test_a_hint_is_kept_until_its_node_has_heard_of_the_new_bucket() -> None:

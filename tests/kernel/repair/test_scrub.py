@@ -212,7 +212,7 @@ def test_the_next_pass_starts_after_the_interval_and_not_before() -> None:
 
 def test_the_scrub_continues_after_a_restart_where_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
     """Records that were verified before are left to the next pass."""
-    monkeypatch.setattr(scrub_module, "WRITE_DOWN_S", 0.1)
+    monkeypatch.setattr(scrub_module, "STORE_POSITION_S", 0.1)
     monkeypatch.setattr(scrub_module, "ROWS_MAX", 3)
     monkeypatch.setattr(scrub_module, "STEP_BYTES", 4096)
     cluster = filled(20)

@@ -228,10 +228,10 @@ class Town:
                 return
         fences = []
         for member in self.order() if "settle" in self.care else []:
-            mark = member.in_flight.mark_moment()
+            mark = member.in_flight.advance_epoch()
             while not member.in_flight.has_passed(mark):
                 yield
-            fence, mark = member.origin(), member.in_flight.mark_moment()
+            fence, mark = member.origin(), member.in_flight.advance_epoch()
             yield
             while not member.in_flight.has_passed(mark):
                 yield

@@ -51,7 +51,7 @@ def test_a_recovery_that_starts_again_has_to_copy_everything() -> None:
     state.expect([(0, "n2", 3)])
     state.mark_complete((0, "n2", 3))
     assert state.is_done
-    state.begin_anew()
+    state.restart_from_scratch()
     assert not state.is_done
     assert state.owners_with_missed_writes(0, 3, OWNERS) == OWNERS[1:]
 

@@ -130,7 +130,7 @@ def test_only_a_corrupt_record_leaves_a_body_and_the_scrub_deletes_it() -> None:
     assert list(disk.engine.view().keys(BODIES, b"")) == places
     view = disk.engine.view()
     assert [bodies.is_named(view, place) for place in places].count(False) == 1
-    now(repair.delete_unnamed(places))
+    now(repair.delete_orphaned_bodies(places))
     assert disk.read(kept) == before
     assert len(rows(disk.engine)) == 1
 

@@ -102,7 +102,7 @@ def test_no_damage_gives_wrong_bytes(tmp_path: Path, data: bytes) -> None:
     for at in [*range(100), *rng.sample(range(len(sound)), 20)]:
         shelf.file.write_bytes(sound)
         if data is NOISE:
-            chunk_files.note_checksums(str(shelf.file), shelf.digest, data)
+            chunk_files.store_block_checksums(str(shelf.file), shelf.digest, data)
         if at % 7:
             shelf.flip(at)
         else:
@@ -207,7 +207,7 @@ def test_a_chunk_that_was_open_a_moment_ago_is_read_without_a_thread(
         threaded.append(call)
         return run_here(call)
 
-    def read_at_once(handle: int, room: bytearray, at: int) -> int:
+    def read_nowait(handle: int, room: bytearray, at: int) -> int:
         if not is_in_memory:
             raise BlockingIOError
         return os.preadv(handle, [room], at)
@@ -217,7 +217,7 @@ def test_a_chunk_that_was_open_a_moment_ago_is_read_without_a_thread(
         assert shelf.read(10, stop) == data[10:stop]
         return bool(threaded)
 
-    monkeypatch.setattr(warm_chunks, "read_at_once", read_at_once)
+    monkeypatch.setattr(warm_chunks, "read_nowait", read_nowait)
     shelf.chunks = FileChunks(tmp_path, run, warm=warm_chunks.WarmChunks(clock.seconds))
     assert [takes_a_thread(), takes_a_thread(), takes_a_thread(SIZE)] == [True, False, True]
     clock.advance(warm_chunks.WARM_S)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.storage.records.chunk_pins import SILENT_LOOKS, ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import IDLE_CHECKS_MAX, ChunkUses
 
 DIGESTS = [b"a", b"b", b"c", b"d"]
 SOME = st.lists(st.sampled_from(DIGESTS), max_size=5)
@@ -66,10 +66,10 @@ def test_a_silent_upload_expires_and_one_that_goes_on_does_not() -> None:
     uses.add_upload(b"b", b"slow")
     uses.keep([b"a", b"b"])
     freed = []
-    for look in range(3 * SILENT_LOOKS):
+    for look in range(3 * IDLE_CHECKS_MAX):
         freed.append(uses.expire(1000.0 * look))
         uses.renew_upload(b"slow")
-    assert freed.pop(SILENT_LOOKS) == [b"a"]
+    assert freed.pop(IDLE_CHECKS_MAX) == [b"a"]
     assert not any(freed)
     assert uses.is_used(b"b")
 

@@ -19,7 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from dynamo.errors import PeerUnreachable
 from dynamo.kernel.membership.duplicate_node import TIED_S, has_to_yield, must_yield
-from dynamo.kernel.storage.directory.identity import notice_copy
+from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -35,7 +35,7 @@ def signs_as(folder: Path) -> str:
     """Start a node on this directory and return the actor name of its next version."""
     engine = LmdbEngine(folder / "store", map_bytes=1 << 24)
     try:
-        notice_copy(engine, folder, Random(folder.name))
+        detect_copied_directory(engine, folder, Random(folder.name))
         return actor_epochs.current_actor(engine.view(), "n3")
     finally:
         engine.close()

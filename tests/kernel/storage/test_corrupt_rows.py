@@ -193,7 +193,7 @@ def test_a_corrupt_record_without_other_owners_can_be_overwritten() -> None:
         disk.put(key, draft("1"))
         break_record(disk, key)
         set_aside(disk, key)
-        now(RowRepair(disk.records).leave_to_clients(BUCKET_ID, key))
+        now(RowRepair(disk.records).flag_unrecoverable(BUCKET_ID, key))
         with pytest.raises(Corrupt):
             disk.read(key)
     assert [v.etag for v in disk.put(b"k", draft("2")).versions] == ["2"]
@@ -416,7 +416,7 @@ def test_the_position_of_the_scrub_survives_a_restart() -> None:
     """If the stored position is corrupt, the scrub starts again from the beginning."""
     disk = Disk()
     assert scrub_position(disk.engine.view()) == ScrubPosition()
-    now(RowRepair(disk.records).write_down(ScrubPosition(2, BUCKET_ID, b"k"), b""))
+    now(RowRepair(disk.records).store_scrub_position(ScrubPosition(2, BUCKET_ID, b"k"), b""))
     assert scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
     damage(disk, "meta", b"scrubbing")
     assert scrub_position(disk.engine.view()) == ScrubPosition()

@@ -15,7 +15,7 @@ from dynamo.config import Config, load
 from dynamo.errors import DynamoError
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.storage.directory.opening import note_suspicion, open_directory
+from dynamo.kernel.storage.directory.opening import open_directory, request_integrity_check
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.disk import LocalDisk
 from dynamo.kernel.storage.salvage import inspection
@@ -176,7 +176,7 @@ def test_a_large_store_is_read_completely_only_after_a_suspicion(
         overwrite(data, at, bytes(100))
     with running(where) as disk:
         assert not disk.health.set_aside.stores
-    note_suspicion(where)
+    request_integrity_check(where)
     with running(where) as disk:
         assert disk.health.set_aside.stores
 

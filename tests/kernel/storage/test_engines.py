@@ -109,7 +109,7 @@ def test_a_value_whose_memory_was_given_back_can_be_read(engine: Engine) -> None
     value = bytes(range(256)) * 32
     engine.commit([lambda txn: txn.put("bodies", b"a", value)])
     for key in (b"a", b"absent"):
-        engine.give_back("bodies", key)
+        engine.evict_value("bodies", key)
     assert engine.view().get("bodies", b"a") == value
 
 

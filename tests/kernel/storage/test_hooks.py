@@ -1,4 +1,4 @@
-"""The seams of the commit, and the rows of features in a store that runs without them."""
+"""The extensions of the commit, and the rows of features in a store that runs without them."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ import pytest
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import lmdb, lmdb_opening, reserve
 from dynamo.kernel.storage.disk.engine import Job
-from dynamo.kernel.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
+from dynamo.kernel.storage.disk.lmdb import AddressSpaceExhausted, LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_opening import LOCK_BYTES
 from dynamo.kernel.storage.disk.lmdb_transaction import LmdbView
 from dynamo.kernel.storage.disk.transaction import frees_space
@@ -199,7 +199,7 @@ def test_a_store_that_fills_its_map_names_the_limit(tmp_path: Path) -> None:
     engine = LmdbEngine(tmp_path, map_bytes=4 << 20, reserve_bytes=1 << 20)
     outcomes = [engine.commit([put(b"%d" % n, bytes(500_000))])[0] for n in range(8)]
     assert "has reached 4 MiB" in str(outcomes[-1])
-    with pytest.raises(AddressesUsedUp):
+    with pytest.raises(AddressSpaceExhausted):
         engine.maintain()
     assert engine.commit([frees_space(lambda t: t.delete("records", b"0"))]) == [None]
     engine.close()

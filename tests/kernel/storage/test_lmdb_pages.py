@@ -21,11 +21,11 @@ from dynamo.kernel.storage.disk import lmdb_pages
 from dynamo.kernel.storage.disk.engine import Job, TouchedPages, Transaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_pages import (
-    CAN_READ_AT_ONCE,
+    CAN_READ_NOWAIT,
     PAGE_BYTES,
     PAGE_HEAD,
     LmdbPages,
-    read_at_once,
+    read_nowait,
 )
 from dynamo.kernel.storage.disk.loaded_values import PAGES_MAX, LoadedValues
 from tests.support.examples import examples
@@ -206,7 +206,7 @@ def test_a_page_that_is_missing_is_reported_and_read_by_the_system(
             raise BlockingIOError
         return 1
 
-    monkeypatch.setattr(lmdb_pages, "read_at_once", read)
+    monkeypatch.setattr(lmdb_pages, "read_nowait", read)
     pages, lacked = store.stat()["leaf_pages"], len(missing)
     with store.env.begin() as txn:
         tree = store.tree(txn)
@@ -225,9 +225,9 @@ def test_without_reads_in_the_background_everything_counts_as_being_in_memory(
         calls.append(code)
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(lmdb_pages, "read_at_once", refuse)
+    monkeypatch.setattr(lmdb_pages, "read_nowait", refuse)
     if not code:
-        monkeypatch.setattr(lmdb_pages, "CAN_READ_AT_ONCE", False)
+        monkeypatch.setattr(lmdb_pages, "CAN_READ_NOWAIT", False)
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%d" % number, b"v" * 9000) for number in range(100)])
     for _ in range(2):
@@ -284,7 +284,7 @@ def forget(path: Path) -> None:
             if is_in_memory(pages, 0, PAGES_MAX):
                 pytest.skip("The files of this folder always stay in memory.")
         try:
-            read_at_once(file.fileno(), bytearray(1), 0)
+            read_nowait(file.fileno(), bytearray(1), 0)
         except BlockingIOError:
             return
         except OSError as error:
@@ -299,7 +299,7 @@ def is_in_memory(pages: mmap.mmap, number: int, count: int) -> bool:
         return loaded.has(b"", size)
 
 
-@pytest.mark.skipif(not CAN_READ_AT_ONCE, reason="Only Linux reads in the background.")
+@pytest.mark.skipif(not CAN_READ_NOWAIT, reason="Only Linux reads in the background.")
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize("count", [1, 5])
 def test_the_system_reads_all_pages_of_a_value_in_the_background(
@@ -309,7 +309,7 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
 
     def not_yet(*arguments):
         """Ask the system, and act as if the disk were slow. Some disks answer within the call."""
-        read_at_once(*arguments)
+        read_nowait(*arguments)
         raise BlockingIOError
 
     if not has_flag:
@@ -331,7 +331,7 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
             if count > 1:
                 os.pread(file.fileno(), 1, first * PAGE_BYTES)
             with monkeypatch.context() as patch:
-                patch.setattr(lmdb_pages, "read_at_once", not_yet)
+                patch.setattr(lmdb_pages, "read_nowait", not_yet)
                 last = engine.begin_read("bodies", b"%04d" % key)
             assert last == first + count - 1
             looks = 0

@@ -179,7 +179,7 @@ def test_a_disk_with_room_is_not_called_full(
 def test_a_fault_of_the_store_ends_with_a_check_that_began_after_it() -> None:
     health = DiskHealth(lambda: 10.0)
     health.note("store", StorageFault("One write has failed."))
-    health.note_working("store", since=9.0)
+    health.clear_faults_before("store", since=9.0)
     assert health.failing
-    health.note_working("store", since=11.0)
+    health.clear_faults_before("store", since=11.0)
     assert not health.failing

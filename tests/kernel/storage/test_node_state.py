@@ -52,7 +52,7 @@ def test_a_new_bucket_takes_effect_though_its_request_was_cancelled() -> None:
     buckets = BucketTable(disk.engine, disk.committer)
     give_up(buckets.merge([Bucket("b").create(1, 1, BucketProperties())]))
     disk.commit()
-    assert buckets.get("b").is_there
+    assert buckets.get("b").exists
     assert buckets.get("b").bucket_id in buckets.by_id
 
 
@@ -96,6 +96,6 @@ def test_a_full_disk_stores_what_is_needed_to_get_room_again(tmp_path: Path) -> 
     assert isinstance(refused, Failure)
     assert refused.check(StorageFull)
     assert not any(isinstance(each, Failure) for each in done)
-    assert not buckets.get("b").is_there
+    assert not buckets.get("b").exists
     assert (node_state.incarnation, layout_store.layout.version) == (3, 1)
     engine.close()

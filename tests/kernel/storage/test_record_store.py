@@ -16,7 +16,7 @@ from twisted.logger import LogEvent
 
 from dynamo.errors import MissingChunks, NotReady, StorageFull
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.replica.chunk_leases import ChunkKeeper
+from dynamo.kernel.replica.chunk_leases import ChunkLeases
 from dynamo.kernel.storage.disk import lmdb
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -182,7 +182,7 @@ def test_a_lease_pins_all_chunks_but_checks_only_the_first_and_the_recently_free
     thread = Steps()
     records = build_records(MemoryEngine(), MemoryChunks(), thread)
     digests = tuple([number.to_bytes(32) for number in range(20_000)])
-    keep = ChunkKeeper(records, Clock()).handlers()[ChunksKeep]
+    keep = ChunkLeases(records, Clock()).handlers()[ChunksKeep]
     records.free([digests[9000]])
     kept = keep(ChunksKeep("reader", digests, 1.0, checks=5))
     assert not kept.called

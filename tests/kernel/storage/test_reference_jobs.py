@@ -214,7 +214,7 @@ def test_no_tombstone_is_purged_while_an_old_version_is_being_counted() -> None:
     disk = SlowDisk()
     merged = disk.records.merge(BUCKET_ID, b"k", long_record("1", *many_chunks(disk)))
     disk.records.watches.watch("n2", 1, [(BUCKET_ID, b"k")])
-    mark = disk.records.in_flight.mark_moment()
+    mark = disk.records.in_flight.advance_epoch()
     while not merged.called:
         assert not disk.records.in_flight.has_passed(mark)
         disk.steps.step()

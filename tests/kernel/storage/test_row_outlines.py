@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from dynamo.errors import Corrupt, MissingChunks
-from dynamo.kernel.model.chunk_spans import BEHIND_ALL, ChunkList, ChunkSpans
+from dynamo.kernel.model.chunk_spans import PAST_END_OFFSET, ChunkList, ChunkSpans
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import row_keys
@@ -58,7 +58,7 @@ def test_pages_give_the_same_spans_as_the_whole_list(seed: int) -> None:
             got, wanted = (ChunkSpans(version, each, start, stop) for each in (some, whole))
             assert (got.digests, got[0], got[-1]) == (wanted.digests, wanted[0], wanted[-1])
             assert len(some.digests) < len(wanted) + 2 * PAGE_CHUNKS
-        last = outline.chunks_of(said, version.id, BEHIND_ALL, BEHIND_ALL)
+        last = outline.chunks_of(said, version.id, PAST_END_OFFSET, PAST_END_OFFSET)
         assert last is not None
         assert last.digests == version.chunks[last.first :]
 

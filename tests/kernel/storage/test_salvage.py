@@ -22,7 +22,7 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.recount import needs_recount
 from dynamo.kernel.storage.salvage import replacement
 from dynamo.kernel.storage.salvage.inspection import inspect
-from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
+from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
 from dynamo.kernel.storage.state.node_state import NodeState
 from tests.support.damage import BUCKET, damage_at_random, fill_store, overwrite, page_with
 from tests.support.disk import build_records
@@ -44,7 +44,7 @@ def data(sample: tuple[Path, History], tmp_path: Path) -> Path:
 
 
 def rebuild(data: Path, *, is_alone: bool = True) -> tuple[str, bool]:
-    given = Circumstances(damage="why", is_alone=is_alone, copies=3, actor_epoch=EPOCH, facts={})
+    given = RebuildInputs(damage="why", is_alone=is_alone, copies=3, actor_epoch=EPOCH, facts={})
     return replace_store(data.parent, given)
 
 

@@ -8,7 +8,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.disk.lmdb_file import Gap
 from dynamo.kernel.storage.records import hints, row_keys
 from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
-from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
+from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import TestCluster
 
@@ -39,7 +39,7 @@ def rebuild(cluster: TestCluster, name: str, damaged: str, is_lost) -> None:
             else:
                 engine.tables[table].set(row, rows.values[row])
     assert rebuilt.gaps[damaged]
-    given = Circumstances(damage="", is_alone=False, copies=3, actor_epoch=1 << 30, facts={})
+    given = RebuildInputs(damage="", is_alone=False, copies=3, actor_epoch=1 << 30, facts={})
     finish_store(rebuilt, given)
     tables.update(engine.tables)
     view = cluster.restart(name).view

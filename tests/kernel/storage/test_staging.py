@@ -115,7 +115,7 @@ def test_a_file_that_is_written_during_a_failed_sync_is_discarded(store, monkeyp
         store.error = 0
 
     digests, store.error = store.stage(3), errno.EIO
-    monkeypatch.setattr(chunk_files, "note_checksums", fail_sync)
+    monkeypatch.setattr(chunk_files, "store_block_checksums", fail_sync)
     with pytest.raises(StorageFault):
         store.stage(1, first=3)
     assert files_in(store.path) == []

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, read_piped, store_login
 from dynamo.client.node_client import NodeClient, quoted
@@ -67,7 +67,7 @@ with_secret = click.option(
 )
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Manage access keys and their permissions."""
 

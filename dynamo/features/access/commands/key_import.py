@@ -24,7 +24,7 @@ from dynamo.features.access.commands.minio_export import (
     list_keys,
     read_export,
 )
-from dynamo.text.phrases import names, printable, spoken_count
+from dynamo.text.phrases import format_count, names, printable
 
 _DIFFERENCES = (
     "Unlike in MinIO, a Deny in a bucket policy also applies to access keys. ACL headers are "
@@ -79,7 +79,7 @@ def import_keys(
     click.echo(f"Warning: {_DIFFERENCES}", err=True)
     warn_if_open(client)
     if keys:
-        confirm(f"Import {spoken_count(len(keys), 'key')}?", yes)
+        confirm(f"Import {format_count(len(keys), 'key')}?", yes)
     unsupported = ["LDAP and OpenID identities are not supported."]
     reports = [_printed(_Report(name, problems=unsupported)) for name in external]
     for key in keys:

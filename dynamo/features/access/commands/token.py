@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.client.login import Login, read_ca, read_login, store_login
 from dynamo.client.node_client import NodeClient
@@ -25,7 +25,7 @@ TAKE_S = 30.0
 POLL_S = 0.25
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Replace the admin token, even if it is lost."""
 

@@ -56,7 +56,7 @@ class AccessTable:
         key_id = key_id_of(entry.name)
         if key_id is not None:
             self.keys.pop(key_id, None)
-            if entry.is_there:
+            if entry.exists:
                 try:
                     self.keys[key_id] = decode_key(entry.properties.entry)
                 except msgspec.MsgspecError:
@@ -66,7 +66,7 @@ class AccessTable:
         if right is not None:
             place = (right.bucket_id, right.key_id)
             others = self._rights.pop(place, frozenset()) - {right}
-            held = others | {right} if entry.is_there else others
+            held = others | {right} if entry.exists else others
             if held:
                 self._rights[place] = held
 
@@ -105,7 +105,7 @@ class AccessTable:
         """Return the ID of the bucket's owner, defaulting to the cluster's first key, or ""."""
         return bucket.properties.owner or self.first_key
 
-    def count_rights(self, bucket_id: bytes, key_id: str) -> int:
+    def count_grants(self, bucket_id: bytes, key_id: str) -> int:
         return len(self._rights.get((bucket_id, key_id), ()))
 
     def rights(self, bucket_id: bytes | None = None, key_id: str | None = None) -> list[Right]:

@@ -62,7 +62,7 @@ Scope = Literal["one", "all", "some"]
 
 
 @attrs.frozen
-class PolicyQuestion:
+class PolicyRequest:
     """The request context against which a policy is evaluated."""
 
     key_id: str | None
@@ -116,7 +116,7 @@ class Statement:
     label: str
     """Names the statement in messages, by its position and its Sid."""
 
-    def applies(self, question: PolicyQuestion) -> bool:
+    def applies(self, question: PolicyRequest) -> bool:
         """Return True if the principal, action, resource and conditions all match."""
         who, name = self.principals.items, question.action.lower()
         if not (
@@ -129,7 +129,7 @@ class Statement:
         is_covered = self.resources.has(any(_covers(p, question) for p in self.resources.items))
         return is_covered and all(each.holds(question.values) for each in self.conditions)
 
-    def _applies_to_prefix(self, question: PolicyQuestion) -> bool:
+    def _applies_to_prefix(self, question: PolicyRequest) -> bool:
         """Match the statement against a prefix instead of a single resource.
 
         For scope "all", an Allow must cover the prefix and a Deny need only overlap it. For "some"
@@ -168,11 +168,11 @@ class Statement:
 class Policy:
     statements: tuple[Statement, ...]
 
-    def verdict(self, question: PolicyQuestion) -> Verdict:
+    def verdict(self, question: PolicyRequest) -> Verdict:
         found = self.find(question)
         return "silent" if found is None else found.effect
 
-    def find(self, question: PolicyQuestion) -> Statement | None:
+    def find(self, question: PolicyRequest) -> Statement | None:
         """Return the deciding statement: the first Deny that applies, or else the first Allow."""
         found = None
         for statement in self.statements:
@@ -196,7 +196,7 @@ class Policy:
         return frozenset(named) - {EVERYBODY, _NOBODY}
 
 
-def _covers(pattern: str, question: PolicyQuestion) -> bool:
+def _covers(pattern: str, question: PolicyRequest) -> bool:
     """Return True if a resource pattern matches the requested resource."""
     if question.alias and question.alias == fill(pattern, question.values):
         return True
@@ -205,11 +205,11 @@ def _covers(pattern: str, question: PolicyQuestion) -> bool:
     return matches_pattern(pattern, question.resource)
 
 
-def _covers_prefix(pattern: str, question: PolicyQuestion) -> bool:
+def _covers_prefix(pattern: str, question: PolicyRequest) -> bool:
     return pattern.endswith("*") and _covers(pattern, question)
 
 
-def _may_overlap(pattern: str, question: PolicyQuestion) -> bool:
+def _may_overlap(pattern: str, question: PolicyRequest) -> bool:
     """Return False only if the pattern cannot match any resource under the requested prefix."""
     filled, prefix = fill(pattern, question.values), question.resource
     if filled is None:

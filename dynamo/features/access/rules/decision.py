@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import Acl
-from dynamo.features.access.rules.bucket_policy import PolicyQuestion, Scope, Statement
+from dynamo.features.access.rules.bucket_policy import PolicyRequest, Scope, Statement
 from dynamo.features.access.rules.bucket_rules import ACL, BucketRules, rules_of
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import (
@@ -89,7 +89,7 @@ def decide(table: AccessTable, access: Access) -> Decision:
     own = _evaluate_key_policy(table, access)
     if own.verdict == "deny":
         return _decision(own)
-    if not access.bucket.is_there:
+    if not access.bucket.exists:
         return _decide_without_bucket(table, access, own)
     return _decide_in_bucket(table, access, own)
 
@@ -230,7 +230,7 @@ def _manage_grants(table: AccessTable, access: Access) -> Decision:
     """Authorize changing grants. An identity policy can only deny this, to prevent escalation."""
     asked = replace(access, action="PutBucketPolicy")
     found = decide(table, asked)
-    if found.is_allowed and access.bucket.is_there:
+    if found.is_allowed and access.bucket.exists:
         return _decide_in_bucket(table, asked, SILENT)
     return found
 
@@ -319,13 +319,13 @@ def _evaluate_key_policy(table: AccessTable, access: Access) -> PolicyResult:
     return evaluate(policy, _policy_request(access, access.scope))
 
 
-def _policy_request(access: Access, scope: Scope) -> PolicyQuestion:
+def _policy_request(access: Access, scope: Scope) -> PolicyRequest:
     name, resource = access.action, access.bucket.name
     if action := ACTIONS.get(name):
         name = action.alias or name
         if action.kind != "bucket":
             resource += "/" + access.key
-    return PolicyQuestion(access.key_id, name, resource, access.values, scope, access.operation)
+    return PolicyRequest(access.key_id, name, resource, access.values, scope, access.operation)
 
 
 def _decision(own: PolicyResult) -> Decision:

@@ -17,8 +17,8 @@ from typing import Literal, get_args
 
 import msgspec
 
-from dynamo.kernel.model.bucket import ENTRY_MARK
-from dynamo.kernel.model.formats.entries import ADMIN, KEY_MARK, RIGHT_MARK
+from dynamo.kernel.model.bucket import ENTRY_PREFIX
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ADMIN, PERMISSION_PREFIX
 
 RightName = Literal["read", "write", "owner"]
 """`read` allows getting and listing files; `write` allows storing and deleting them. `owner`
@@ -26,7 +26,7 @@ includes both, plus configuring and deleting the bucket."""
 
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
-FIRST = ENTRY_MARK + "first"
+FIRST = ENTRY_PREFIX + "first"
 FORMER_ADMIN = ADMIN + "/former/"
 
 ALL_BUCKETS = b""
@@ -96,27 +96,27 @@ class Right(msgspec.Struct, frozen=True):
     @property
     def entry_name(self) -> str:
         holder = self.key_id.replace("/", ",")  # No id has a comma.
-        return f"{RIGHT_MARK}{self.bucket_id.hex()}/{holder}/{self.right}/{self.prefix}"
+        return f"{PERMISSION_PREFIX}{self.bucket_id.hex()}/{holder}/{self.right}/{self.prefix}"
 
 
 _stored_key = msgspec.msgpack.Decoder(StoredKey)
 
 
 def key_entry_name(key_id: str) -> str:
-    return KEY_MARK + key_id
+    return ACCESS_KEY_PREFIX + key_id
 
 
 def key_id_of(name: str) -> str | None:
     """Extract the access key ID from an entry name. Return None for other entries."""
-    return name.removeprefix(KEY_MARK) if name.startswith(KEY_MARK) else None
+    return name.removeprefix(ACCESS_KEY_PREFIX) if name.startswith(ACCESS_KEY_PREFIX) else None
 
 
 def right_of(name: str) -> Right | None:
     """Parse a grant from an entry name. Return None for other or malformed entries."""
-    if not name.startswith(RIGHT_MARK):
+    if not name.startswith(PERMISSION_PREFIX):
         return None
     try:
-        bucket_id, holder, right, prefix = name.removeprefix(RIGHT_MARK).split("/", 3)
+        bucket_id, holder, right, prefix = name.removeprefix(PERMISSION_PREFIX).split("/", 3)
         key_id = holder.replace(",", "/")
         return Right(bytes.fromhex(bucket_id), key_id, msgspec.convert(right, RightName), prefix)
     except (ValueError, msgspec.MsgspecError):

@@ -9,7 +9,7 @@ import attrs
 from dynamo.features.access.rules import minio_rules
 from dynamo.features.access.rules.bucket_policy import (
     Policy,
-    PolicyQuestion,
+    PolicyRequest,
     Verdict,
     parse_identity_policy,
 )
@@ -47,7 +47,7 @@ def denies_everything(policy: KeyPolicy) -> bool:
     return any(statement.denies_everything for each in parsed for statement in each.statements)
 
 
-def evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
+def evaluate(policy: KeyPolicy, question: PolicyRequest) -> PolicyResult:
     """Evaluate an identity policy for a request. An unparsable policy denies."""
     try:
         if not policy.minio_user:
@@ -65,7 +65,7 @@ def evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
         return PolicyResult("deny", "the key's policy, which this release cannot read")
 
 
-def _evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
+def _evaluate(policy: KeyPolicy, question: PolicyRequest) -> PolicyResult:
     found = SILENT
     for name, text in policy.documents:
         if statement := _parse(policy, text).find(question):

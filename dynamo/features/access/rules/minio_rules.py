@@ -14,7 +14,7 @@ import attrs
 
 from dynamo.features.access.rules.bucket_policy import (
     Policy,
-    PolicyQuestion,
+    PolicyRequest,
     Statement,
     parse_document,
     parse_identity_statement,
@@ -102,7 +102,7 @@ def _statement(found: Mapping[str, Any], number: int) -> Statement:
     return parsed
 
 
-def adapt_request(question: PolicyQuestion, user: str) -> PolicyQuestion:
+def adapt_request(question: PolicyRequest, user: str) -> PolicyRequest:
     """Translate a policy check into the one that MinIO would make for `user`."""
     action, resource = _UNVERSIONED.get(question.action, question.action), question.resource
     if question.operation == "PutObject":

@@ -209,7 +209,7 @@ def _from_query(line: RequestLine, now: float) -> ClientSignature:
     return ClientSignature(key_id, time, scope, signed, value, payload, is_link=True)
 
 
-def make_link(
+def presign_query(
     method: bytes,
     path: bytes,
     host: bytes,

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import RETENTION
 from dynamo.client.session import Session, confirm, with_yes
@@ -33,13 +33,13 @@ from dynamo.features.backup.engine.repository import (
     open_to_read,
 )
 from dynamo.features.backup.rules.snapshots import KEEP_MS, snapshot_file_name
-from dynamo.text.phrases import names, number, size, spoken_count, spoken_size
+from dynamo.text.phrases import format_count, format_size, names, number, size
 from dynamo.text.timestamps import timestamp
 
 _with_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
-@click.group(cls=GroupWithOtherNames, commands=[make, restore])
+@click.group(cls=AliasGroup, commands=[make, restore])
 def command() -> None:
     """Back up a cluster to a directory, and restore it.
 
@@ -143,8 +143,8 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     if damage:
         raise Failure(f"The newest {'remaining ' * bool(missing)}snapshot is intact.{damage}")
     say(
-        f"The backup is intact: {spoken_count(len(times), 'snapshot')} in "
-        f"{spoken_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
+        f"The backup is intact: {format_count(len(times), 'snapshot')} in "
+        f"{format_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
     )
 
 

@@ -42,7 +42,7 @@ from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
 from dynamo.kernel.model.formats.last_backup import LastBackup
-from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
+from dynamo.text.phrases import format_count, format_size, format_time
 from dynamo.text.timestamps import timestamp
 
 _NODE_FILES = ("chunks/label", "disks.json", "disk.json")
@@ -100,9 +100,9 @@ def make(
             "the command again."
         )
     say(
-        f"Saved {spoken_count(len(snapshot.buckets), 'bucket')}: "
-        f"{name_amount(totals.versions, totals.size)}. New in {path}: {spoken_size(folder.added)}. "
-        f"Earlier snapshots are kept for {spoken_time(snapshot.keep_ms / 1000)}."
+        f"Saved {format_count(len(snapshot.buckets), 'bucket')}: "
+        f"{name_amount(totals.versions, totals.size)}. New in {path}: {format_size(folder.added)}. "
+        f"Earlier snapshots are kept for {format_time(snapshot.keep_ms / 1000)}."
     )
     if keep and job.blocker:
         raise Failure("The snapshot is saved, but --keep was not applied.", job.blocker.exit_code)

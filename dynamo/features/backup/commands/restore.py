@@ -31,7 +31,7 @@ from dynamo.features.backup.engine.restore_access import warn
 from dynamo.features.backup.engine.snapshots import Snapshots
 from dynamo.features.backup.rules.snapshots import BackupState
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
-from dynamo.text.phrases import names, spoken_count
+from dynamo.text.phrases import format_count, names
 from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.timestamps import read_moment
 
@@ -128,7 +128,7 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
         ask(f"These empty buckets and their permissions will be replaced: {names(replaced)}.")
     is_overwriting = run.options.overwrites and not run.options.is_dry_run
     if is_overwriting and (differing := run.count_overwritten()):
-        ask(f"This permanently replaces {spoken_count(differing, 'file')}, even if newer.")
+        ask(f"This permanently replaces {format_count(differing, 'file')}, even if newer.")
 
 
 def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
@@ -144,7 +144,7 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
             # A restore that changes nothing has probably missed the files that the user wants.
             share = 0.5 if has_restored else 0
             found, lost = snapshots.find_lost(saved[name], prefix, share) or (None, 0)
-            has_any, files = True, spoken_count(lost, "file")
+            has_any, files = True, format_count(lost, "file")
             text = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
         else:
             text = f"This snapshot has no current file in {name}/{prefix}, but another one does."
@@ -233,7 +233,7 @@ def _choose_snapshot(
             advice = f"To restore the last suitable one, add --as-of '{name_time(time_ms, now)}'."
             raise Failure(f"{why} {advice}", NOT_THERE)
         else:
-            buckets = spoken_count(len(state.buckets), "bucket")
+            buckets = format_count(len(state.buckets), "bucket")
             say(f"Using the snapshot of {state.catalog.cluster} from {newest}, with {buckets}.")
             return state
     raise Failure(f"{why} No earlier one is suitable.", NOT_THERE)

@@ -9,7 +9,7 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.features.backup.rules.snapshots import BackupState, BucketState
-from dynamo.text.phrases import spoken_count
+from dynamo.text.phrases import format_count
 
 
 def describe_losses(folder: BackupRepository, old: BackupState, new: BackupState) -> Iterator[str]:
@@ -26,7 +26,7 @@ def describe_losses(folder: BackupRepository, old: BackupState, new: BackupState
             for record in _find_deleted(folder, before, after):
                 files, size = files + len(record.versions), size + record.size
         if 2 * files > totals.versions or 2 * size > totals.size:
-            yield f"{files:,} of {spoken_count(totals.versions, 'file')} in {name}"
+            yield f"{files:,} of {format_count(totals.versions, 'file')} in {name}"
 
 
 def _find_deleted(

@@ -10,7 +10,7 @@ import click
 from dynamo.client.terminal import Bar
 from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.kernel.model.formats.versions import NULL
-from dynamo.text.phrases import moment, names, printable, spoken_count, spoken_size
+from dynamo.text.phrases import format_count, format_size, moment, names, printable
 from dynamo.text.timestamps import timestamp
 
 NAMED_MAX = 100
@@ -79,9 +79,9 @@ def name_time(time_ms: int, now: float) -> str:
 
 def name_counts(counts: Counter[str], **nouns: str) -> str:
     """Format nonzero counters, as in "2 files and 1 bucket"."""
-    return names([spoken_count(counts[kind], noun) for kind, noun in nouns.items() if counts[kind]])
+    return names([format_count(counts[kind], noun) for kind, noun in nouns.items() if counts[kind]])
 
 
 def name_amount(versions: int, size: int) -> str:
     """Format a file count and size. Each version and sibling counts as a file."""
-    return f"{spoken_count(versions, 'file')}, {spoken_size(size)}"
+    return f"{format_count(versions, 'file')}, {format_size(size)}"

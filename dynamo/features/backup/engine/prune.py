@@ -21,7 +21,7 @@ from dynamo.features.backup.rules import retention
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.retention import SnapshotUsage
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
-from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
+from dynamo.text.phrases import format_count, format_size, format_time
 
 
 class PrunePlan(NamedTuple):
@@ -66,12 +66,12 @@ class Pruner:
             require_intact(self.folder, max(set(times) - incomplete, default=times[-1]))
             usual = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
             if len(expired) > len(usual):
-                timing = f"The previous retention was {spoken_time(usual_keep_ms / 1000)}."
+                timing = f"The previous retention was {format_time(usual_keep_ms / 1000)}."
             else:
                 timing = retention.explain_unusual_timing(times, expired, keep_ms, self.now_ms)
             loss = retention.explain_unusual_loss(references.measure(expired), kept)
             summary = (
-                f"A retention of {spoken_time(keep_ms / 1000)} deletes {len(expired)} of "
+                f"A retention of {format_time(keep_ms / 1000)} deletes {len(expired)} of "
                 f"{len(times)} snapshots, up to {name_time(max(expired), self.now_ms / 1000)}."
             )
             if approve(PrunePlan(summary, f"{timing} {loss}".strip())):
@@ -109,9 +109,9 @@ class Pruner:
             self.folder.mark_clean()
         self.freed += freed
         if expired:
-            say(f"Pruned {spoken_count(len(expired), 'snapshot')}, freeing {spoken_size(freed)}.")
+            say(f"Pruned {format_count(len(expired), 'snapshot')}, freeing {format_size(freed)}.")
         elif freed:
-            say(f"Deleted {spoken_size(freed)} that failed runs had left behind.")
+            say(f"Deleted {format_size(freed)} that failed runs had left behind.")
 
 
 def advise_on_missing(folder: BackupRepository) -> str:
@@ -122,7 +122,7 @@ def advise_on_missing(folder: BackupRepository) -> str:
 
 def describe_missing(folder: BackupRepository, missing: Collection[int]) -> str:
     """Return a sentence about snapshots that have disappeared without being pruned."""
-    count = spoken_count(len(missing), "snapshot")
+    count = format_count(len(missing), "snapshot")
     return f"{folder.path / STATES} lacks {count}, up to {snapshot_file_name(max(missing))}."
 
 

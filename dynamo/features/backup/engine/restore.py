@@ -28,7 +28,7 @@ from dynamo.features.backup.rules.snapshots import BucketState
 from dynamo.features.backup.rules.visibility import find_obstacles
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.kernel.model.formats.versions import VERSIONING
-from dynamo.text.phrases import names, spoken_count
+from dynamo.text.phrases import format_count, names
 from dynamo.text.timestamps import timestamp
 
 _ACTS = dict(zip(restoring.ACTIVE, ("lifecycle rules", "webhooks", "mirrors"), strict=True))
@@ -189,7 +189,7 @@ class RestoreRun:
         if target is None or options.is_dry_run:
             return
         restored = counts["restored"] - before["restored"]
-        say(f"{wanted.name}: {spoken_count(restored, 'file')} restored")
+        say(f"{wanted.name}: {format_count(restored, 'file')} restored")
         if restored and target.document(LIFECYCLE):
             say(f"{wanted.name} has lifecycle rules, which may delete old files again.")
         if is_new and counts["failed"] == before["failed"]:

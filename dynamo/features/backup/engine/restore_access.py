@@ -33,7 +33,7 @@ from dynamo.features.backup.permissions.stored import (
 )
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
 from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
-from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
+from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.text.phrases import names, printable
 
 _GRANT_OUTCOMES = {
@@ -260,7 +260,7 @@ class AccessRestore:
                 latest = SavedEntry(name, history.targets.get(name, entry.content))
                 request = EntriesToRestore((latest,), of=bucket)
                 differs = "differs" in self._link.ask("entries", request, list[Outcome])
-                if (differs or latest != entry) and not name.startswith(BOOTSTRAP_MARK):
+                if (differs or latest != entry) and not name.startswith(BOOTSTRAP_PREFIX):
                     warn(f"{_name_entry(name)} keeps a change that was made after the snapshot.")
 
     def plan_settings(

@@ -13,17 +13,17 @@ from dynamo.features.backup.permissions.keys import KeyHistory, open_secret, sec
 from dynamo.features.backup.permissions.settings import settings_of
 from dynamo.features.backup.permissions.stored import BucketAccess, EntryState, Permissions
 from dynamo.features.backup.rules.manifest import Catalog
-from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
+from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.kernel.model.formats.entries import (
-    KEY_MARK,
-    REMOTE_MARK,
-    RIGHT_MARK,
-    WEBHOOK_MARK,
-    bucket_id_of_right,
+    ACCESS_KEY_PREFIX,
+    PERMISSION_PREFIX,
+    REMOTE_PREFIX,
+    WEBHOOK_PREFIX,
+    bucket_id_of_permission,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
-TRACKED = (KEY_MARK, RIGHT_MARK, REMOTE_MARK, WEBHOOK_MARK)
+TRACKED = (ACCESS_KEY_PREFIX, PERMISSION_PREFIX, REMOTE_PREFIX, WEBHOOK_PREFIX)
 """Name prefixes of the bucket table entries that grant access to files."""
 
 
@@ -76,7 +76,7 @@ def _infer_permissions(catalog: Catalog) -> Permissions:
         for group in (catalog.entries, *(bucket.entries for bucket in catalog.buckets))
         for entry in group
         if entry.name.startswith(TRACKED)
-        if (bucket_id := bucket_id_of_right(entry.name) or b"") in names
+        if (bucket_id := bucket_id_of_permission(entry.name) or b"") in names
     )
     buckets = tuple(
         BucketAccess(each.name, each.id, each.created_ms, settings_of(each), stamp)
@@ -135,11 +135,11 @@ class PermissionHistory:
         for name, entry in snapshot.entries[b""].items():
             if key_id := key_id_of(name):
                 self.keys[key_id].add(entry, secret_of(entry, catalog.sealing_keys), catalog.births)
-            elif not name.startswith(RIGHT_MARK) and not entry.is_deleted:
+            elif not name.startswith(PERMISSION_PREFIX) and not entry.is_deleted:
                 self.targets[name] = entry.content
         for saved in catalog.entries:
-            if saved.name.startswith(BOOTSTRAP_MARK):
-                key_id = saved.name.removeprefix(BOOTSTRAP_MARK)
+            if saved.name.startswith(BOOTSTRAP_PREFIX):
+                key_id = saved.name.removeprefix(BOOTSTRAP_PREFIX)
                 if secret := open_secret(key_id, saved.content, catalog.sealing_keys):
                     self.keys[key_id].secrets.add(secret)
 

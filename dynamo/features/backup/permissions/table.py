@@ -37,7 +37,7 @@ from dynamo.features.backup.rules.manifest import with_fields
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator, require_generation
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
-from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_right
+from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_permission
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES
 
 _SOURCE = ADMIN + "/restored/"
@@ -63,14 +63,14 @@ def read_permissions(states: Sequence[Bucket], *, requires_keys: bool) -> Permis
         {
             int(state.name.removeprefix(_SOURCE)): int(state.properties.entry)
             for state in states
-            if state.is_there and state.name.startswith(_SOURCE)
+            if state.exists and state.name.startswith(_SOURCE)
         },
     )
 
 
 def _describe_entries(states: Sequence[Bucket], names: dict[bytes, str]) -> Iterator[EntryState]:
     for state in states:
-        bucket_id = bucket_id_of_right(state.name) or b""
+        bucket_id = bucket_id_of_permission(state.name) or b""
         if state.generation and state.name.startswith(TRACKED) and bucket_id in names:
             origin = _origin_of(state)
             yield EntryState(
@@ -135,7 +135,7 @@ class PermissionTable:
             is_repeated = (known.stamp, known.deleted) == (wanted.stamp, wanted.is_deleted)
             return "restored" if is_repeated else "differs"
         state = _supersede(known, wanted)
-        buckets.limits.require_room(buckets.table.live, buckets.table.sizes, known, state)
+        buckets.limits.require_capacity(buckets.table.live, buckets.table.sizes, known, state)
         await buckets.register.publish(state, self._deadline())
         return "restored"
 
@@ -187,9 +187,9 @@ def _supersede(known: Bucket, wanted: EntryState) -> Bucket:
     origin = msgspec.json.encode(EntryOrigin(wanted.births, wanted.made)).decode()
     content = BucketProperties(entry=wanted.content)
     properties = content.with_documents(wanted.stamp, {RESTORED: origin})
-    if known.is_there and wanted.is_deleted:
+    if known.exists and wanted.is_deleted:
         return replace(known.delete(wanted.stamp), properties=properties)
-    if known.is_there and wanted.stamp > known.stamp and wanted.revoked == known.since:
+    if known.exists and wanted.stamp > known.stamp and wanted.revoked == known.since:
         # Within a generation, a concurrent revocation wins.
         return known.change(wanted.stamp, properties)
     require_generation(known)

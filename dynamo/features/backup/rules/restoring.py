@@ -17,7 +17,7 @@ from dynamo.features.backup.rules.manifest import (
 )
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
-from dynamo.features.versioning.rules.file_versions import PLACE, null_place
+from dynamo.features.versioning.rules.file_versions import PLACE, null_position
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
@@ -54,7 +54,7 @@ class CurrentFile(NamedTuple):
         """Sort key within the file's version history. On a tie, the lower version id is newer."""
         if self.version_id != NULL:
             return stamp_of(self.version_id), True
-        return null_place(self.as_version(), self.version.stamp), False
+        return null_position(self.as_version(), self.version.stamp), False
 
     def as_version(self) -> Version:
         """Convert to a `Version` without content, for the lifecycle and versioning logic."""

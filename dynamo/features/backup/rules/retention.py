@@ -10,7 +10,7 @@ from itertools import pairwise
 from statistics import median_low
 from typing import NamedTuple
 
-from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
+from dynamo.text.phrases import format_count, format_size, format_time
 
 BATCHES = 30
 """Maximum number of automatic prunes per retention period, since each scans all blobs."""
@@ -61,7 +61,7 @@ def explain_unusual_timing(
     late_ms = now_ms - min(expired.values())
     if late_ms > keep_ms // BATCHES + max(LATE_RUNS * interval_ms, share * keep_ms):
         return (
-            f"The oldest snapshot expired {spoken_time(late_ms / 1000)} ago, so backups have "
+            f"The oldest snapshot expired {format_time(late_ms / 1000)} ago, so backups have "
             "paused or the clock has jumped."
         )
     # Later snapshots do not count. Otherwise repeating the command would get past the guard.
@@ -80,7 +80,7 @@ def explain_unusual_loss(expired: Sequence[SnapshotUsage], kept: Sequence[Snapsh
         has_shrunk = old.files > 2 * files or old.size > 2 * size
         if has_shrunk or old.last_copy_size > max(old.size / 2, TURNOVER_FACTOR * turnover):
             return (
-                f"One snapshot has {spoken_count(old.files, 'file')} ({spoken_size(old.size)}), "
+                f"One snapshot has {format_count(old.files, 'file')} ({format_size(old.size)}), "
                 "most of which has since been deleted or replaced in the cluster. This may be "
                 "the last copy."
             )

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning, id_behind
+from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning, version_id_after
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.kernel.model.conditions import Refusal
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal, decided_ballot
@@ -48,7 +48,7 @@ def has_position(known: Record) -> bool:
     return bool(known.versions) or known.context.keys() <= {DECIDED}
 
 
-def place_behind(known: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
+def position_after(known: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
     """Return the position in the version order directly after the file's latest version.
 
     Tombstones count too. Without a `ballot`, the position precedes all future conditional writes.
@@ -78,8 +78,10 @@ def propose_version(
         draft = with_history(draft, newest)
     if versioning == "Enabled":
         made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
-        return msgspec.structs.replace(blank, record=made, version_id=id_behind(newest, ballot))
-    draft = msgspec.structs.replace(draft, follows=place_behind(known, newest, ballot))
+        return msgspec.structs.replace(
+            blank, record=made, version_id=version_id_after(newest, ballot)
+        )
+    draft = msgspec.structs.replace(draft, follows=position_after(known, newest, ballot))
     made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
     record = known.merge(made, latest=True)
     return msgspec.structs.replace(blank, record=record, version_id=NULL if versioning else "")

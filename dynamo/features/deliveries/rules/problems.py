@@ -12,7 +12,7 @@ import attrs
 
 from dynamo.features.deliveries.rules.deliveries import GAP_SHOWN_MS, DeliveryStatus
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
-from dynamo.text.phrases import NAMES_MAX, spoken_count, spoken_names, spoken_time
+from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_time
 
 FAILS_S = 5.0
 """How long a target must keep failing before it is reported."""
@@ -32,11 +32,11 @@ Words = tuple[str, str, str]
 """A problem's summary, details and remedy."""
 
 
-Describe = Callable[[Statuses, "TargetWords"], Words]
+Describe = Callable[[Statuses, "TargetMessages"], Words]
 
 
 @attrs.frozen(kw_only=True)
-class TargetWords:
+class TargetMessages:
     """The noun and the remedies used in problem reports for one type of target."""
 
     noun: str
@@ -46,7 +46,7 @@ class TargetWords:
     after_gap: str
 
 
-def target_problems(deliveries: Statuses, now: float, words: TargetWords) -> Iterator[Problem]:
+def target_problems(deliveries: Statuses, now: float, words: TargetMessages) -> Iterator[Problem]:
     """Yield the problems of targets of one kind. `now` is in seconds since the epoch."""
 
     def fails(delivery: DeliveryStatus) -> bool:
@@ -66,7 +66,7 @@ def target_problems(deliveries: Statuses, now: float, words: TargetWords) -> Ite
 
 
 def once_per_target(
-    deliveries: Iterable[DeliveryStatus], code: str, describe: Describe, words: TargetWords
+    deliveries: Iterable[DeliveryStatus], code: str, describe: Describe, words: TargetMessages
 ) -> Iterator[Problem]:
     """Yield a problem for each target of these deliveries."""
     by_target: dict[str, list[DeliveryStatus]] = {}
@@ -79,7 +79,7 @@ def once_per_target(
         yield Problem(f"{words.noun}_{code}", severity, target, says, means, (Remedy(remedy),))
 
 
-def by_matter(problems: Iterable[Problem]) -> list[Problem]:
+def sort_by_urgency(problems: Iterable[Problem]) -> list[Problem]:
     """Sort problems by urgency, regardless of target type."""
     ranks = {matter: rank for rank, matter in enumerate(URGENCY_ORDER)}
     return sorted(problems, key=lambda each: ranks.get(each.code.partition("_")[2], len(ranks)))
@@ -90,10 +90,10 @@ def is_recent(time_ms: int, now: float) -> bool:
     return time_ms > 0 and now - time_ms / 1000 < GAP_SHOWN_MS / 1000
 
 
-def spoken_examples(names: Sequence[str], count: int) -> str:
+def format_examples(names: Sequence[str], count: int) -> str:
     """Format a list such as "a, b and 5 others". `count` is the total number of items."""
     if count <= NAMES_MAX:
-        return spoken_names(names)
+        return format_names(names)
     shown = sorted(names)[: NAMES_MAX - 1]
     return f"{', '.join(shown)} and {count - len(shown):,} others"
 
@@ -105,38 +105,38 @@ def _is(delivery: DeliveryStatus, state: str) -> bool:
     return delivery.state == state and not only_refused
 
 
-def _fails(found: Statuses, words: TargetWords) -> Words:
+def _fails(found: Statuses, words: TargetMessages) -> Words:
     last = max(found, key=lambda delivery: delivery.last_error_ms)
     means = f"{last.last_error} {_waiting(found)} Delivery resumes when the target recovers."
     return "is unreachable or rejects requests", means, words.if_failing
 
 
-def _unreadable(found: Statuses, words: TargetWords) -> Words:
+def _unreadable(found: Statuses, words: TargetMessages) -> Words:
     buckets = name_buckets(found)
     means = f"{found[0].last_error} Changes to {buckets} will be sent later, and none is lost."
     remedy = "Start the nodes that are down. No action is needed on the target."
     return "is waiting for nodes of this cluster", means, remedy
 
 
-def _unserved(found: Statuses, words: TargetWords) -> Words:
+def _unserved(found: Statuses, words: TargetMessages) -> Words:
     means = f"Changes to {name_buckets(found)} are not being sent."
     return "is not configured on any running node", means, words.if_unserved
 
 
-def _refuses(found: Statuses, words: TargetWords) -> Words:
+def _refuses(found: Statuses, words: TargetMessages) -> Words:
     count = sum(delivery.refused for delivery in found)
-    files = "more than " * any(d.has_more_refused for d in found) + spoken_count(count, "file")
-    examples = spoken_examples([f"{d.bucket}/{k}" for d in found for k in d.refused_keys], count)
+    files = "more than " * any(d.has_more_refused for d in found) + format_count(count, "file")
+    examples = format_examples([f"{d.bucket}/{k}" for d in found for k in d.refused_keys], count)
     means = f"The target lacks {files}: {examples}. {found[0].last_error} All other files are sent."
     return "rejects some files", means, words.if_refusing
 
 
-def _behind(found: Statuses, words: TargetWords) -> Words:
+def _behind(found: Statuses, words: TargetMessages) -> Words:
     remedy = "If the target does not catch up, check its throughput and any bandwidth limit."
     return "is far behind", _waiting(found), remedy
 
 
-def _gap(found: Statuses, words: TargetWords) -> Words:
+def _gap(found: Statuses, words: TargetMessages) -> Words:
     means = (
         f"The target lagged beyond the change feed's retention for {name_buckets(found)}. It "
         "receives all existing files, but may still have files that were deleted meanwhile."
@@ -145,7 +145,7 @@ def _gap(found: Statuses, words: TargetWords) -> Words:
 
 
 def name_buckets(found: Statuses) -> str:
-    return spoken_names({delivery.bucket for delivery in found})
+    return format_names({delivery.bucket for delivery in found})
 
 
 def _waiting(found: Statuses) -> str:
@@ -153,10 +153,10 @@ def _waiting(found: Statuses) -> str:
     count = sum(delivery.waiting for delivery in found)
     if not count:
         return f"Changes to {name_buckets(found)} are pending."
-    changes = spoken_count(count, "change")
+    changes = format_count(count, "change")
     if any(delivery.has_more for delivery in found):
         changes = f"More than {changes}"
-    oldest = spoken_time(max(delivery.behind_s for delivery in found))
+    oldest = format_time(max(delivery.behind_s for delivery in found))
     wait = (
         f"has been pending for {oldest}" if count == 1 else f"are pending, the oldest for {oldest}"
     )

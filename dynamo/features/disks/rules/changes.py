@@ -8,9 +8,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dynamo.errors import Refused
-from dynamo.features.disks.rules.disk_list import DiskList, ListedDisk, Sighting
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, ListedDisk
 from dynamo.kernel.hosts import PROCESSES_MAX, member_name
-from dynamo.text.phrases import spoken_names, spoken_size
+from dynamo.text.phrases import format_names, format_size
 
 RESERVED_BYTES = 80 * 1024**2
 """The space reserved on each disk so that deletes always succeed."""
@@ -30,13 +30,13 @@ def find_disk(listed: DiskList, node: str, name: str) -> ListedDisk:
     """Find a disk by path or member name. Raises `Refused`."""
     named = [d for d in listed.disks if name in (d.folder, member_name(node, d.index))]
     if not named:
-        known = spoken_names(d.folder or member_name(node, d.index) for d in listed.disks)
+        known = format_names(d.folder or member_name(node, d.index) for d in listed.disks)
         raise Refused("no_such_disk", f"{node} has no disk {name}. Its disks are {known}.")
     # A replaced disk keeps its path until it has left the ring, so prefer its successor.
     return min(named, key=lambda disk: disk.state == "lost")
 
 
-def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
+def check_new_folder(folder: str, node: str, seen: DiskProbe) -> None:
     """Raise `Refused` unless a directory is usable as a new disk."""
     if seen.fault:
         why = f"{seen.fault}. Mount the disk, and create the directory on it"
@@ -57,7 +57,7 @@ def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
     elif not seen.is_writable:
         why = f"cannot be written to by the user of {node}. Change its owner"
     elif seen.free < RESERVED_BYTES + SIZE_MIN:
-        why = f"has only {spoken_size(seen.free)} free. Free some space, or use a larger disk"
+        why = f"has only {format_size(seen.free)} free. Free some space, or use a larger disk"
     else:
         return
     raise Refused("bad_folder", f"{folder} {why}.")

@@ -67,7 +67,7 @@ class DiskList(msgspec.Struct, frozen=True):
 
 
 @attrs.frozen(kw_only=True)
-class Sighting:
+class DiskProbe:
     """The result of probing a directory."""
 
     fault: str = ""
@@ -95,11 +95,11 @@ class Sighting:
     """A mount point from /etc/fstab that contains the directory but is not mounted."""
 
 
-SILENT = Sighting(fault="does not answer")
+SILENT = DiskProbe(fault="does not answer")
 """The result of a probe that timed out."""
 
 
-def recall_disks(node: str, seen: Mapping[str, Sighting]) -> dict[int, ListedDisk]:
+def recall_disks(node: str, seen: Mapping[str, DiskProbe]) -> dict[int, ListedDisk]:
     """Reconstruct a node's disks from their labels, by index.
 
     An index with two labels is omitted: one may be a removed disk that still has deleted files.
@@ -113,7 +113,7 @@ def recall_disks(node: str, seen: Mapping[str, Sighting]) -> dict[int, ListedDis
     return {disk.index: disk for disk in disks if claims[disk.index] == 1}
 
 
-def follow_labels(listed: DiskList, node: str, seen: Mapping[str, Sighting]) -> DiskList:
+def follow_labels(listed: DiskList, node: str, seen: Mapping[str, DiskProbe]) -> DiskList:
     """Update each disk's path to where its label was found.
 
     A disk known only from the ring adopts the label with its index.
@@ -128,12 +128,12 @@ def follow_labels(listed: DiskList, node: str, seen: Mapping[str, Sighting]) -> 
     return listed
 
 
-def is_at(disk: ListedDisk, seen: Sighting | None) -> bool:
+def is_at(disk: ListedDisk, seen: DiskProbe | None) -> bool:
     """Return True if the probed directory has this disk's label."""
     return seen is not None and seen.label is not None and seen.label.id == disk.id
 
 
-def find_fault(disk: ListedDisk, node: str, seen: Sighting | None) -> str:
+def find_fault(disk: ListedDisk, node: str, seen: DiskProbe | None) -> str:
     """Return why a disk is unusable according to its probe, or ""."""
     if not disk.index:
         return ""  # Without its data directory a node does not run.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.kernel.hosts import host_of, spoken_member
-from dynamo.text.phrases import spoken_count, spoken_names
+from dynamo.kernel.hosts import format_member, host_of
+from dynamo.text.phrases import format_count, format_names
 
 
 def describe_code(plan: CodePlan) -> str:
@@ -21,7 +21,7 @@ def _why_smaller(plan: CodePlan) -> Iterator[str]:
     if plan.k == max(nodes - asked.m, 1):
         yield f"{asked.code} needs {asked.k + asked.m} nodes, and the cluster has {nodes}."
     else:
-        most = spoken_count(asked.m, "fragment")
+        most = format_count(asked.m, "fragment")
         yield f"There are too few zones for {asked.code}, because none may have more than {most}."
     yield (
         f"So {plan.in_use} is in use for now."
@@ -33,13 +33,13 @@ def _why_smaller(plan: CodePlan) -> Iterator[str]:
 def _effect(plan: CodePlan) -> Iterator[str]:
     copies = min(plan.copies, len(plan.ring.hosts))
     if plan.k == 1:
-        kept = spoken_count(copies, "replica")
+        kept = format_count(copies, "replica")
         survives = f"survives the loss of {_nodes(copies - 1)}"
         yield f"Each file has {kept}, and {survives if copies > 1 else 'is lost with its node'}."
         return
     yield f"Large files take {plan.disk_per_byte:.3g} times their size instead of {copies}."
     if plan.survives < copies - 1:
-        yield f"They survive the loss of only {spoken_count(plan.survives, 'node')}."
+        yield f"They survive the loss of only {format_count(plan.survives, 'node')}."
         yield f"Replicated files survive the loss of {copies - 1}."
     else:
         yield f"They survive the loss of {_nodes(plan.survives)}, as replicated files do."
@@ -52,7 +52,7 @@ def describe_zones(plan: CodePlan) -> Iterator[str]:
     """Yield a warning if the scheme tolerates fewer zone failures than replication."""
     coded, copied = plan.zones_survived()
     if coded < copied:
-        zones = spoken_count(coded, "whole zone")
+        zones = format_count(coded, "whole zone")
         yield f"Erasure-coded files survive the loss of only {zones}, instead of {copied}."
 
 
@@ -62,15 +62,15 @@ def describe_risk(plan: CodePlan) -> str:
     if asked.m >= copies - 1:
         return " ".join(describe_zones(plan))
     return (
-        f"With {asked.code}, large files survive the loss of {spoken_count(asked.m, 'node')}. "
+        f"With {asked.code}, large files survive the loss of {format_count(asked.m, 'node')}. "
         f"With {copies} replicas, they survive the loss of {copies - 1}."
     )
 
 
 def list_down(members: Collection[str]) -> str:
     """Format a list of down members, naming the whole host if its primary process is down."""
-    named = {host_of(name) if host_of(name) in members else spoken_member(name) for name in members}
-    return spoken_names(named)
+    named = {host_of(name) if host_of(name) in members else format_member(name) for name in members}
+    return format_names(named)
 
 
 def _nodes(count: int) -> str:
@@ -95,4 +95,4 @@ def describe_file(plan: CodePlan, spare: int, found: Collection[int], *, is_code
         return f"{how} Too few are reachable, so it cannot be read now."
     if spare == 0:
         return f"{how} No redundancy is left: one more disk failure would lose it."
-    return f"{how} It can lose {spoken_count(spare, 'node')} now."
+    return f"{how} It can lose {format_count(spare, 'node')} now."

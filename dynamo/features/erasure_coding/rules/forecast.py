@@ -18,7 +18,7 @@ from dynamo.features.erasure_coding.rules.scheme import OFF
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
 from dynamo.ops.erasure_coding_forecasts import Forecast, FragmentMoves
-from dynamo.text.phrases import spoken_count, spoken_names, spoken_size
+from dynamo.text.phrases import format_count, format_names, format_size
 
 SAMPLED = 1024
 """The number of partitions sampled to estimate fragment movement."""
@@ -107,9 +107,9 @@ class CodedFilesForecast(Forecast):
         for name, free in sorted(self.free.items()):
             if more[free.file_system] > max(free.bytes, 1):
                 return (
-                    f"{host_of(name)} would need {spoken_size(more[free.file_system])} more for "
+                    f"{host_of(name)} would need {format_size(more[free.file_system])} more for "
                     "the existing erasure-coded files, and has only "
-                    f"{spoken_size(free.bytes)} free."
+                    f"{format_size(free.bytes)} free."
                 )
         return ""
 
@@ -129,7 +129,7 @@ class CodedFilesForecast(Forecast):
             now, then = (
                 CodePlan.make(plans[0].bucket, plans[0].copies, 0, ring) for ring in (before, after)
             )
-            names = spoken_names(repr(plan.bucket.name) for plan in plans)
+            names = format_names(repr(plan.bucket.name) for plan in plans)
             buckets = f"bucket {names}" if len(plans) == 1 else f"the buckets {names}"
             groups.append(_Group(now, then, sum(map(self.sizes.__getitem__, plans)), buckets))
         return groups
@@ -183,7 +183,7 @@ def _describe_new_code(group: _Group) -> Iterator[str]:
         more = group.size * (then.disk_per_byte - now.disk_per_byte)
         yield (
             f"The large files in {group.buckets} change from {old} to {new}, and then take "
-            f"{spoken_size(abs(more))} {'more' if more > 0 else 'less'}."
+            f"{format_size(abs(more))} {'more' if more > 0 else 'less'}."
         )
 
 
@@ -191,7 +191,7 @@ def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
     if spare > 0:
         return (
             f"Erasure-coded files in {group.buckets} survive the loss of "
-            f"{spoken_count(spare, 'more node' if away else 'node')} meanwhile."
+            f"{format_count(spare, 'more node' if away else 'node')} meanwhile."
         )
     if not away:
         return (

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import spoken_size
+from dynamo.text.phrases import format_size
 
 
 def coding_waits(bucket: str, size: int, why: str) -> Problem:
     """Report that large files stay replicated because encoding is blocked."""
     says = (
-        f"{spoken_size(size)} of this node's replicas in bucket {bucket!r} are not "
+        f"{format_size(size)} of this node's replicas in bucket {bucket!r} are not "
         f"erasure-coded yet. {why}"
     )
     means = "These files are safe, but use more space until then."

@@ -12,7 +12,7 @@ import msgspec
 
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.versions import VERSION_MARK, is_delete_marker
+from dynamo.kernel.model.formats.versions import VERSION_PREFIX, is_delete_marker
 from dynamo.kernel.model.record import DECIDED, Record
 
 NUMBERS_A_MS = 1000
@@ -61,7 +61,7 @@ class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
 def file_of(key: bytes) -> bytes:
     """Return the file key of a version's record, or b"" for internal records."""
     name, is_companion, rest = key.partition(b"\0")
-    return b"" if is_companion and not rest.startswith(VERSION_MARK) else name
+    return b"" if is_companion and not rest.startswith(VERSION_PREFIX) else name
 
 
 def is_void(old: Record | None, new: Record) -> bool:

@@ -11,11 +11,11 @@ from dynamo.features.feed.rules.entries import file_of
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of
 from dynamo.kernel.model.formats.merge_attributes import REMOVED, RETENTION
-from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
+from dynamo.kernel.model.formats.versions import NULL, VERSION_PREFIX, is_delete_marker, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import EMPTY, REFUSAL_BYTES, Record, Version
 
-VERSIONS = b"\0" + VERSION_MARK
+VERSIONS = b"\0" + VERSION_PREFIX
 """Separates the file key from the version id in a record key."""
 
 

@@ -18,7 +18,7 @@ def subscribed_until_ms(properties: BucketProperties) -> int:
     return int(text) if text.isdecimal() else 0
 
 
-def is_listened(properties: BucketProperties, now_ms: int) -> bool:
+def has_feed_consumers(properties: BucketProperties, now_ms: int) -> bool:
     """Return True if a bucket has a webhook, a mirror or an unexpired feed subscription."""
     has_targets = bool(properties.document(NOTIFICATION) or properties.document(REPLICATION))
     return has_targets or subscribed_until_ms(properties) > now_ms

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.option_types import SECONDS
@@ -28,7 +28,7 @@ from dynamo.features.mirrors.commands.verify_report import (
     explain_difference,
     path_of,
 )
-from dynamo.text.phrases import names, printable, span, spoken_count
+from dynamo.text.phrases import format_count, names, printable, span
 
 Json = Mapping[str, Any]
 
@@ -50,7 +50,7 @@ _ABOUT_DELETES = {
 }
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Replicate buckets to other S3 stores."""
 
@@ -334,7 +334,7 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
         return printable(f"{name} is failing: {state['last_error']}")
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
         return printable(f"{name} is comparing source and target.")
-    more = "at least " * state["has_more"] + spoken_count(state["waiting"], "file")
+    more = "at least " * state["has_more"] + format_count(state["waiting"], "file")
     return "" if state["state"] == "current" else printable(f"{name} has {more} to copy.")
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import quoted
@@ -74,7 +74,7 @@ def rate(bytes_per_second: int | None) -> str:
     return f"{size(bytes_per_second)}/s" if bytes_per_second else MISSING
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Manage the remote S3 stores that bucket owners can mirror to."""
 

@@ -12,7 +12,7 @@ from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.paging import paginate
 from dynamo.client.session import Session
 from dynamo.client.terminal import Bar
-from dynamo.text.phrases import number, printable, spoken_count
+from dynamo.text.phrases import format_count, number, printable
 
 Json = Mapping[str, Any]
 
@@ -41,7 +41,7 @@ def compare(
         for answer in pages:
             page = answer.json()
             files += page["files"]
-            bar.show(f"{spoken_count(files, 'file')} compared")
+            bar.show(f"{format_count(files, 'file')} compared")
             yield page
 
 
@@ -62,7 +62,7 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
     harm = _describe_changes(
         counts["different"] + counts["newer"] + counts["partial"], counts["extra"]
     )
-    where = f"{printable(mirror['url'])}, out of {spoken_count(files, 'file')}"
+    where = f"{printable(mirror['url'])}, out of {format_count(files, 'file')}"
     return harm and f"A repair {harm} in {where}. They may be the last copies. Continue?"
 
 
@@ -80,7 +80,7 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
     if not counts:
         return ""
     if decision == "fetch":
-        text = f"This imports {spoken_count(both + target_only, 'file')} from {url}."
+        text = f"This imports {format_count(both + target_only, 'file')} from {url}."
         if both:
             text += (
                 f" For {number(both)} of them, the source has different content. Older source "
@@ -91,7 +91,7 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
     harm = _describe_changes(both, target_only if mirror["deletes"] else 0)
     if not harm:
         return (
-            f"The mirror will no longer protect {spoken_count(target_only, 'file')} in {url}. "
+            f"The mirror will no longer protect {format_count(target_only, 'file')} in {url}. "
             "Continue?"
         )
     return f"This {harm} in {url}. They may be the last copies. Continue?"
@@ -99,7 +99,7 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
 
 def _describe_changes(overwritten: int, deleted: int) -> str:
     counts = (("overwrites", overwritten), ("deletes", deleted))
-    return " and ".join(f"{verb} {spoken_count(count, 'file')}" for verb, count in counts if count)
+    return " and ".join(f"{verb} {format_count(count, 'file')}" for verb, count in counts if count)
 
 
 @attrs.define
@@ -126,16 +126,16 @@ class VerificationTotals:
 
     def sum_up(self, *, has_read: bool, has_repaired: bool) -> str:
         """Return the summary line of `dynamo mirror verify`."""
-        sentences = [f"Compared {spoken_count(self.files, 'file')}{' with contents' * has_read}."]
+        sentences = [f"Compared {format_count(self.files, 'file')}{' with contents' * has_read}."]
         if self.mended:
             sentences.append(f"Repaired {self.mended}.")
         if self.kept:
-            files = spoken_count(self.kept, "file")
+            files = format_count(self.kept, "file")
             sentences.append(
                 f"The target retains deleted data of {files}, as deletes are not copied."
             )
         if self.unread:
-            versions = spoken_count(self.unread, "version")
+            versions = format_count(self.unread, "version")
             sentences.append(f"The content of {versions} encrypted with SSE-C was not compared.")
         if not self.left:
             is_whole = not (self.kept or self.unread)

@@ -8,18 +8,18 @@ from collections.abc import Iterator
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.deliveries.rules.problems import (
     Statuses,
-    TargetWords,
+    TargetMessages,
     Words,
+    format_examples,
     is_recent,
     name_buckets,
     once_per_target,
-    spoken_examples,
     target_problems,
 )
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import spoken_count
+from dynamo.text.phrases import format_count
 
-_WORDS = TargetWords(
+_WORDS = TargetMessages(
     noun="mirror",
     if_failing="Check that the target is up and accepts the mirror's access key.",
     if_unserved="Add the remote again with `dynamo remote add`, or remove the mirror with "
@@ -58,7 +58,7 @@ def _holds(delivery: DeliveryStatus) -> Problem:
     )
 
 
-def _lost_copies(found: Statuses, words: TargetWords) -> Words:
+def _lost_copies(found: Statuses, words: TargetMessages) -> Words:
     means = f"Files of {name_buckets(found)} were missing on the target, and are being sent again."
     remedy = (
         "Find out what deleted them, such as a lifecycle rule or a failed disk. Then check the "
@@ -69,8 +69,8 @@ def _lost_copies(found: Statuses, words: TargetWords) -> Words:
 
 def describe_conflicts(status: DeliveryStatus) -> str:
     """Explain to the operator which files a mirror skips as conflicts, and why."""
-    files = "at least " * status.has_more_held + spoken_count(status.held, "file")
-    which = f"{files} of {status.bucket}: {spoken_examples(status.held_keys, status.held)}."
+    files = "at least " * status.has_more_held + format_count(status.held, "file")
+    which = f"{files} of {status.bucket}: {format_examples(status.held_keys, status.held)}."
     if status.is_stopped:
         return (
             f"The target is ahead in {which} The source has lost data that it had replicated, for "

@@ -9,7 +9,7 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.header_encoding import META, is_same_text, read_text
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, etag_in
 from dynamo.features.mirrors.source_bucket import Original
-from dynamo.kernel.model.formats.metadata import HTTP_MARK, shown_meta
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, shown_meta
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version
 from dynamo.rest.write_headers import STORED
@@ -72,8 +72,8 @@ def headers_of(version: Version) -> dict[bytes, bytes]:
     """Return a version's Content-Type and metadata as request headers."""
     texts = {b"content-type": version.content_type or "binary/octet-stream"}
     for name, text in shown_meta(version.meta).items():
-        prefix = b"" if name.startswith(HTTP_MARK) else META
-        texts[prefix + name.removeprefix(HTTP_MARK).encode()] = text
+        prefix = b"" if name.startswith(HTTP_HEADER_PREFIX) else META
+        texts[prefix + name.removeprefix(HTTP_HEADER_PREFIX).encode()] = text
     texts.pop(LABEL, None)
     cleaned = {name: re.sub("[\r\n\0]", " ", text).strip(" \t") for name, text in texts.items()}
     return _without_directive({name: text.encode() for name, text in cleaned.items()})

@@ -20,7 +20,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.site import Site
 from dynamo.kernel.hosts import index_of
-from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.runtime.memory_budget import MemoryBudget
 
 LATE_S = 0.5
@@ -59,12 +59,12 @@ class Passed:
 
 
 class Sibling:
-    """A forwarding client for another local process. `is_there()` is its gossip liveness."""
+    """A forwarding client for another local process. `may_be_up()` is its gossip liveness."""
 
     def __init__(
-        self, address: str, reactor: Any, budget: MemoryBudget, is_there: Callable[[], bool]
+        self, address: str, reactor: Any, budget: MemoryBudget, may_be_up: Callable[[], bool]
     ) -> None:
-        self._is_there = is_there
+        self._is_there = may_be_up
         self._address, self._reactor, self._budget = address, reactor, budget
         self._link: links.WorkerConnection | None = None
         self._passed: dict[int, Passed] = {}
@@ -305,7 +305,7 @@ class RequestSender:
                 address,
                 self._reactor,
                 self._sites[0].budget,
-                partial(is_there, self._finder.view, name),
+                partial(may_be_up, self._finder.view, name),
             )
         return sibling
 

@@ -13,7 +13,7 @@ from dynamo.features.s3.xml import element
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.metadata import HTTP_MARK, shown_meta
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, shown_meta
 from dynamo.kernel.model.record import Version
 
 _NOT_IN_XML_NAMES = re.compile(r"[^A-Za-z0-9._-]")
@@ -48,8 +48,8 @@ def metadata_elements(
 
 def _element_name(name: str) -> str:
     """Return a metadata name in MinIO's capitalization, which its clients compare exactly."""
-    if name.startswith(HTTP_MARK):
-        header = name.removeprefix(HTTP_MARK)
+    if name.startswith(HTTP_HEADER_PREFIX):
+        header = name.removeprefix(HTTP_HEADER_PREFIX)
     else:
         header = "X-Amz-Meta-" + "-".join(map(str.capitalize, name.split("-")))
     return _NOT_IN_XML_NAMES.sub(lambda found: f"_x{ord(found[0]):04X}_", header)

@@ -42,19 +42,19 @@ from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.client_disconnects import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, Upload, WriteResult
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import part_key
-from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Version
 from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.outcomes import all_results, results_in_batches
 
 PART_BYTES_MIN = 5 * 1024 * 1024
 """Minimum size of every part except the last."""
 
-UPLOAD_META = HIDDEN_MARK + "upload"
+UPLOAD_META = SYSTEM_META_PREFIX + "upload"
 """Metadata key for the id of the upload that created an object. It makes completion idempotent."""
 
 _NUMBER = re.compile("[0-9]{1,9}")
@@ -88,7 +88,7 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     )
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
-    return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
+    return await _completion_answer(store, call, *await run_shielded(_finish(store, call, data)))
 
 
 async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, str]:
@@ -128,7 +128,7 @@ async def _join_parts(
     listed = [_part_of(upload, each.number, part) for each, part in zip(asked, parts, strict=True)]
     algorithm, checksum = _joint_checksum(call, upload, listed)
     _check_size(call, sum(part.size for part in parts))
-    meta = {CHECKSUM_MARK + algorithm: checksum}
+    meta = {CHECKSUM_META_PREFIX + algorithm: checksum}
     listing = find_part_keys(store.coordinator, upload.bucket, upload.key, upload.id)
     try:
         found = await all_results([_make_object(store, call, upload, parts, listed, meta), listing])
@@ -179,7 +179,7 @@ def _attempt_of(upload: PendingUpload) -> Attempt:
 
     Conditional completions do not share one, because each must evaluate its condition again.
     """
-    return Attempt(hashlib.blake2b(upload.id.encode(), digest_size=RETRY_KEY_BYTES).digest())
+    return Attempt(hashlib.blake2b(upload.id.encode(), digest_size=IDEMPOTENT_ID_BYTES).digest())
 
 
 @operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload")
@@ -257,7 +257,7 @@ def _check_part(
 
 def _part_of(upload: PendingUpload, number: int, part: Version) -> Part:
     nonce = base64.b64decode(part.meta.get(NONCE_META, ""))
-    checksum = base64.b64decode(part.meta.get(CHECKSUM_MARK + upload.algorithm, ""))
+    checksum = base64.b64decode(part.meta.get(CHECKSUM_META_PREFIX + upload.algorithm, ""))
     return Part(number, part.size, checksum, nonce)
 
 

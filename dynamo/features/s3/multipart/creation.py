@@ -12,7 +12,7 @@ from dynamo.features.s3.errors import invalid_request
 from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
 from dynamo.features.s3.multipart.permissions import authorize_creation
 from dynamo.features.s3.multipart.stored_parts import find_upload_ids
-from dynamo.features.s3.mutable_metadata import read_notes
+from dynamo.features.s3.mutable_metadata import read_upload_attributes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
@@ -45,7 +45,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         body=BufferedBody(b""),
         content_type=call.header("content-type") or DEFAULT_TYPE,
         meta=meta,
-        notes=read_notes(store, call, bucket),
+        notes=read_upload_attributes(store, call, bucket),
         key=default_key(bucket) if key is None else key,
         is_new_key=not may_be_retry,
     )

@@ -23,7 +23,7 @@ from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import Documents
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.upload_names import split_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.text.timestamps import timestamp
@@ -81,7 +81,7 @@ def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, st
 
 
 def _part(part: ListEntry, algorithm: str) -> str:
-    checksum = part.meta.get(CHECKSUM_MARK + algorithm)
+    checksum = part.meta.get(CHECKSUM_META_PREFIX + algorithm)
     return element(
         "Part",
         None,

@@ -11,16 +11,16 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, ChecksumType
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
-from dynamo.kernel.coordinator.client_disconnects import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
-from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.upload_names import MARKERS, marker, part_key, split_marker
 from dynamo.kernel.model.record import Version
 
-CHECKSUM_META = HIDDEN_MARK + "upload-checksum"
+CHECKSUM_META = SYSTEM_META_PREFIX + "upload-checksum"
 """Metadata key for the checksum algorithm and type chosen for an upload."""
 
-NONCE_META = HIDDEN_MARK + "nonce"
+NONCE_META = SYSTEM_META_PREFIX + "nonce"
 """Metadata key for a part's encryption nonce."""
 
 REPEATS_MAX = 100
@@ -108,7 +108,7 @@ async def store_part_record(
             raise
         return written.version
 
-    return await to_the_end(work())
+    return await run_shielded(work())
 
 
 async def iter_uploads(

@@ -10,14 +10,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from urllib.parse import parse_qsl, urlencode
 
-from dynamo.features.access.condition_values import MAKES_NO_OBJECT, show_to_policy
+from dynamo.features.access.condition_values import MAKES_NO_OBJECT, override_policy_headers
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.record import Version
 
-HEADERS_META = HIDDEN_MARK + "upload-headers"
+HEADERS_META = SYSTEM_META_PREFIX + "upload-headers"
 """Metadata key for the headers that policies evaluate. The object retains it for retried
 completions."""
 
@@ -27,7 +27,7 @@ _PREFIXES = (b"x-amz-grant-", b"x-amz-object-lock-")
 
 def authorize_creation(call: S3Call) -> dict[str, str]:
     """Authorize CreateMultipartUpload, and return the metadata that later policy checks need."""
-    show_to_policy(call.request, {MAKES_NO_OBJECT: b""})
+    override_policy_headers(call.request, {MAKES_NO_OBJECT: b""})
     call.access.require("write", call.bucket, call.key)
     kept = [(n, v) for n, v in call.fields.items() if n in _NAMES or n.startswith(_PREFIXES)]
     return {HEADERS_META: urlencode(kept)} if kept and _has_policy(call) else {}
@@ -46,7 +46,7 @@ async def authorize_continuation(
             text = (await find()).meta.get(HEADERS_META, "")
             for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
                 shown[name.encode("latin-1")] = value.encode("latin-1")
-        show_to_policy(call.request, shown)
+        override_policy_headers(call.request, shown)
     call.access.require("write", call.bucket, call.key)
 
 

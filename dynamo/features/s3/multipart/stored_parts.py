@@ -7,7 +7,7 @@ from functools import partial
 from blake3 import blake3
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
-from dynamo.kernel.coordinator.client_disconnects import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix, split_marker
@@ -89,7 +89,7 @@ async def remove_upload(
         await _delete_all(coordinator, bucket, [marker(key, upload_id)])
         await _delete_all(coordinator, bucket, await find())
 
-    await to_the_end(work())
+    await run_shielded(work())
 
 
 async def find_part_keys(

@@ -18,7 +18,7 @@ from dynamo.kernel.model.formats.versions import (
     ID_LENGTH,
     NULL,
     STAMP_MAX,
-    VERSION_MARK,
+    VERSION_PREFIX,
     VERSIONING,
     can_lock,
     is_delete_marker,
@@ -38,7 +38,7 @@ PLACE = "::place"
 """Metadata key that preserves a null version's order when it is rewritten with a higher timestamp.
 The value holds the new and old timestamps, and is ignored on a copy with any other timestamp."""
 
-_MARK = VERSION_MARK.decode()
+_MARK = VERSION_PREFIX.decode()
 _PLACE = re.compile(r"([0-9]{1,20}) ([0-9]{1,20})")
 
 
@@ -65,12 +65,12 @@ def latest_null(properties: BucketProperties) -> int:
     return STAMP_MAX
 
 
-def null_place(null: Version, latest_null: int) -> int:
+def null_position(null: Version, latest_null: int) -> int:
     """Return a null version's ordering timestamp, or the upper bound if it is unreadable."""
     return _order_stamp(null.meta, null.stamp) if null.is_readable else latest_null
 
 
-def with_place_kept(meta: dict[str, str], stamp: int, raised: int) -> dict[str, str]:
+def with_position_kept(meta: dict[str, str], stamp: int, raised: int) -> dict[str, str]:
     """Return metadata that preserves a null version's position when its timestamp is raised."""
     return meta if raised == stamp else {**meta, PLACE: f"{raised} {_order_stamp(meta, stamp)}"}
 
@@ -80,7 +80,7 @@ def _order_stamp(meta: dict[str, str], stamp: int) -> int:
     return min(int(found[2]), stamp) if found and int(found[1]) == stamp else stamp
 
 
-def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
+def version_id_after(base: FileVersion | None, ballot: int = 0) -> str:
     """Return a version ID that directly follows `base`, before any later unconditional write.
 
     It is the next lower ordinary ID plus the conditional write's inverted ballot. Without a
@@ -158,7 +158,7 @@ class VersionOrder:
         elif version is not None:
             version_id = rest[1:]
             stamp = stamp_of(version_id)
-            if self._null is not None and null_place(self._null, self._latest_null) > stamp:
+            if self._null is not None and null_position(self._null, self._latest_null) > stamp:
                 found += self.finish()
             found.append(FileVersion(key, version_id, stamp, version, self._take_latest()))
         return found
@@ -168,7 +168,7 @@ class VersionOrder:
         null, self._null = self._null, None
         if null is None:
             return []
-        place = null_place(null, self._latest_null)
+        place = null_position(null, self._latest_null)
         return [FileVersion(self._key, NULL, place, null, self._take_latest())]
 
     def skip(self, group: str) -> None:

@@ -76,7 +76,7 @@ class ConcurrencyLimit:
     def end(self, ticket: Ticket) -> None:
         del self._running[ticket]
 
-    def note_answer(self, ticket: Ticket, now: float) -> None:
+    def on_response(self, ticket: Ticket, now: float) -> None:
         """Adjust the limit according to a response's latency."""
         took_s, self._answered = now - ticket.began, max(self._answered, ticket.began)
         if ticket.running == 1:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dynamo.features.deliveries.rules.problems import Statuses, TargetWords, target_problems
+from dynamo.features.deliveries.rules.problems import Statuses, TargetMessages, target_problems
 from dynamo.ops.problems.rules.snapshot import Problem
 
-_WORDS = TargetWords(
+_WORDS = TargetMessages(
     noun="webhook",
     if_failing="Start the receiver, or correct its URL: with `dynamo webhook allow NAME URL`, or "
     "under events.webhooks.",

@@ -20,7 +20,7 @@ from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS, SendWindo
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.quorum.counting import JointQuorum, fault_clause
 from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
+from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, notify_with_retries, send_missing_chunks
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
 from dynamo.runtime.memory_budget import SPARE_PART, MemoryBudget, MemoryLease, drop_frames
 from dynamo.runtime.outcomes import all_results
@@ -198,7 +198,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
             # start when the record arrives, after the coordinator's own sync and commit.
             request = ChunksMissing(tuple(self._last_digests))
             for target in list(active):
-                tell_until_heard(target.replica, request, self.clock, 1)
+                notify_with_retries(target.replica, request, self.clock, 1)
 
     def discard(self, digests: Sequence[bytes]) -> None:
         """Abort the upload, and unpin its chunks on each target after its last response."""
@@ -210,7 +210,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
             if not target.requests:
                 free_chunks(target.replica, self._unwanted, self.upload, self.clock)
 
-    def note_answer(self, name: _RequestId, answer: None) -> None:
+    def on_response(self, name: _RequestId, answer: None) -> None:
         target, request, clock = self._targets[name.target], self._requests[name], self.clock
         if self.is_complete:
             # The target may already have the record, with chunks from another node. Nothing
@@ -223,7 +223,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._end_request(name)
         self._send_backlog(target)
 
-    def note_error(self, name: _RequestId, error: BaseException) -> None:
+    def on_error(self, name: _RequestId, error: BaseException) -> None:
         drop_frames(error)
         self.errors[name] = error
         self._drop(name.target, str(error))
@@ -350,7 +350,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
     def _renew(self) -> None:
         self._renewal = self.clock.callLater(RENEW_S, self._renew)
         for target in self._active.values():
-            tell_until_heard(target.replica, ChunksMissing((), self.upload), self.clock, 1)
+            notify_with_retries(target.replica, ChunksMissing((), self.upload), self.clock, 1)
 
     def _end_renewals(self) -> None:
         if self._renewal.active():
@@ -364,4 +364,4 @@ def free_chunks(
 
     A node that misses the request deletes them after its next start, or after a day.
     """
-    tell_until_heard(replica, ChunksDiscard(tuple(digests), upload), clock)
+    notify_with_retries(replica, ChunksDiscard(tuple(digests), upload), clock)

@@ -19,7 +19,7 @@ from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import RecordId, Version
-from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead, Read
 
@@ -73,13 +73,13 @@ async def fetch_chunk_list(
     def ask(name: str) -> Deferred[ChunkList]:
         return Deferred.fromCoroutine(_ask(replication.view.replica(name), op))
 
-    inquiry = Inquiry(ask, names, 1, replication.pace)
+    inquiry = HedgedRequest(ask, names, 1, replication.pace)
     await inquiry.start(timeout)
     for chunks in inquiry.answers.values():
         return chunks
     if any(isinstance(error, MissingChunks) for error in inquiry.errors.values()):
         raise MissingChunks(())
-    raise QuorumNotMet("read", 0, 1, inquiry.missing_answers())
+    raise QuorumNotMet("read", 0, 1, inquiry.describe_failures())
 
 
 async def _ask(replica: Replica, op: ChunkListRead) -> ChunkList:

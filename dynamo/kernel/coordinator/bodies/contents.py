@@ -37,7 +37,7 @@ from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.coordinator.write_order import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.chunk_spans import BEHIND_ALL, ChunkList, ChunkSpan, ChunkSpans
+from dynamo.kernel.model.chunk_spans import PAST_END_OFFSET, ChunkList, ChunkSpan, ChunkSpans
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
@@ -193,7 +193,7 @@ class FileContents:
 
     async def _find_parts(self, found: ReadResult, version: Version) -> ChunkSpan:
         """Return the chunk with the list of a version's parts, which is its last."""
-        listed = await self.chunk_list(found, version, BEHIND_ALL, BEHIND_ALL)
+        listed = await self.chunk_list(found, version, PAST_END_OFFSET, PAST_END_OFFSET)
         number = listed.first + len(listed.digests) - 1
         return ChunkSpan.whole(number, listed.digests[-1], list_size(version.meta[PARTS_META]))
 

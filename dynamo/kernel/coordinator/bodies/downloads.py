@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import MissingChunks
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.chunk_spans import ChunkSpan, ChunkSpans
-from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.peer_messages import ChunksKeep
 from dynamo.runtime.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
@@ -160,7 +160,7 @@ class ChunkSource:
 
     async def _ask(self, digest: bytes, start: int, stop: int | None) -> bytes:
         holders = self._holders
-        inquiry = Inquiry(
+        inquiry = HedgedRequest(
             lambda name: holders[name].read_chunk(digest, start, stop), [*holders], 1, self._silence
         )
         await inquiry.start(self._timeout)

@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_register import BucketRegister
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, Claims
+from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, Claims
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply
 
@@ -30,7 +30,7 @@ CLAIM_S = 2.0
 """Duration of a lease on a bucket's next change."""
 PAUSE_S = (0.01, 0.2)
 """Range of the random delay before a conflicting update is retried."""
-CHANGE_PREFIX = ENTRY_MARK + "turn/"
+CHANGE_PREFIX = ENTRY_PREFIX + "turn/"
 """Prefix of the lease name for a bucket's next change. It collides with no bucket."""
 STAMP_CLASSES = 1024
 """Ballots modulo this number identify the proposing member, which makes them unique."""
@@ -65,7 +65,7 @@ class BucketBallots:
         sent: frozenset[str] = frozenset()
 
         async def follow(state: Bucket, stamp: int) -> Bucket:
-            if not state.is_there or state.generation != first.generation:
+            if not state.exists or state.generation != first.generation:
                 raise NoSuchBucket(first.name)
             wanted = await self.register.fit(state, await derive(state, stamp))
             # Rewrite the parts that an earlier attempt sent, which a higher ballot may still undo.

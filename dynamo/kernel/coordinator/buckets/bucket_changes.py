@@ -30,11 +30,11 @@ from dynamo.errors import (
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, Derive
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
-from dynamo.kernel.coordinator.client_disconnects import never_leaves, require_client
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects, require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt
-from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, bucket_purged, tell_nobody
+from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, bucket_purged, discard_notice
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model import retention
@@ -47,7 +47,11 @@ from dynamo.kernel.model.bucket import (
     describe_name,
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits, check_configuration_size
-from dynamo.kernel.model.formats.entries import CONTESTED, KEY_MARK, bucket_id_of_right
+from dynamo.kernel.model.formats.entries import (
+    ACCESS_KEY_PREFIX,
+    CONTESTED,
+    bucket_id_of_permission,
+)
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -73,7 +77,7 @@ class BucketCoordinator:
     defaults: Defaults
     limits: BucketLimits
     rng: Random
-    tell: Tell = tell_nobody
+    tell: Tell = discard_notice
     older: OlderMembers | None = None
     grace_s: float = 0.0
     """Seconds for which a deleted bucket is retained."""
@@ -100,9 +104,9 @@ class BucketCoordinator:
         """Look up a bucket. Raises `NoSuchBucket` only if a majority agrees, else
         `QuorumNotMet`."""
         bucket = self.table.get(name)
-        if not bucket.is_there:
+        if not bucket.exists:
             bucket = await self.register.latest(name, self._deadline())
-        elif self.view.was_away():
+        elif self.view.may_be_stale():
             # The bucket may have been deleted and recreated. Without a majority, use the local
             # state, as any partitioned node does.
             try:
@@ -112,15 +116,15 @@ class BucketCoordinator:
             except QuorumNotMet:
                 await self.catch_up()
                 bucket = self.table.get(name)
-                if not bucket.is_there:
+                if not bucket.exists:
                     raise
-        if not bucket.is_there:
+        if not bucket.exists:
             raise NoSuchBucket(name)
         return bucket
 
     def require_kept(self, bucket: Bucket) -> None:
         """Raise `NoSuchBucket` if the local table shows that this bucket has since been deleted."""
-        if self.table.get(bucket.name).generations_gone >= bucket.generation:
+        if self.table.get(bucket.name).deleted_generations >= bucket.generation:
             raise NoSuchBucket(bucket.name)
 
     def require_version(self, version: int, needs: str) -> None:
@@ -139,11 +143,11 @@ class BucketCoordinator:
 
     async def list_all(self) -> list[Bucket]:
         """Return the existing buckets in the local table, sorted by name."""
-        if self.view.was_away():
+        if self.view.may_be_stale():
             await self.catch_up()
         names = {*(bucket.name for bucket in self.table.live.values()), *self.table.unstored}
         known = map(self.table.get, sorted(names))
-        return [bucket for bucket in known if bucket.is_there and not bucket.is_entry]
+        return [bucket for bucket in known if bucket.exists and not bucket.is_entry]
 
     async def catch_up(self) -> None:
         """Refresh stale metadata from the other members. Raise `NotReady` if that fails."""
@@ -159,7 +163,7 @@ class BucketCoordinator:
         change: bool,
         edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
         created_ms: int | None = None,
     ) -> BucketClaimReply:
         """Create a bucket or, with `change`, update an existing one.
@@ -172,10 +176,10 @@ class BucketCoordinator:
         while True:
             known = await self._latest(name, until, client_left)
             if (done := earlier_stamp(known, attempt)) is not None:
-                if not known.is_there:
+                if not known.exists:
                     raise Replaced
                 return await self._replay_response(known, done, until)
-            if known.is_there:
+            if known.exists:
                 if not change:
                     raise BucketExists(name)
                 with suppress(NoSuchBucket):
@@ -210,11 +214,15 @@ class BucketCoordinator:
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
         """
         until = self._deadline()
-        known = await self._latest(name, until, never_leaves)
-        if not known.is_there:
+        known = await self._latest(name, until, never_disconnects)
+        if not known.exists:
             raise NoSuchBucket(name)
         await self._change(
-            known, lambda old: BucketProperties(entry=edit(old.entry)), None, until, never_leaves
+            known,
+            lambda old: BucketProperties(entry=edit(old.entry)),
+            None,
+            until,
+            never_disconnects,
         )
 
     async def change_documents(
@@ -223,7 +231,7 @@ class BucketCoordinator:
         edit: Callable[[BucketProperties], Mapping[str, str]],
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> Bucket:
         """Update a bucket's configuration documents. A retry with the same `attempt` has no effect.
 
@@ -232,7 +240,7 @@ class BucketCoordinator:
         """
         until = self._deadline()
         known = await self._latest(name, until, client_left)
-        if not known.is_there:
+        if not known.exists:
             raise NoSuchBucket(name)
         if earlier_stamp(known, attempt) is not None:
             # The earlier attempt may have reached only some members.
@@ -259,7 +267,7 @@ class BucketCoordinator:
         require: Callable[[Bucket], None] = lambda bucket: None,
         purge: bool = False,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> BucketClaimReply:
         """Delete a bucket's current generation. Its data is retained unless `purge` is set.
 
@@ -269,10 +277,10 @@ class BucketCoordinator:
         until = self._deadline()
         known = await self._latest(name, until, client_left)
         if (done := earlier_stamp(known, attempt)) is not None:
-            if known.is_there:
+            if known.exists:
                 raise Replaced
             return await self._replay_response(known, done, until)
-        if not known.is_there:
+        if not known.exists:
             raise NoSuchBucket(name)
         require(known)
         stamp = self._stamp(known)
@@ -285,7 +293,7 @@ class BucketCoordinator:
 
     def can_retain(self) -> bool:
         """Return True if all members support retaining deleted buckets for undelete."""
-        return bool(self.table.retaining) or self.view.protocol.all_speak(RETAINED_BUCKETS)
+        return bool(self.table.retaining) or self.view.protocol.all_support(RETAINED_BUCKETS)
 
     def _deletion(self, known: Bucket, stamp: int, grace_s: float) -> Bucket:
         if known.is_entry or not self.can_retain():
@@ -334,7 +342,7 @@ class BucketCoordinator:
         """Recreate a deleted bucket if `is_needed(state)`, and return its current state."""
         until = self._deadline()
         known = await self.register.latest(name, until)
-        if known.is_there or not is_needed(known):
+        if known.exists or not is_needed(known):
             return known
         restored = known.restore()
         await self._copy_permissions(known.bucket_id, restored.bucket_id)
@@ -354,15 +362,15 @@ class BucketCoordinator:
         A permission that already has an entry is skipped, because it may have been revoked.
         """
         table = self.table
-        names = [n for n in {*table.states, *table.unstored} if bucket_id_of_right(n) == gone]
-        for name in sorted(n for n in names if table.get(n).is_there):
+        names = [n for n in {*table.states, *table.unstored} if bucket_id_of_permission(n) == gone]
+        for name in sorted(n for n in names if table.get(n).exists):
             entry = name.replace(gone.hex(), restored.hex(), 1)
             if not table.get(entry).generation:
                 with suppress(BucketExists):
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 
     def _check_limits(self, known: Bucket, wanted: Bucket) -> None:
-        self.limits.require_room(self.table.live, self.table.sizes, known, wanted)
+        self.limits.require_capacity(self.table.live, self.table.sizes, known, wanted)
 
     async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
         """Read a bucket's metadata, and raise `ClientLeft` if the client has disconnected.
@@ -376,7 +384,7 @@ class BucketCoordinator:
     async def _replay_response(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
         """Republish a change that was applied at timestamp `done`, and repeat its response."""
         await self.register.publish(known, until)
-        is_new = known.is_there and wall_ms_of(done) == known.created_ms
+        is_new = known.exists and wall_ms_of(done) == known.created_ms
         return BucketClaimReply(self.view.name, known, is_new)
 
     async def _change(
@@ -403,7 +411,7 @@ class BucketCoordinator:
             return _remember(changed, attempt, stamp)
 
         # The secret and the policy of a key share an entry. One change must not undo the other.
-        if not known.is_entry or known.name.startswith(KEY_MARK):
+        if not known.is_entry or known.name.startswith(ACCESS_KEY_PREFIX):
             return await self._change_by_ballot(known, derive, until, client_left)
         # Other entries are replaced as a whole, so the later of two changes may simply win.
         wanted = await derive(known, self._stamp(known))

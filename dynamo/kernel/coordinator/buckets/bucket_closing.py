@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
-from dynamo.kernel.coordinator.client_disconnects import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, Attempt
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
@@ -44,7 +44,7 @@ class BucketClosing:
         refusal: Exception,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> BucketClaimReply:
         """Delete a bucket. If it has files, old versions or delete markers, raise `refusal`.
 
@@ -109,7 +109,7 @@ class BucketClosing:
 
         Raise `NoSuchBucket` if it was deleted during the write, and another bucket has its name.
         """
-        if self.buckets.view.was_away():
+        if self.buckets.view.may_be_stale():
             await self.buckets.catch_up()
         known = self.buckets.table.get(bucket.name)
         if known.generation != bucket.generation:

@@ -85,7 +85,7 @@ class BucketRegister:
                 break
         else:
             answered = quorums.shortfall({me, *poll.answers})
-            raise _quorum_error("look-up", name, answered, poll.missing_answers())
+            raise _quorum_error("look-up", name, answered, poll.describe_failures())
         for reply in poll.answers.values():
             self.stamps.observe(reply.stamp)
         states = [self.table.stored(name), *(_state(name, r) for r in poll.answers.values())]
@@ -117,7 +117,7 @@ class BucketRegister:
         await poll.wait(max(until - self._now(), 0.0), lambda: quorums.is_met({*poll.answers}))
         if not quorums.is_met({*poll.answers}):
             answered = quorums.shortfall({*poll.answers})
-            raise QuorumNotMet("list of all buckets", *answered, poll.missing_answers())
+            raise QuorumNotMet("list of all buckets", *answered, poll.describe_failures())
         return [states[name] for name in sorted(states)]
 
     async def spread(self, bucket: Bucket, until: float) -> Bucket:
@@ -207,7 +207,7 @@ class BucketRegister:
                 await self._apply_locally(bucket, poll)
                 return None
             if self._now() >= until:
-                why = poll.missing_answers() or "the other members are down"
+                why = poll.describe_failures() or "the other members are down"
                 return self._quorums().shortfall({*poll.answers, me}), why
             pause = min(RETRY_S, until - self._now())
             if poll.open:

@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.errors import BucketExists, CallersFault, Replaced
 from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp, require_generation
-from dynamo.kernel.coordinator.client_disconnects import never_leaves, require_client
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects, require_client
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.events import bucket_purged, bucket_undeleted
@@ -37,7 +37,7 @@ class DeletedBuckets:
     async def list_all(self) -> list[RetainedBucket]:
         """Return the buckets that can be undeleted, the latest deletion first."""
         self.replicas.require_joined()
-        if self.replicas.view.was_away():
+        if self.replicas.view.may_be_stale():
             await self.replicas.buckets.catch_up()
         found = (each for each in self.replicas.buckets.table.retained.values() if each.until_ms)
         return sorted(found, key=lambda each: -each.stamp)
@@ -48,7 +48,7 @@ class DeletedBuckets:
         generation: int | None = None,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> Bucket:
         """Restore a deleted generation, by default the latest that is retained.
 
@@ -58,22 +58,22 @@ class DeletedBuckets:
         buckets = self.replicas.buckets
         known, until = await self._read(name, client_left)
         if earlier_stamp(known, attempt) is not None:
-            if not known.is_there:
+            if not known.exists:
                 raise Replaced
             await buckets.register.publish(known, until)
             return known
         chosen = _select(known, generation)[-1]
 
         def derive(state: Bucket) -> Bucket:
-            if state.is_there and state.bucket_id == chosen.bucket.bucket_id:
+            if state.exists and state.bucket_id == chosen.bucket.bucket_id:
                 return state  # Another proposer has completed this undelete.
             (retained,) = _select(state, chosen.generation)
-            if state.is_there:
+            if state.exists:
                 raise BucketExists(name)
             require_generation(state)
             stamp = buckets.stamps.tick(after=state.last_stamp)
             wanted = retention.undelete(state, retained, stamp)
-            buckets.limits.require_room(buckets.table.live, buckets.table.sizes, state, wanted)
+            buckets.limits.require_capacity(buckets.table.live, buckets.table.sizes, state, wanted)
             return wanted if attempt is None else wanted.with_change(attempt.write, stamp)
 
         restored = await buckets.consensus.decide(known, derive, until)
@@ -85,7 +85,7 @@ class DeletedBuckets:
         name: str,
         generation: int | None = None,
         *,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> None:
         """Free a deleted generation, by default all that are retained under the name.
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
 from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBuckets
-from dynamo.kernel.coordinator.client_disconnects import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.extension_points import DeletionCheck
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt
@@ -29,7 +29,7 @@ class BucketOperations:
         properties: BucketProperties,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> tuple[str, Bucket]:
         """Create a bucket, and return when every member that is up has stored it.
 
@@ -49,7 +49,7 @@ class BucketOperations:
         *,
         edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> tuple[str, Bucket, bool]:
         """Create a bucket, or update its properties, using the callback `edit` if one is passed.
 
@@ -67,7 +67,7 @@ class BucketOperations:
         edit: Callable[[BucketProperties], Mapping[str, str]],
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> Bucket:
         """Update a bucket's configuration; see `BucketCoordinator.change_documents`."""
         self.replicas.require_joined()
@@ -81,7 +81,7 @@ class BucketOperations:
         *,
         purge: bool = False,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> tuple[str, Bucket]:
         """Delete a bucket with all its files. Unless `purge` is true, it can be undeleted.
 
@@ -110,7 +110,7 @@ class BucketOperations:
         refusal: Exception,
         *,
         attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_leaves,
+        client_left: Callable[[], bool] = never_disconnects,
     ) -> tuple[str, Bucket]:
         """Delete a bucket unless it has files, as `BucketClosing.delete_if_empty` does."""
         self.replicas.require_joined()

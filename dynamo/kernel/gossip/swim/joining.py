@@ -273,7 +273,7 @@ class Joiner:
         local = self._local
         entry = self._table.get(origin.name)
         if entry is not None and entry.member.identity == origin.identity:
-            self._prober.correct_false_death(entry)
+            self._prober.record_probe_response(entry)
         if asked in self._seeds:
             self._seeds[asked] = origin.name
         if self._refutation.contested:

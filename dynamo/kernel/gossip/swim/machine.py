@@ -216,7 +216,7 @@ class SwimMachine:
         entry = self._table.get(name)
         if self._enter_call(now) and entry is not None and not self._local.is_stopping:
             if ok:
-                self._prober.correct_false_death(entry)
+                self._prober.record_probe_response(entry)
             elif entry.member.is_running:
                 self._prober.probe_soon(entry)
         return self._leave_call()

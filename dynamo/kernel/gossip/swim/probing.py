@@ -130,7 +130,7 @@ class Prober:
         if self._local.now - entry.asked >= self._local.settings.probe_interval:
             self.probe(entry)
 
-    def correct_false_death(self, entry: Entry) -> None:
+    def record_probe_response(self, entry: Entry) -> None:
         """Record a response from a member, and end its probes. If marked dead, prompt it to
         refute."""
         entry.answered_at = self._local.now

@@ -24,7 +24,7 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks, members_wi
 from dynamo.kernel.ring.layout.layout import NONE, Layout, on_host
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, HOSTS_AND_FEEDS
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 GATHER_S = 15.0
 """How long a ring change waits for another process of a host before it starts without it."""
@@ -107,7 +107,7 @@ class HostMembers:
         primaries = [
             primary for primary, is_ready in self.peers.joiners(layout).items() if is_ready
         ]
-        if layout.has_further_members or any(
+        if layout.has_secondary_members or any(
             self._count_of(m.name) > 1 for m in (self.me, *primaries)
         ):
             if self._older_members(layout):
@@ -141,7 +141,7 @@ class HostMembers:
             return ""
         uses = f"{name} uses {in_use} of its {self.count} processes"
         if older := self._older_members(layout):
-            return f"{uses} until all members run this release. Upgrade {spoken_names(older)}."
+            return f"{uses} until all members run this release. Upgrade {format_names(older)}."
         ready = len(self._ready(self.me, self.count, layout))
         if ready < self.count and self._has_gathered(ready, self.count):
             absent = member_name(name, ready)
@@ -154,7 +154,7 @@ class HostMembers:
             return (
                 f"The disks of {name} are assigned partitions only when all members run this "
                 "release. "
-                f"Upgrade {spoken_names(older)}."
+                f"Upgrade {format_names(older)}."
             )
         ready, absent = self._with_disks(self.me, layout)
         if absent and self._has_gathered(len(ready), len(ready) + len(absent)):
@@ -169,7 +169,7 @@ class HostMembers:
         data."""
         if not layout.version:
             return [n for n in self.peers.by_name if self.protocol.version_of(n) < version]
-        return [] if self.protocol.all_speak(version) else self.protocol.members_before(version)
+        return [] if self.protocol.all_support(version) else self.protocol.members_before(version)
 
     def _count_of(self, host: str) -> int:
         record = self.peers.record(host)

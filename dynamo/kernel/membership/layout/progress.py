@@ -17,7 +17,7 @@ from dynamo.kernel.ring.layout.data_requirements import owners_left_behind, owne
 from dynamo.kernel.ring.layout.layout import Lack, Layout, describe_waiting, missing_step
 from dynamo.kernel.ring.ring import Ring
 from dynamo.log import make_logger
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 LOG_AFTER_S = 5.0
 """Seconds for which a change must wait for the same reason before the reason is logged."""
@@ -163,7 +163,7 @@ class LayoutProgress:
     def waits_for(self, layout: Layout) -> list[str]:
         """Return human-readable reasons why the ring change cannot advance."""
         waits = [
-            " ".join([why.format(spoken_names(hosts)), *map(self._remedy, hosts.items())])
+            " ".join([why.format(format_names(hosts)), *map(self._remedy, hosts.items())])
             for why, names in self._missing(layout).items()
             if (hosts := by_host(names))
         ]

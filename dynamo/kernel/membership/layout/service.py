@@ -176,7 +176,7 @@ class LayoutService:
         return self._own_decision is None or self._own_decision.order <= self.layout.order
 
     @property
-    def may_be_asked_early(self) -> bool:
+    def may_be_read_early(self) -> bool:
         """True if peers may already read from the pending ring while this node lacks data for it.
 
         That happens if reads switched while this node was down.
@@ -398,7 +398,7 @@ class LayoutService:
         self.layout = layout
         self.ring = self.rings.get(layout.members)
         self.second_ring = self.rings.get(layout.second_members) if layout.second_members else None
-        self._mark = self._in_flight.mark_moment()
+        self._mark = self._in_flight.advance_epoch()
         log.debug(
             "This node uses layout {version} ({stage}). The members are {names}",
             version=layout.version,

@@ -5,32 +5,32 @@ They hold access keys, permissions, remotes and webhooks (`dynamo.features.acces
 
 from __future__ import annotations
 
-from dynamo.kernel.model.bucket import ENTRY_MARK
+from dynamo.kernel.model.bucket import ENTRY_PREFIX
 
-ADMIN = ENTRY_MARK + "admin"
+ADMIN = ENTRY_PREFIX + "admin"
 """Name of the entry with the digest of the admin token."""
 
-SECRET_CHANGE = ENTRY_MARK + "secret"
+SECRET_CHANGE = ENTRY_PREFIX + "secret"
 """The entry that tracks the latest rotation of the cluster secret."""
 
-KEY_MARK = ENTRY_MARK + "key/"
+ACCESS_KEY_PREFIX = ENTRY_PREFIX + "key/"
 
-WEBHOOK_MARK = ENTRY_MARK + "webhook/"
+WEBHOOK_PREFIX = ENTRY_PREFIX + "webhook/"
 
-REMOTE_MARK = ENTRY_MARK + "remote/"
+REMOTE_PREFIX = ENTRY_PREFIX + "remote/"
 
-RIGHT_MARK = ENTRY_MARK + "right/"
+PERMISSION_PREFIX = ENTRY_PREFIX + "right/"
 """Name prefix of permission entries, followed by the bucket id in hex and a slash."""
 
-CONTESTED = (ADMIN, SECRET_CHANGE, KEY_MARK, WEBHOOK_MARK, REMOTE_MARK)
+CONTESTED = (ADMIN, SECRET_CHANGE, ACCESS_KEY_PREFIX, WEBHOOK_PREFIX, REMOTE_PREFIX)
 """Prefixes of mutable entries that concurrent requests may race to create."""
 
 
-def bucket_id_of_right(name: str) -> bytes | None:
+def bucket_id_of_permission(name: str) -> bytes | None:
     """Return the bucket id of a permission entry, or None for any other name."""
-    if not name.startswith(RIGHT_MARK):
+    if not name.startswith(PERMISSION_PREFIX):
         return None
     try:
-        return bytes.fromhex(name.removeprefix(RIGHT_MARK).partition("/")[0])
+        return bytes.fromhex(name.removeprefix(PERMISSION_PREFIX).partition("/")[0])
     except ValueError:
         return None

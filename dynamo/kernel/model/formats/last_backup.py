@@ -29,4 +29,4 @@ class LastBackup(msgspec.Struct, frozen=True):
 
 def read_last_backup(entry: Bucket) -> LastBackup | None:
     """Decode the last backup's status, or return None if no backup is recorded."""
-    return msgspec.json.decode(entry.properties.entry, type=LastBackup) if entry.is_there else None
+    return msgspec.json.decode(entry.properties.entry, type=LastBackup) if entry.exists else None

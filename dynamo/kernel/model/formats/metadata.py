@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-HTTP_MARK = ":"
-HIDDEN_MARK = "::"
-CHECKSUM_MARK = HIDDEN_MARK + "checksum-"
+HTTP_HEADER_PREFIX = ":"
+SYSTEM_META_PREFIX = "::"
+CHECKSUM_META_PREFIX = SYSTEM_META_PREFIX + "checksum-"
 """Prefix of a checksum's metadata name, followed by the algorithm."""
 
 KEY_META = "::content-key"
@@ -22,4 +22,4 @@ AUTHOR_META = "::author"
 
 def shown_meta(meta: Mapping[str, str]) -> dict[str, str]:
     """Return the metadata without system entries."""
-    return {name: text for name, text in meta.items() if not name.startswith(HIDDEN_MARK)}
+    return {name: text for name, text in meta.items() if not name.startswith(SYSTEM_META_PREFIX)}

@@ -23,13 +23,13 @@ NULL = "null"
 DELETE_MARKER = "::delete-marker"
 """Metadata that makes a version a delete marker."""
 
-VERSION_MARK = b"#"
+VERSION_PREFIX = b"#"
 """Follows the NUL in the record key of an object version."""
 
 STAMP_MAX = (1 << 64) - 1
 """Version ids encode `STAMP_MAX` minus the timestamp, so that the newest sorts first."""
 
-_MARK = "\0" + VERSION_MARK.decode()
+_MARK = "\0" + VERSION_PREFIX.decode()
 
 _STAMP_DIGITS = 16
 

@@ -14,11 +14,11 @@ from typing import Literal, NamedTuple
 
 import attrs
 
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.redundancy.rules.shards import Scheme, count_spare
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import format_names
 
 State = Literal["healthy", "unknown", "degraded", "unavailable"]
 STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
@@ -281,7 +281,7 @@ class Survey:
             return ""
         return (
             "It may have the last copy of some files, because their replicas on "
-            f"{spoken_names(map(spoken_member, lacking))} are down, incomplete or not verified."
+            f"{format_names(map(format_member, lacking))} are down, incomplete or not verified."
         )
 
     def _shard_loss(self, gone: frozenset[str]) -> str:
@@ -296,7 +296,7 @@ class Survey:
         if not ids:
             return ""
         return (
-            f"Files in {spoken_names(repr(self.bucket_names[each]) for each in ids)} may be lost "
+            f"Files in {format_names(repr(self.bucket_names[each]) for each in ids)} may be lost "
             "with it, because too many of their other fragments or replicas are down, missing or "
             "not verified."
         )

@@ -125,7 +125,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self._by_host.get(host, ())
 
     @cached_property
-    def has_further_members(self) -> bool:
+    def has_secondary_members(self) -> bool:
         """True if a host has several members, which releases before 0.3.0 treat as hosts."""
         return not all(map(is_first, self.names()))
 

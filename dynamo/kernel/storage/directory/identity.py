@@ -76,7 +76,7 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
         )
 
 
-def notice_copy(engine: Engine, where: str | os.PathLike[str], rng: Random) -> bool:
+def detect_copied_directory(engine: Engine, where: str | os.PathLike[str], rng: Random) -> bool:
     """Return True, and start a new actor epoch, if the database's inode has changed.
 
     The file may be a copy whose original is still in use; the new epoch keeps their dots distinct.

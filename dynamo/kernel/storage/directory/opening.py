@@ -22,16 +22,16 @@ from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import check_owner
 from dynamo.kernel.storage.disk.disk import HELD_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.files import DirectoryLock, make_private_folder
+from dynamo.kernel.storage.disk.files import DirectoryLock, make_private_directory
 from dynamo.kernel.storage.disk.label import ChunkLabel, read_label, read_members
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.quarantine import UNCLAIMED, has_entries
-from dynamo.kernel.storage.disk.reserve import HeldRoom
+from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, REMEMBERED
 from dynamo.kernel.storage.salvage.inspection import Inspection, inspect
-from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
+from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
 from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REMEMBERED_KEY
 from dynamo.kernel.storage.state.store_format import check_format, format_in
@@ -50,13 +50,13 @@ SUSPECT = "suspect"
 log = make_logger()
 
 
-def note_suspicion(where: Path) -> None:
+def request_integrity_check(where: Path) -> None:
     """Request a full integrity check of the store at the next start. Thread-safe."""
     for _ in range(2):
         with suppress(OSError):
             (where / "store" / SUSPECT).touch(0o600)
             return
-        HeldRoom(str(where / "store" / DATA_FILE), HELD_BYTES, 0).release()
+        SpaceReserve(str(where / "store" / DATA_FILE), HELD_BYTES, 0).release()
 
 
 def open_directory(
@@ -76,7 +76,7 @@ def open_directory(
     opening.prepare()
 
     def damaged(why: str) -> None:
-        note_suspicion(config.node.data_dir)
+        request_integrity_check(config.node.data_dir)
         on_damage(why)
 
     try:
@@ -112,7 +112,7 @@ class _Opening:
     def prepare(self, damage: str = "") -> None:
         """Check the directory. Rebuild the store if it is corrupt, or if `damage` gives a
         reason."""
-        make_private_folder(str(self.config.node.data_dir))
+        make_private_directory(str(self.config.node.data_dir))
         self.label = read_label(self.config.node.data_dir)
         if not any(os.path.lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE)):
             self._check_store_is_new()
@@ -246,7 +246,7 @@ class _Opening:
             file=data,
             why=found.damage,
         )
-        given = Circumstances(
+        given = RebuildInputs(
             damage=found.damage,
             is_alone=self._is_alone(),
             copies=self.config.replication.n,

@@ -83,7 +83,7 @@ def content_bytes(handle: int, digest: bytes) -> int:
     return (len(bounds) - 2) * BLOCK_BYTES + len(_unpack(last, [0, len(last)]))
 
 
-def note_checksums(file: int | str, digest: bytes, data: bytes) -> None:
+def store_block_checksums(file: int | str, digest: bytes, data: bytes) -> None:
     """Store the block checksums of verified data in an extended attribute, if supported."""
     if len(data) > BLOCK_BYTES and sys.platform == "linux":
         sums = _checksums(digest, data)
@@ -113,7 +113,7 @@ def read_range(
     Return None if the checksums are missing or wrong, so that the whole chunk must be verified.
     """
     first, end_block = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
-    bounds, sums = list[int](), _noted_checksums(handle)
+    bounds, sums = list[int](), _stored_block_checksums(handle)
     if not sums:
         bounds, sums = _table(digest, bytes(pread(handle, _HEAD_BYTES_MAX, 0)))
     if not first < end_block <= len(sums):
@@ -155,7 +155,7 @@ def _is_intact(digest: bytes, data: bytes | memoryview, sums: list[int]) -> bool
     return bool(crc32c(data, seed) == expected)
 
 
-def _noted_checksums(handle: int) -> list[int]:
+def _stored_block_checksums(handle: int) -> list[int]:
     with suppress(OSError):
         if sys.platform == "linux":
             attribute = os.getxattr(handle, ATTRIBUTE)

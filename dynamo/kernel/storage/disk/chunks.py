@@ -358,7 +358,7 @@ class FileChunks:
         chunk = StagedChunk(digest, path, len(stored), is_synced=not self._bulk.is_cheap())
 
         def write() -> None:
-            self._check_room(chunk.size, self._kept_free(uses_reserve))
+            self._check_free_space(chunk.size, self._kept_free(uses_reserve))
             write_file(path, stored, sync=chunk.is_synced)
 
         try:
@@ -367,7 +367,7 @@ class FileChunks:
             self._files.unlink(chunk)
             raise
         if compressed is None:
-            chunk_files.note_checksums(path, digest, data)
+            chunk_files.store_block_checksums(path, digest, data)
         return self._staging.add(chunk, fault_before)
 
     def _read(self, digest: bytes, start: int, stop: int | None) -> bytes:
@@ -404,7 +404,7 @@ class FileChunks:
     def _kept_free(self, uses_reserve: bool) -> int:
         return self._reserve_bytes // 2 if uses_reserve else self._reserve_bytes
 
-    def _check_room(self, size: int, kept_free: int) -> None:
+    def _check_free_space(self, size: int, kept_free: int) -> None:
         if kept_free and bytes_free(self._directory) - size < kept_free:
             raise StorageFull
 
@@ -443,7 +443,7 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
         stored = _read_all(handle)
         data = verify(digest, chunk_files.content_of(digest, stored))
         if data is stored and chunk_files.lacks_checksums(handle, are_doubted=stop is not None):
-            chunk_files.note_checksums(handle, digest, data)
+            chunk_files.store_block_checksums(handle, digest, data)
         return data[start:stop]
     finally:
         os.close(handle)

@@ -19,12 +19,12 @@ from twisted.python.failure import Failure
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
-from dynamo.kernel.storage.disk.files import disk_space, make_private_folder
+from dynamo.kernel.storage.disk.files import disk_space, make_private_directory
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.storage.disk.label import ChunkLabel, Labeller
-from dynamo.kernel.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
+from dynamo.kernel.storage.disk.lmdb import AddressSpaceExhausted, LmdbEngine
 from dynamo.kernel.storage.disk.preloader import Preloader
-from dynamo.kernel.storage.disk.quarantine import find_set_aside
+from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunks
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -102,7 +102,7 @@ class LocalDisk:
         on_damage: Callable[[str], object] = lambda why: None,
     ) -> None:
         self._where = os.fspath(where)
-        make_private_folder(self._where)
+        make_private_directory(self._where)
         self._writer = WorkerThreads(reactor)
         self._chunk_threads = WorkerThreads(reactor, "chunks", CHUNK_THREADS)
         self._readers = WorkerThreads(reactor, "reader", READ_THREADS)
@@ -117,7 +117,7 @@ class LocalDisk:
         self.run: Run = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
         self.health.space = self._space()
-        self.health.set_aside = find_set_aside(self._where)
+        self.health.set_aside = find_quarantined_data(self._where)
         self._labeller: Labeller | None = None
         self._restored = 0
         self.chunks = FileChunks(
@@ -166,7 +166,7 @@ class LocalDisk:
         if self.chunks.folders.restored > self._restored:
             self._restored, self.chunks.is_doubted = self.chunks.folders.restored, True
         self._write_label()
-        self.health.set_aside = find_set_aside(self._where)
+        self.health.set_aside = find_quarantined_data(self._where)
         if store_fault is not None:
             store_fault.raiseException()
         # Record the usage first, because the checks below raise on a full disk.
@@ -180,12 +180,12 @@ class LocalDisk:
 
     def _checked(self, found: tuple[DiskSpace, int], since: float) -> None:
         self.health.limit = ""
-        self.health.note_working("store", since)
-        self.health.note_room(*found, since)
+        self.health.clear_faults_before("store", since)
+        self.health.record_passed_check(*found, since)
 
     def _check_failed(self, failure: Failure) -> None:
         fault = failure.value
-        self.health.limit = str(fault) if isinstance(fault, AddressesUsedUp) else ""
+        self.health.limit = str(fault) if isinstance(fault, AddressSpaceExhausted) else ""
         if not isinstance(fault, StorageFault):
             fault = StorageFault(f"The data directory {self._where} cannot be used: {fault}")
         self.health.note("check", fault)

@@ -131,7 +131,7 @@ class Engine(Protocol):
     def has_read(self, number: int) -> bool:
         """Return True if the prefetch with this `begin_read` token has completed."""
 
-    def give_back(self, table: str, key: bytes) -> None:
+    def evict_value(self, table: str, key: bytes) -> None:
         """Evict a value from the page cache. Thread-safe."""
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:

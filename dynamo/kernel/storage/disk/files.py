@@ -74,7 +74,7 @@ def writes_in_place(path: str) -> bool:
     return file_system_type(path) in IN_PLACE
 
 
-def allocate_behind(path: str, start: int, size: int) -> bool:
+def preallocate_range(path: str, start: int, size: int) -> bool:
     """Preallocate space without changing the file's size. Return False if unsupported."""
     allocate = getattr(_system, "fallocate64", None) or _system.fallocate
     handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
@@ -107,7 +107,7 @@ def _boot_id() -> str:
     return ""
 
 
-def make_private_folder(path: str) -> None:
+def make_private_directory(path: str) -> None:
     """Create a directory with mode 0700, or remove world permissions from an existing one.
 
     Group permissions are preserved, because an operator may have granted them.

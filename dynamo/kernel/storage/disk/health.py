@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.quarantined_data import SetAside
+from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Run
@@ -52,7 +52,7 @@ class DiskHealth:
         self.space: DiskSpace | None = None
         self.bytes_per_day: int | None = None
         """The growth rate of disk usage, set by `dynamo.ops.capacity.store`."""
-        self.set_aside = SetAside()
+        self.set_aside = QuarantinedData()
         self.limit = ""
         """Why the store cannot grow despite free disk space, or ""."""
         self._restored = 0
@@ -106,18 +106,18 @@ class DiskHealth:
         """Return True if a component has failed and has not passed a check since."""
         return part in self._last
 
-    def note_working(self, part: str, since: float) -> None:
+    def clear_faults_before(self, part: str, since: float) -> None:
         """Clear a component's errors that predate a successful check, which began at `since`."""
         if part in self._last and self._last[part][0] < since:
             del self._last[part]
 
-    def space_with_pace(self) -> DiskSpace | None:
+    def space_with_growth_rate(self) -> DiskSpace | None:
         """Return the disk usage together with its growth rate."""
         if self.space is None or self.bytes_per_day is None:
             return self.space
         return replace(self.space, bytes_per_day=self.bytes_per_day)
 
-    def note_room(self, space: DiskSpace, restored: int, since: float) -> None:
+    def record_passed_check(self, space: DiskSpace, restored: int, since: float) -> None:
         """Record a successful disk check that began at `since`.
 
         `restored` counts how often missing directories have been recreated.

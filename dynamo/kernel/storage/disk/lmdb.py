@@ -45,9 +45,9 @@ from dynamo.kernel.storage.disk.lmdb_transaction import (
     LmdbTransaction,
     LmdbView,
 )
-from dynamo.kernel.storage.disk.loaded_values import LoadedValues, give_back, page_of
-from dynamo.kernel.storage.disk.path_checks import Landmark
-from dynamo.kernel.storage.disk.reserve import HeldRoom
+from dynamo.kernel.storage.disk.loaded_values import LoadedValues, evict_value, page_of
+from dynamo.kernel.storage.disk.path_checks import WatchedPath
+from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
 from dynamo.runtime.atomic_file import sync_directory
@@ -65,7 +65,7 @@ VIEWS_WATCHED_MAX = 1024
 """The number of tracked views that triggers a search for leaked ones."""
 
 
-class AddressesUsedUp(StorageFull):
+class AddressSpaceExhausted(StorageFull):
     """The store cannot grow because the process has run out of virtual address space."""
 
 
@@ -93,13 +93,13 @@ class LmdbEngine:
         os.makedirs(self._path, exist_ok=True)
         self._lock = DirectoryLock(self._path)
         file = os.path.join(self._path, DATA_FILE)
-        self._reserve = HeldRoom(file, held_bytes, reserve_bytes)
+        self._reserve = SpaceReserve(file, held_bytes, reserve_bytes)
         try:
             self._map_bytes = map_bytes or fitting_map_bytes(self._path)
             self._open()
             sync_directory(self._path)
             sync_directory(os.path.dirname(os.path.abspath(self._path)))
-            self._file = Landmark(file)
+            self._file = WatchedPath(file)
             self._pages = LmdbPages(file)
         except (lmdb.Error, OSError) as error:
             self._lock.close()
@@ -165,10 +165,10 @@ class LmdbEngine:
     def has_read(self, number: int) -> bool:
         return self._pages.touch(number)
 
-    def give_back(self, table: str, key: bytes) -> None:
+    def evict_value(self, table: str, key: bytes) -> None:
         cursor = self._cursor_at(table, key)
         if cursor is not None and cursor.key() == key:
-            give_back(cursor.value())
+            evict_value(cursor.value())
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return self._loaded.has(key, size)
@@ -371,7 +371,7 @@ class LmdbEngine:
     def _full(self) -> StorageFull:
         if not self._is_map_full():
             return StorageFull()
-        return AddressesUsedUp(
+        return AddressSpaceExhausted(
             f"The store has reached {self._map_bytes >> 20} MiB, the most that fits into the "
             "address space of this process."
         )

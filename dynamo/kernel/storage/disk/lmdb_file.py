@@ -142,7 +142,7 @@ class LmdbFile:
         if len(beyond) < head.pages - len(self._used):
             raise Corrupt("pages are missing at its end")
 
-    def stray_rows(self) -> Iterator[tuple[bytes, bytes]]:
+    def read_orphaned_rows(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of unreachable pages: below a corrupt branch, or freed and stale."""
         for number in range(2, len(self._used)):
             if self._used[number]:

@@ -55,10 +55,10 @@ if _preadv2 is not None:
     _preadv2.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.c_int64, ctypes.c_int)
     _preadv2.restype = ctypes.c_ssize_t
 
-CAN_READ_AT_ONCE = sys.platform == "linux" and _preadv2 is not None
+CAN_READ_NOWAIT = sys.platform == "linux" and _preadv2 is not None
 
 
-def read_at_once(handle: int, buffer: bytearray, at: int) -> int:
+def read_nowait(handle: int, buffer: bytearray, at: int) -> int:
     """Read from the page cache into a buffer without blocking, and return the byte count.
 
     Raises `BlockingIOError` if the first byte is not cached. The kernel then starts loading it.
@@ -84,7 +84,7 @@ class LmdbPages:
     def __init__(self, path: str) -> None:
         # Keep the file open, because the path may be replaced later.
         self._file = open(path, "rb")  # noqa: SIM115
-        self._can_touch = CAN_READ_AT_ONCE and sys.byteorder == "little"
+        self._can_touch = CAN_READ_NOWAIT and sys.byteorder == "little"
         self._byte = bytearray(1)
         self._map: mmap.mmap | None = None
         self._shorts = memoryview(b"").cast("H")
@@ -104,7 +104,7 @@ class LmdbPages:
         if self._can_touch:
             buffer = self._byte if size == 1 else bytearray(size)
             try:
-                return read_at_once(self._file.fileno(), buffer, number * PAGE_BYTES) == size
+                return read_nowait(self._file.fileno(), buffer, number * PAGE_BYTES) == size
             except BlockingIOError:
                 return False
             except OverflowError:

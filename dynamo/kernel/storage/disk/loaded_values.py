@@ -57,7 +57,7 @@ def page_of(data: memoryview) -> int:
     return start & ~_IN_PAGE
 
 
-def give_back(value: memoryview) -> None:
+def evict_value(value: memoryview) -> None:
     """Evict a value's pages from the page cache, if the kernel supports `MADV_PAGEOUT`."""
     if _madvise is not None:
         _madvise(page_of(value), -(-len(value) // mmap.PAGESIZE) * mmap.PAGESIZE, _MADV_PAGEOUT)

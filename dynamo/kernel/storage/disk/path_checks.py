@@ -11,7 +11,7 @@ from dynamo.kernel.storage.disk.files import is_full
 from dynamo.runtime.atomic_file import sync_directory
 
 
-class Landmark:
+class WatchedPath:
     """Remembers the inode of a path, to detect its replacement.
 
     Writes to an open file succeed after it is moved or deleted, but are lost at the next startup.
@@ -55,7 +55,7 @@ class Folders:
             # A full disk must not prevent startup. `restore` creates the rest later.
             if not (is_full(error.errno) and os.path.isdir(root)):
                 raise
-        self._above = Landmark(os.path.dirname(root))
+        self._above = WatchedPath(os.path.dirname(root))
         self._disk = os.stat(root).st_dev
         self._mounted = self._disk != os.stat(os.path.dirname(root)).st_dev
 

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from dynamo.kernel.storage.disk.quarantined_data import DamagedStore, SetAside
+from dynamo.kernel.storage.disk.quarantined_data import DamagedStore, QuarantinedData
 
 DAMAGED = "damaged-"
 """The prefix of the numbered directories in `store/` that hold corrupt data files."""
@@ -21,7 +21,7 @@ UNCLAIMED = "unclaimed"
 REPORT_CHARS_MAX = 2000
 
 
-def find_set_aside(where: str) -> SetAside:
+def find_quarantined_data(where: str) -> QuarantinedData:
     stores = []
     with suppress(OSError):
         for folder in sorted(Path(where, "store").glob(f"{DAMAGED}*")):
@@ -29,7 +29,7 @@ def find_set_aside(where: str) -> SetAside:
                 report = file.readline(REPORT_CHARS_MAX).strip()
                 stores.append(DamagedStore(str(folder), report, (folder / LOST_FILES).exists()))
     unclaimed = os.path.join(where, "chunks", UNCLAIMED)
-    return SetAside(tuple(stores), unclaimed if has_entries(unclaimed) else "")
+    return QuarantinedData(tuple(stores), unclaimed if has_entries(unclaimed) else "")
 
 
 def has_entries(folder: str | os.PathLike[str]) -> bool:

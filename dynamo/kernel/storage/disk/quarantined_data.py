@@ -17,7 +17,7 @@ class DamagedStore:
 
 
 @attrs.frozen
-class SetAside:
+class QuarantinedData:
     """All quarantined data in one data directory."""
 
     stores: tuple[DamagedStore, ...] = ()

@@ -13,8 +13,8 @@ import os
 from contextlib import suppress
 
 from dynamo.kernel.storage.disk.files import (
-    allocate_behind,
     bytes_free,
+    preallocate_range,
     write_file,
     writes_in_place,
 )
@@ -24,7 +24,7 @@ BALLAST_FOLDER = "reserve"
 PIECE_BYTES = 2 << 20
 
 
-class HeldRoom:
+class SpaceReserve:
     """Reserves `size` bytes for the file `path`, provided that `spare` bytes remain free."""
 
     def __init__(self, path: str, size: int, spare: int) -> None:
@@ -40,7 +40,7 @@ class HeldRoom:
         if not self._in_place or not self._size or self._held_until - file_bytes > self._size // 2:
             return
         if bytes_free(self._folder) >= self._size + self._spare:
-            self._in_place = allocate_behind(self._path, file_bytes, self._size)
+            self._in_place = preallocate_range(self._path, file_bytes, self._size)
             self._held_until = file_bytes + self._size
 
     def fill(self, file_bytes: int) -> None:

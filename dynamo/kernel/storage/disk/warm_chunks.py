@@ -15,7 +15,7 @@ from contextlib import suppress
 
 from dynamo.bounds import BoundedMap
 from dynamo.kernel.storage.disk import chunk_files
-from dynamo.kernel.storage.disk.lmdb_pages import CAN_READ_AT_ONCE, read_at_once
+from dynamo.kernel.storage.disk.lmdb_pages import CAN_READ_NOWAIT, read_nowait
 
 WARM_S = 5.0
 """How long the inode of an opened file is assumed to stay cached."""
@@ -31,7 +31,7 @@ class WarmChunks:
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
         self._opened = BoundedMap[bytes, float](CHUNKS_MAX)
-        self._is_possible = CAN_READ_AT_ONCE
+        self._is_possible = CAN_READ_NOWAIT
 
     def note(self, digest: bytes) -> None:
         """Record that a chunk's file was just opened."""
@@ -68,4 +68,4 @@ def read_ahead(path: str) -> None:
 def _from_memory(handle: int, size: int, at: int) -> memoryview:
     """Like `os.pread`, but stop at the first byte that is not in the page cache."""
     buffer = bytearray(size)
-    return memoryview(buffer)[: read_at_once(handle, buffer, at)]
+    return memoryview(buffer)[: read_nowait(handle, buffer, at)]

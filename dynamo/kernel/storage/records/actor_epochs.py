@@ -66,15 +66,15 @@ def highest_counter(view: View, actor: str, context: Context) -> int:
     return max(mine, default=0)
 
 
-def given_counter(view: View) -> int:
+def issued_bound(view: View) -> int:
     """Return an upper bound on the counters that this node has issued."""
     held = read_fact(view, GIVEN)
     return GIVEN_UNKNOWN if held is None else int(_U64.unpack(held)[0])
 
 
-def note_given(txn: Transaction, counter: int) -> None:
+def raise_issued_bound(txn: Transaction, counter: int) -> None:
     """Raise the stored bound on issued counters if `counter` exceeds it."""
-    if txn.get("meta", GIVEN) is None or counter > given_counter(txn):
+    if txn.get("meta", GIVEN) is None or counter > issued_bound(txn):
         write_fact(txn, GIVEN, _U64.pack(counter + GIVEN_STEP))
 
 
@@ -102,7 +102,7 @@ def next_signature(txn: Transaction, actor: str, *claimed: Context) -> Signature
         signature = txn.remembered.get(actor)
         if signature is None:
             counter, stamp = min_dot(txn, actor)
-            signature = Signature(current_actor(txn, actor), counter, stamp, given_counter(txn))
+            signature = Signature(current_actor(txn, actor), counter, stamp, issued_bound(txn))
             # Cached for the whole commit, until table `meta` changes.
             txn.remembered[actor] = signature
         highest = signature.counter
@@ -117,18 +117,18 @@ def next_actor_epoch(txn: Transaction) -> None:
     write_fact(txn, ACTOR_EPOCH, _U64.pack(epoch_number(txn) + 1))
 
 
-def note_departure(txn: Transaction, actor: str, record: Record) -> None:
+def end_epoch_if_dots_leave(txn: Transaction, actor: str, record: Record) -> None:
     """Start a new actor epoch if a record that is dropped locally has dots of the current one."""
     if highest_counter(txn, actor, record.context):
         next_actor_epoch(txn)
 
 
-def note_open_dots(txn: Transaction) -> None:
+def set_reservation_flag(txn: Transaction) -> None:
     """Persist that dots may be reserved, so that a crash causes a new actor epoch."""
     write_fact(txn, RESERVING, b"")
 
 
-def note_no_open_dots(txn: Transaction) -> None:
+def clear_reservation_flag(txn: Transaction) -> None:
     """Persist that no dots are reserved. This process must not reserve any more."""
     txn.delete("meta", RESERVING)
 
@@ -140,7 +140,7 @@ def resume_actor_epoch(txn: Transaction) -> None:
         txn.delete("meta", RESERVING)
 
 
-def note_lost_record(txn: Transaction) -> None:
+def handle_lost_record(txn: Transaction) -> None:
     """Start a new actor epoch and request a recount, because a corrupt record was found."""
     next_actor_epoch(txn)
     request_recount(txn)
@@ -166,10 +166,10 @@ def min_dot(view: View, actor: str) -> tuple[int, int]:
     return (counter if signed == current_actor(view, actor) else 0), stamp
 
 
-def note_purged(txn: Transaction, actor: str, record: Record) -> None:
+def raise_dot_floor(txn: Transaction, actor: str, record: Record) -> None:
     """Raise the floor for new dots above a record that is about to be purged or pruned."""
     last = highest_counter(txn, actor, record.context)
-    if last > given_counter(txn):
+    if last > issued_bound(txn):
         # This node never issued that counter, so it must not raise the floor.
         next_actor_epoch(txn)
         last = 0

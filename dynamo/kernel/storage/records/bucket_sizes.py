@@ -11,11 +11,11 @@ from collections.abc import Mapping
 from operator import add, sub
 from typing import NamedTuple
 
-from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
-from dynamo.kernel.model.formats.versions import VERSION_MARK
+from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
+from dynamo.kernel.model.formats.versions import VERSION_PREFIX
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
 
 class BucketSize(NamedTuple):
@@ -48,12 +48,12 @@ SIZE = b"size:"
 
 _PAIR = struct.Struct(">qq")
 _SIZE = struct.Struct(">qqq")
-_PROGRESS = PROGRESS_MARK.encode()
+_PROGRESS = CHECKPOINT_PREFIX.encode()
 
 
 def totals(view: View) -> tuple[int, int]:
     """Return the number of owned keys with a live version, and the bytes of all owned versions."""
-    return _PAIR.unpack(read_sound_fact(view, TOTALS) or bytes(_PAIR.size))
+    return _PAIR.unpack(read_optional_fact(view, TOTALS) or bytes(_PAIR.size))
 
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
@@ -64,7 +64,7 @@ def read_sizes(view: View) -> dict[bytes, BucketSize]:
 
 def _size_in(view: View, row: bytes) -> BucketSize:
     """Return a stored bucket size. A corrupt row reads as zero, which triggers a recount."""
-    held = read_sound_fact(view, row)
+    held = read_optional_fact(view, row)
     return BucketSize(*_SIZE.unpack(held)) if held else NO_FILES
 
 
@@ -133,4 +133,4 @@ def is_companion(key: bytes) -> bool:
     """Return True for an auxiliary key. Noncurrent object versions count as files."""
     if b"\0" not in key:
         return False
-    return not key.partition(b"\0")[2].startswith(VERSION_MARK)
+    return not key.partition(b"\0")[2].startswith(VERSION_PREFIX)

@@ -27,7 +27,7 @@ OWN_WORK = b"own work "
 STALLED = OWN_WORK + b"stalled"
 """The upload name given to unfinished replication on a full disk, so that its pins expire."""
 
-SILENT_LOOKS = 4
+IDLE_CHECKS_MAX = 4
 """Calls of `ChunkUses.expire` after which an inactive upload loses its pins. Counting calls instead
 of seconds tolerates a pause of this process."""
 
@@ -154,7 +154,7 @@ class ChunkUses:
         uses = [(digest, name) for digest in self._kept for name in self._uploads.get(digest, ())]
         self._silent = {name: self._silent.get(name, 0) + 1 for _, name in uses}
         for digest, name in uses:
-            if self._silent[name] > SILENT_LOOKS:
+            if self._silent[name] > IDLE_CHECKS_MAX:
                 free += self.end_upload([digest], name)
         return free
 

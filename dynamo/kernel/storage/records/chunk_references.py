@@ -122,7 +122,7 @@ def _count(
     effects.unused += [d for d in sorted(less) if not change_references(txn, d, -1)]
 
 
-def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
+def track_incoming_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
     """Record the chunks of incoming versions in `effects`, so that their upload pins are released.
     Chunks that the merged record does not reference are listed as unused."""
     for version in came:
@@ -232,7 +232,7 @@ def delete_list(txn: Transaction, number: int) -> bool:
     return there
 
 
-def give_up_list(txn: Transaction, number: int) -> None:
+def drop_corrupt_list(txn: Transaction, number: int) -> None:
     """Delete a corrupt pending list and request a recount."""
     delete_list(txn, number)
     write_fact(txn, actor_epochs.DOUBTFUL, PENDING + _NUMBER.pack(number))

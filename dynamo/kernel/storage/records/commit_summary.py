@@ -109,7 +109,7 @@ class CommitSummary:
             if self._hinted:
                 hints.store_counts(txn, self._hinted)
             if self._changed:
-                self._key_index.name_changes(txn, self._changed)
+                self._key_index.log_index_changes(txn, self._changed)
             if self._records:
                 for hook in self._hooks:
                     hook.before_commit(txn, self._records)

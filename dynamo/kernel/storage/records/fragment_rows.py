@@ -60,7 +60,7 @@ def read_row(view: View, row: bytes) -> Fragment | None:
     return None if data is None else FRAGMENT.decode(row, data)
 
 
-def read_sound_row(view: View, row: bytes) -> Fragment | None:
+def read_intact_row(view: View, row: bytes) -> Fragment | None:
     """Return the fragment in a row, or None if the row is missing or corrupt."""
     try:
         return read_row(view, row)
@@ -70,7 +70,7 @@ def read_sound_row(view: View, row: bytes) -> Fragment | None:
 
 def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, new: Fragment) -> None:
     """Store a fragment whose chunks are on this disk, unless an intact row exists."""
-    if read_sound_row(txn, row) is None:
+    if read_intact_row(txn, row) is None:
         delete_fragment(txn, effects, row)
         raise_format(txn, CODED_FILES)
         txn.put(FRAGMENTS, row, FRAGMENT.encode(row, new))
@@ -83,7 +83,7 @@ def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int
         old = read_row(txn, row)
     except Corrupt:
         old = None
-        actor_epochs.note_lost_record(txn)
+        actor_epochs.handle_lost_record(txn)
     txn.delete(FRAGMENTS, row)
     if old is None:
         return 0

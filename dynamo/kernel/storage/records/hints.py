@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs, record_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD
@@ -110,7 +110,7 @@ def store_counts(txn: Transaction, changes: Mapping[str, int]) -> None:
 
 def _stored_count(view: View, target: bytes) -> int | None:
     """Return the stored number of hints for the target with this id, or None if it is not known."""
-    held = read_sound_fact(view, COUNT_PREFIX + target)
+    held = read_optional_fact(view, COUNT_PREFIX + target)
     return int.from_bytes(held) if held else None
 
 
@@ -139,7 +139,7 @@ def delete_hints(
         # Also delete an empty record, which the repair of a corrupt row can leave.
         if copy is not record_rows.NOTHING:
             record_rows.note_damage(txn, effects, HELD, *record_id, copy)
-            actor_epochs.note_departure(txn, actor, copy.record)
+            actor_epochs.end_epoch_if_dots_leave(txn, actor, copy.record)
             record_rows.delete_record(txn, effects, HELD, *record_id, copy)
 
 

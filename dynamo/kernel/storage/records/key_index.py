@@ -194,7 +194,7 @@ class KeyIndex:
 
     # Called on the committer's thread.
 
-    def name_changes(self, txn: Transaction, changed: list[IndexEntry]) -> None:
+    def log_index_changes(self, txn: Transaction, changed: list[IndexEntry]) -> None:
         """Append the running commit's index changes to the log."""
         self._sequence += 1
         txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGED.encode(changed))

@@ -76,4 +76,4 @@ def delete_corrupt(txn: Transaction) -> None:
     """Delete all corrupt proposals. Their chunks remain until a recount."""
     for row in [row for row, proposal in walk(txn) if proposal is None]:
         txn.delete(PROPOSALS, row)
-        actor_epochs.note_lost_record(txn)
+        actor_epochs.handle_lost_record(txn)

@@ -71,7 +71,7 @@ def purge_tombstones(
             if needs_settling(key, old):
                 put_record(txn, effects, RECORDS, bucket_id, key, old, old.settled())
                 continue
-            actor_epochs.note_purged(txn, actor, old)
+            actor_epochs.raise_dot_floor(txn, actor, old)
             if old.is_tombstone():
                 delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             else:
@@ -131,7 +131,7 @@ def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> D
                 continue
             if fingerprint(key_index.index_row(bucket_id, key), old) != expected:
                 continue
-            actor_epochs.note_departure(txn, actor, old)
+            actor_epochs.end_epoch_if_dots_leave(txn, actor, old)
             delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             dropped += 1
         return dropped
@@ -163,7 +163,7 @@ def forget_bucket(
         for key, data in found:
             kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
             if kept.is_unmarked:
-                actor_epochs.note_lost_record(txn)
+                actor_epochs.handle_lost_record(txn)
             if not kept.is_corrupt and kept.record.is_tombstone():
                 late = others if kept.record.newest_stamp() > since else ()
                 _hold_tombstone(txn, effects, bucket_id, key, kept.record, targets, late)

@@ -11,7 +11,7 @@ from dynamo.kernel.model.size_limits import check_growth
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs, hints, proposal_rows, row_keys
-from dynamo.kernel.storage.records.chunk_references import note_chunks, require_chunks
+from dynamo.kernel.storage.records.chunk_references import require_chunks, track_incoming_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import (
     HELD,
@@ -76,7 +76,7 @@ def write_version(
     check_growth(known, new)
     counter = new.context.get(signature.actor, 0)
     if counter > signature.given or signature.given == actor_epochs.GIVEN_UNKNOWN:
-        actor_epochs.note_given(txn, counter)
+        actor_epochs.raise_issued_bound(txn, counter)
     return new
 
 
@@ -112,7 +112,7 @@ def merge(txn: Transaction, effects: CommitEffects, chunks: Chunks, merging: Mer
         require_chunks(chunks, effects, new, new)
     if DECIDED in record.context and not kept.is_corrupt:
         proposal_rows.close_proposal(txn, effects, bucket_id, key, new.context[DECIDED])
-    note_chunks(effects, record.versions, new)
+    track_incoming_chunks(effects, record.versions, new)
     return new
 
 
@@ -125,7 +125,7 @@ def hold(
     if not mine.is_corrupt and mine.record.covers(record, latest=latest):
         # A hint is delivered with the owned record, so a second copy is not needed.
         hints.put_hint(txn, effects, target, bucket_id, key)
-        note_chunks(effects, record.versions, mine.record)
+        track_incoming_chunks(effects, record.versions, mine.record)
         return mine.record
     kept = look(txn, HELD, bucket_id, key)
     old = kept.record
@@ -138,7 +138,7 @@ def hold(
             put_record(txn, effects, HELD, bucket_id, key, old, new)
     if new.has_history():
         hints.put_hint(txn, effects, target, bucket_id, key)
-    note_chunks(effects, record.versions, new)
+    track_incoming_chunks(effects, record.versions, new)
     return new
 
 
@@ -163,7 +163,7 @@ def hold_late(txn: Transaction, effects: CommitEffects, merging: Merging, target
     The hint indicates that the record may belong to the bucket's successor.
     """
     bucket_id, key, record, _ = merging
-    note_chunks(effects, record.versions, EMPTY)
+    track_incoming_chunks(effects, record.versions, EMPTY)
     if look(txn, RECORDS, bucket_id, key).record.has_history():
         hints.put_hint(txn, effects, target, bucket_id, key)
     return EMPTY

@@ -261,7 +261,7 @@ class RecordReader:
         except Corrupt:
             view, record = self.engine.view(), EMPTY
             for table in TABLES:
-                kept = record_rows.look_whole(view, table, bucket_id, key)
+                kept = record_rows.read_verified(view, table, bucket_id, key)
                 if kept.is_corrupt and not kept.is_unrecoverable:
                     raise
                 record = self._join(bucket_id, record, kept.record)
@@ -299,7 +299,7 @@ class RecordReader:
         rows: Iterator[tuple[bytes, Any]]
         decode: Callable[[bytes, Any], Record]
         if self.hints.has_any():
-            rows = row_keys.in_step([row_keys.walk(view, t, bucket_id, start) for t in TABLES])
+            rows = row_keys.merge_scans([row_keys.walk(view, t, bucket_id, start) for t in TABLES])
             decode = partial(self._join_rows, bucket_id)
         else:  # Fast path without fallback replicas.
             rows, decode = row_keys.walk(view, RECORDS, bucket_id, start), _decode_owned

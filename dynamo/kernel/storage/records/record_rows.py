@@ -117,7 +117,7 @@ def decode_owned(row: bytes, data: bytes) -> Record:
     return EMPTY if kept.is_corrupt else kept.record
 
 
-def look_whole(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
+def read_verified(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
     """Return the content of a key's row. The row also counts as corrupt if a body is."""
     kept = look(view, table, bucket_id, key)
     return kept if kept.is_corrupt else check_bodies(view, table, bucket_id, key, kept)
@@ -242,7 +242,7 @@ def note_damage(
 ) -> None:
     """Start a new actor epoch and request repair if a row is newly found to be corrupt."""
     if kept.is_unmarked:
-        actor_epochs.note_lost_record(txn)
+        actor_epochs.handle_lost_record(txn)
         effects.broken.append((table, bucket_id, key))
 
 

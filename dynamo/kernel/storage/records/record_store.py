@@ -36,8 +36,8 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.storage.records.chunk_pins import ChunkUses
 from dynamo.kernel.storage.records.chunk_references import (
     has_many_chunks,
-    note_chunks,
     require_chunks,
+    track_incoming_chunks,
 )
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.commit_summary import CommitSummary, WatermarkStore
@@ -191,7 +191,7 @@ class RecordStore(RecordReader):
                 put_record(txn, effects, table, bucket_id, key, old, new)
             for target in missed_by:
                 hints.put_hint(txn, effects, target, bucket_id, key)
-            note_chunks(effects, came, new)
+            track_incoming_chunks(effects, came, new)
             if on_made is not None:
                 on_made(txn, told, actor_epochs.next_signature(txn, actor).actor)
             return told

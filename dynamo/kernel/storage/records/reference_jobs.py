@@ -202,7 +202,7 @@ class ReferenceJobs:
                 why=error,
             )
             await self.submit(
-                lambda txn, _: chunk_references.give_up_list(txn, number), frees_space=True
+                lambda txn, _: chunk_references.drop_corrupt_list(txn, number), frees_space=True
             )
             return
 

@@ -84,7 +84,7 @@ class Ranges:
         return base, before
 
 
-def in_step(
+def merge_scans(
     walks: list[Iterator[tuple[bytes, bytes]]],
 ) -> Iterator[tuple[bytes, list[tuple[int, bytes]]]]:
     """Merge sorted scans. Yield each key once, with (scan index, value) for each occurrence."""

@@ -24,7 +24,7 @@ from dynamo.kernel.storage.row_codec import (
     SCRUB_POSITION,
     ScrubPosition,
 )
-from dynamo.kernel.storage.row_summaries import needs_outline
+from dynamo.kernel.storage.row_summaries import needs_row_summary
 
 SCRUBBING = b"scrubbing"
 """The row of `meta` with the position of the scrub."""
@@ -50,7 +50,7 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> bool:
             found = [
-                (table, record_rows.look_whole(txn, table, bucket_id, key)) for table in TABLES
+                (table, record_rows.read_verified(txn, table, bucket_id, key)) for table in TABLES
             ]
             for table, kept in found:
                 if kept.is_unmarked:
@@ -93,7 +93,7 @@ class RowRepair:
             return self.records.submit(job, frees_space=False)
         return self.records.submit_versions((bucket_id, key), record.versions, [], job)
 
-    def leave_to_clients(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
+    def flag_unrecoverable(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
         """Mark the corrupt rows of a key as unrecoverable, so that a client may overwrite them."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
@@ -123,7 +123,7 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             kept, row = record_rows.look(txn, table, bucket_id, key), row_keys.row(bucket_id, key)
-            if not kept.is_corrupt and needs_outline(kept.record):
+            if not kept.is_corrupt and needs_row_summary(kept.record):
                 form = PACKED_FORMAT if bodies.is_separated(kept.record) else ROW_FORMAT
                 txn.put(table, row, RECORD_ROWS[table].encode(row, kept.record, form))
 
@@ -147,7 +147,7 @@ class RowRepair:
 
         return self.records.submit(job, frees_space=True)
 
-    def delete_unnamed(self, body_rows: Sequence[bytes]) -> Deferred[None]:
+    def delete_orphaned_bodies(self, body_rows: Sequence[bytes]) -> Deferred[None]:
         """Delete the given body rows unless a record references them."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
@@ -157,7 +157,7 @@ class RowRepair:
 
         return self.records.submit(job, frees_space=True)
 
-    def write_down(self, position: ScrubPosition, schedule: bytes) -> Deferred[None]:
+    def store_scrub_position(self, position: ScrubPosition, schedule: bytes) -> Deferred[None]:
         def job(txn: Transaction, effects: CommitEffects) -> None:
             write_fact(txn, SCRUBBING, SCRUB_POSITION.encode(position))
             write_fact(txn, SCRUB_SCHEDULE, schedule)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.row_codec import FORMAT
@@ -36,7 +36,7 @@ def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new
 
 def count(view: View) -> int:
     """Return how many tombstones and records with long contexts this node owns."""
-    return int.from_bytes(read_sound_fact(view, COUNT))
+    return int.from_bytes(read_optional_fact(view, COUNT))
 
 
 def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:

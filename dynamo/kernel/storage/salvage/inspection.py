@@ -116,7 +116,7 @@ def read_catalog(file: LmdbFile, head: Head, gaps: list[Gap]) -> dict[str, bytes
     return {}
 
 
-def sound_rows(
+def read_valid_rows(
     file: LmdbFile, table: str, tree: bytes, gaps: list[Gap]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield a table's rows. Corrupt rows that would prevent startup go to `gaps` instead."""
@@ -135,7 +135,7 @@ def sound_rows(
 def _read_tables(file: LmdbFile, head: Head, found: Inspection, is_thorough: bool) -> list[Gap]:
     gaps: list[Gap] = []
     for table, tree in read_catalog(file, head, gaps).items():
-        rows = sound_rows(file, table, tree, gaps)
+        rows = read_valid_rows(file, table, tree, gaps)
         if table == "meta":
             found.meta = dict(rows)
         elif table == "refs":

@@ -57,7 +57,7 @@ from dynamo.kernel.storage.row_codec import (
     STATE,
     CorruptedRow,
 )
-from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
+from dynamo.kernel.storage.salvage.inspection import read_catalog, read_valid_rows
 
 DERIVED = ("refs", tombstone_index.GRAVES, "feeds", "trees")
 """Tables that are not copied. Change feed readers rescan their bucket when the log is new."""
@@ -133,7 +133,7 @@ class Rebuild:
         """After `copy_tables`, recover orphaned rows and derived data. Raises `StorageFault`."""
         self._in_batches(list(self._rows(CHANGES)), _apply_changes)
         if self.file is not None and any(self.gaps.values()):
-            self._in_batches(self.file.stray_rows(), self._salvage_orphaned_row, BODY_ROWS)
+            self._in_batches(self.file.read_orphaned_rows(), self._salvage_orphaned_row, BODY_ROWS)
         for row, data in self._rows("buckets"):
             with suppress(Corrupt):
                 bucket = STATE.decode(row, data)
@@ -170,7 +170,7 @@ class Rebuild:
             return
         for table in TABLES:
             if table in trees and table not in DERIVED:
-                rows = sound_rows(file, table, trees[table], self.gaps[table])
+                rows = read_valid_rows(file, table, trees[table], self.gaps[table])
                 if table == "meta":
                     self.meta = dict(rows)
                     continue
@@ -295,7 +295,7 @@ class Rebuild:
             return
         bucket_id, head = self._ranges.origin(row[: row_keys.BASE_BYTES])
         key = head + row[row_keys.BASE_BYTES :]
-        kept = record_rows.look_whole(txn, table, bucket_id, key)
+        kept = record_rows.read_verified(txn, table, bucket_id, key)
         if table == "records" and not self._accept(txn, bucket_id, key, kept):
             return
         if table == HELD and not self._accept_held(txn, bucket_id, key):
@@ -398,7 +398,7 @@ def _apply_changes(txn: Transaction, number: bytes, data: bytes) -> None:
 
 def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
     """Count a fragment's chunk references. A corrupt fragment is deleted, and rebuilt later."""
-    fragment = fragment_rows.read_sound_row(txn, row)
+    fragment = fragment_rows.read_intact_row(txn, row)
     if fragment is None:
         txn.delete(fragment_rows.FRAGMENTS, row)
         return

@@ -36,7 +36,7 @@ from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
 from dynamo.kernel.storage.salvage.rebuild import Rebuild, RebuildOutcome
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
 from dynamo.runtime.atomic_file import sync_directory
-from dynamo.text.phrases import spoken_count, spoken_size
+from dynamo.text.phrases import format_count, format_size
 
 WORK_FOLDER = "rebuilding"
 
@@ -60,7 +60,7 @@ HARMLESS = (node_state.CLUSTER, node_state.REMEMBERED_KEY, layout_store.OUT_ROW)
 
 
 @attrs.frozen(kw_only=True)
-class Circumstances:
+class RebuildInputs:
     """Inputs to a rebuild that cannot be read from the corrupt file."""
 
     damage: str
@@ -79,7 +79,7 @@ class Circumstances:
     """Fallback values for rows of `meta` that may be lost."""
 
 
-def replace_store(folder: Path, inputs: Circumstances) -> tuple[str, bool]:
+def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     """Rebuild the store in `folder`, which the caller has locked.
 
     Return the report for the operator, and whether data may be permanently lost. After a
@@ -103,7 +103,7 @@ def replace_store(folder: Path, inputs: Circumstances) -> tuple[str, bool]:
         size = data.stat().st_size if data.exists() else 0
         raise StorageFull(
             f"{data} is damaged: {inputs.damage}. This node can rebuild it, but needs up to "
-            f"{spoken_size(size + (1 << 20))} for that, and {spoken_size(bytes_free(str(folder)))} "
+            f"{format_size(size + (1 << 20))} for that, and {format_size(bytes_free(str(folder)))} "
             "are free. Free up space, or copy the data directory to a larger disk."
         ) from error
     finally:
@@ -111,7 +111,7 @@ def replace_store(folder: Path, inputs: Circumstances) -> tuple[str, bool]:
     return report, is_loss
 
 
-def _rebuild(data: Path, work: Path, inputs: Circumstances) -> RebuildOutcome:
+def _rebuild(data: Path, work: Path, inputs: RebuildInputs) -> RebuildOutcome:
     with ExitStack() as stack:
         file = stack.enter_context(closing(LmdbFile(str(data)))) if data.exists() else None
         engine = stack.enter_context(closing(LmdbEngine(work)))
@@ -121,13 +121,13 @@ def _rebuild(data: Path, work: Path, inputs: Circumstances) -> RebuildOutcome:
         return rebuild.losses
 
 
-def finish_store(rebuild: Rebuild, inputs: Circumstances) -> None:
+def finish_store(rebuild: Rebuild, inputs: RebuildInputs) -> None:
     """Complete a rebuild whose tables are copied, so that a node can start from the result."""
     rebuild.complete()
     sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, inputs))]))
 
 
-def _write_state(rebuild: Rebuild, inputs: Circumstances, txn: Transaction) -> None:
+def _write_state(rebuild: Rebuild, inputs: RebuildInputs, txn: Transaction) -> None:
     """Write the node's metadata. If any of it is lost, the node rejoins with a new identity."""
     found = dict([*rebuild.stray_meta, *rebuild.meta.items()])
     number = store_format.format_in(found)
@@ -151,7 +151,7 @@ def _write_state(rebuild: Rebuild, inputs: Circumstances, txn: Transaction) -> N
         txn.put("meta", store_format.PLACEMENT_BARRIER, ROW_FORMAT)
     if layout is not None and not inputs.is_alone:
         write_fact(txn, node_state.REFILL, ROW_FORMAT)
-        layout_store.note_forgot(txn, LAYOUT.decode(layout).version + 1)
+        layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
 
 
 def _swap(data: Path, new: Path, kept: Path) -> None:
@@ -167,19 +167,19 @@ def _swap(data: Path, new: Path, kept: Path) -> None:
 
 
 def _summary(
-    losses: RebuildOutcome, inputs: Circumstances, aside: Path, is_kept: bool
+    losses: RebuildOutcome, inputs: RebuildInputs, aside: Path, is_kept: bool
 ) -> tuple[str, bool]:
     """Return the report on a rebuild, and whether data may be permanently lost."""
     report = [
         f"{aside.parent / DATA_FILE} was damaged: {inputs.damage}.",
-        f"The node has built a new store, with {spoken_count(losses.records, 'record')} of files.",
+        f"The node has built a new store, with {format_count(losses.records, 'record')} of files.",
     ]
     bad = []
     if losses.lost:
-        bad.append(f"It has lost the only copy of {spoken_count(losses.lost, 'file')}.")
+        bad.append(f"It has lost the only copy of {format_count(losses.lost, 'file')}.")
     if losses.uncertain:
         bad.append(
-            f"It has found {spoken_count(losses.uncertain, 'file')} only in orphaned pages. Such a "
+            f"It has found {format_count(losses.uncertain, 'file')} only in orphaned pages. Such a "
             "file may be outdated, or may have been deleted."
         )
     if losses.lost or losses.uncertain:

@@ -25,7 +25,7 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-class Disowned(NotReady):
+class UnissuedDot(NotReady):
     """A causal context or record contains a dot of this node that the node never issued."""
 
 
@@ -59,7 +59,7 @@ class DotReserver:
 
         def job(txn: Transaction, _: object) -> None:
             self.records.leave_spent_epoch(txn)
-            actor_epochs.note_open_dots(txn)
+            actor_epochs.set_reservation_flag(txn)
 
         return self.records.submit(job, frees_space=True).addCallback(self._mark)
 
@@ -82,7 +82,7 @@ class DotReserver:
         `context` is the client's causal context, or None to supersede all local versions. `more` is
         the other owners' record, if this node has lost its own. Call only after `ready` has fired.
 
-        Raise `NoSuchBucket`, `Corrupt` or `Overloaded`. On `Disowned`, the caller must await
+        Raise `NoSuchBucket`, `Corrupt` or `Overloaded`. On `UnissuedDot`, the caller must await
         `renew` and retry.
         """
         bucket_id, _ = record_id
@@ -137,11 +137,11 @@ class DotReserver:
         return dot
 
     def _require_issued(self, actor: str, min_counter: int, context: Context) -> None:
-        """Raise `Disowned` if a context contains a dot that this node never issued."""
+        """Raise `UnissuedDot` if a context contains a dot that this node never issued."""
         view = self.records.engine.view()
         last = max(min_counter, actor_epochs.highest_counter(view, actor, context))
-        if last > max(actor_epochs.given_counter(view), self._last):
-            raise Disowned(
+        if last > max(actor_epochs.issued_bound(view), self._last):
+            raise UnissuedDot(
                 f"A request or record names version {last} of {actor}, which never existed."
             )
 
@@ -157,15 +157,15 @@ class DotReserver:
             return succeed(None)
         self._marked = False
         return self.records.submit(
-            lambda txn, _: actor_epochs.note_no_open_dots(txn), frees_space=True
+            lambda txn, _: actor_epochs.clear_reservation_flag(txn), frees_space=True
         )
 
     def _record_issued(self, counter: int) -> None:
         """Record `counter` in the high-water mark of issued dots."""
         self._last = max(self._last, counter)
-        if counter > actor_epochs.given_counter(self.records.engine.view()):
+        if counter > actor_epochs.issued_bound(self.records.engine.view()):
             stored = self.records.submit(
-                lambda txn, _: actor_epochs.note_given(txn, counter), frees_space=True
+                lambda txn, _: actor_epochs.raise_issued_bound(txn, counter), frees_space=True
             )
             stored.addErrback(
                 lambda f: log.error(

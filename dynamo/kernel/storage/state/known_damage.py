@@ -13,7 +13,7 @@ import msgspec
 
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 
 DAMAGE = b"damage"
@@ -41,7 +41,7 @@ class KnownDamage(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def read(cls, view: View) -> KnownDamage:
-        data = read_sound_fact(view, DAMAGE)
+        data = read_optional_fact(view, DAMAGE)
         return _CODEC.decode(data) if data else cls()
 
     def write(self, txn: Transaction) -> None:

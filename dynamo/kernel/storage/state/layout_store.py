@@ -80,9 +80,9 @@ class LayoutStore:
         def job(txn: Transaction) -> bool:
             if layout.order <= (before := _layout(txn)).order:
                 return False
-            if layout.has_further_members:
+            if layout.has_secondary_members:
                 txn.put("meta", BARRIER, ROW_FORMAT)
-            elif before.has_further_members:
+            elif before.has_secondary_members:
                 txn.delete("meta", BARRIER)
             if layout.balances_fragments:
                 txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
@@ -94,7 +94,7 @@ class LayoutStore:
             if out:
                 write_fact(txn, OUT_ROW, ROW_FORMAT)
             if forgot:
-                note_forgot(txn, layout.version + 1)
+                record_lost_votes(txn, layout.version + 1)
             return True
 
         def apply(is_newer: bool) -> bool:
@@ -122,7 +122,7 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> int:
-            note_forgot(txn, _layout(txn).version + 1)
+            record_lost_votes(txn, _layout(txn).version + 1)
             return _forgot(txn)
 
         def apply(version: int) -> None:
@@ -150,7 +150,7 @@ class LayoutStore:
         return self.committer.submit(job)
 
 
-def note_forgot(txn: Transaction, version: int) -> None:
+def record_lost_votes(txn: Transaction, version: int) -> None:
     """Record in `txn` that this node may have lost its votes up to a layout version."""
     write_fact(txn, FORGOT_ROW, max(version, _forgot(txn)).to_bytes(8))
 

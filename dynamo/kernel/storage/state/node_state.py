@@ -18,7 +18,7 @@ from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.facts import read_fact, read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_fact, read_optional_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.row_codec import ACTORS, REMEMBERED, ROW_FORMAT
 from dynamo.kernel.storage.state.store_format import USUAL, check_format, format_of, raise_format
@@ -122,7 +122,7 @@ class NodeState:
             self.actors = ACTORS.decode(held)
         self.number = int.from_bytes(read_fact(view, IDENTITY) or b"")
         self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
-        epoch = read_sound_fact(view, STORE_EPOCH)
+        epoch = read_optional_fact(view, STORE_EPOCH)
         if epoch[:8] == self.incarnation.to_bytes(8) and view.get("meta", REFILL) is None:
             self.store_epoch = epoch[8:].decode()
         self.is_older = self.actor != "" and view.get("meta", RELEASE) is None
@@ -174,7 +174,7 @@ class NodeState:
         def job(txn: Transaction) -> None:
             self._write_fact(txn, ACTOR, actor.encode())
             # Initialize the high-water mark, which is needed to detect forged dots.
-            actor_epochs.note_given(txn, 0)
+            actor_epochs.raise_issued_bound(txn, 0)
             self._write_fact(txn, CLUSTER, cluster.encode())
             self._write_fact(txn, RELEASE, __version__.encode())
             if refill:
@@ -212,7 +212,7 @@ class NodeState:
         self.store_epoch = blake2b((self.store_epoch + nonce).encode(), digest_size=8).hexdigest()
 
     def _write_store_epoch(self, txn: Transaction) -> None:
-        incarnation = read_sound_fact(txn, INCARNATION) or bytes(8)
+        incarnation = read_optional_fact(txn, INCARNATION) or bytes(8)
         self._write_fact(txn, STORE_EPOCH, incarnation + self.store_epoch.encode())
 
     def begin_refill(self) -> None:

@@ -10,7 +10,7 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.facts import read_fact, read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_fact, read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 from dynamo.kernel.storage.state.node_state import FILE, RELEASE
 from dynamo.kernel.storage.state.store_format import raise_format
@@ -71,7 +71,7 @@ class ProtocolStore:
 
         @frees_space
         def job(txn: Transaction) -> None:
-            stored = int.from_bytes(read_sound_fact(txn, OLDEST_ROW))
+            stored = int.from_bytes(read_optional_fact(txn, OLDEST_ROW))
             write_fact(txn, OLDEST_ROW, max(stored, version).to_bytes(4))
             if version in STORE_FORMATS:
                 raise_format(txn, STORE_FORMATS[version])

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
 VERIFIED = b"inventory"
 
@@ -23,7 +23,7 @@ class VerifiedPlacement(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def read(cls, view: View) -> VerifiedPlacement:
-        data = read_sound_fact(view, VERIFIED)
+        data = read_optional_fact(view, VERIFIED)
         return msgspec.msgpack.decode(data, type=cls) if data else cls()
 
     def write(self, txn: Transaction) -> None:

@@ -15,7 +15,7 @@ from dynamo.ops.problems.rules.host_rules import check_log_remedy, process_probl
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
 from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_speed, speed_up
-from dynamo.text.phrases import spoken_count, spoken_names, spoken_time
+from dynamo.text.phrases import format_count, format_names, format_time
 
 LONG_OUTAGE_S = 3600.0
 """A member that is down for longer than this is unlikely to return on its own."""
@@ -100,10 +100,10 @@ def _not_joined(seen: Snapshot) -> Problem:
 
 
 def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
-    gone, partitions = spoken_names(seen.silent), seen.partitions
+    gone, partitions = format_names(seen.silent), seen.partitions
     remedies = _bring_back(seen)
     if seen.alive < seen.needed:
-        up = f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Down: {gone}."
+        up = f"{format_count(seen.alive, 'node is', 'nodes are')} up. Down: {gone}."
         if any(other.tcp_blocked for other in seen.neighbours):
             up = f"{seen.alive} can be reached from {seen.name}. TCP connections fail to {gone}."
         yield Problem(
@@ -142,12 +142,12 @@ def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
     """Return the remedies for the members that this node cannot reach."""
     blocked = {other.name: other.address for other in seen.neighbours if other.tcp_blocked}
     down = [name for name in seen.silent if name not in blocked and name not in seen.slow]
-    start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
-    ports = spoken_names(blocked.values())
+    start = Remedy(f"Start {format_names(down)}, or repair the network between the nodes.")
+    ports = format_names(blocked.values())
     opening = Remedy(f"Configure the firewalls to allow TCP from {seen.name} to {ports}.")
     lacking = by_host(name for name in seen.silent_processes if name not in seen.disks)
     disks = by_host(name for name in seen.silent_processes if name in seen.disks)
-    mount = Remedy(f"Mount or repair the missing disks of {spoken_names(disks)}.")
+    mount = Remedy(f"Mount or repair the missing disks of {format_names(disks)}.")
     ways = (
         (speed_up(seen), seen.slow),
         (start, down),
@@ -181,7 +181,7 @@ def _neighbour_problems(seen: Snapshot, other: Neighbour) -> Iterator[Problem]:
             "note",
             other.name,
             f"{other.name} is recovering its lost data. "
-            f"{spoken_count(other.refilling, 'partition is', 'partitions are')} left.",
+            f"{format_count(other.refilling, 'partition is', 'partitions are')} left.",
             "Requests are served normally. Until recovery finishes, its files have one replica "
             "fewer.",
         )
@@ -197,8 +197,8 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
     kept = "Other nodes store its writes as hints."
     if other.kept:
         verb = "is" if other.kept == 1 else "are"
-        hints = spoken_count(other.kept, "hint")
-        kept = f"{hints} {verb} stored for it on {spoken_names(other.keepers)}."
+        hints = format_count(other.kept, "hint")
+        kept = f"{hints} {verb} stored for it on {format_names(other.keepers)}."
     start = f"Start {other.name} again."
     if other.takes_connections and other.liveness == "dead":
         start = (
@@ -223,16 +223,16 @@ def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
     if not seen.change_needs:
         wait = Remedy("Wait until its data is re-replicated.", f"dynamo wait --node {seen.node}")
         return f"{name} is down, and is being removed.", (wait,)
-    needed = spoken_names(seen.change_needs)
+    needed = format_names(seen.change_needs)
     away = [o.name for o in seen.neighbours if o.away_s and o.name in seen.change_needs]
     if not away:
         return f"The removal of {name} is waiting for {needed}.", tuple(
             map(Remedy, seen.change_waits)
         )
     verb = "is" if len(away) == 1 else "are"
-    says = f"The removal of {name} is blocked, because {spoken_names(away)} {verb} down too."
+    says = f"The removal of {name} is blocked, because {format_names(away)} {verb} down too."
     return says, (
-        Remedy(f"Start {spoken_names(away)} again."),
+        Remedy(f"Start {format_names(away)} again."),
         *(_permanent_loss_remedy(seen, n) for n in away),
     )
 
@@ -301,7 +301,7 @@ def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
             "warn",
             seen.name,
             f"The scrub of {seen.name} is late: no pass has completed for "
-            f"{spoken_time(seen.late_scrub_age_s)}.",
+            f"{format_time(seen.late_scrub_age_s)}.",
             "Corruption of rarely read files may go undetected.",
             (
                 Remedy(
@@ -314,7 +314,7 @@ def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
             ),
         )
     if seen.tombstones_wait:
-        files = spoken_count(seen.tombstones, "deleted file")
+        files = format_count(seen.tombstones, "deleted file")
         take = "takes" if seen.tombstones == 1 else "take"
         says = f"{files} still {take} disk space: {seen.tombstones_wait}."
         means = "This has no other effect."
@@ -378,7 +378,7 @@ def _certificate_problems(seen: Snapshot) -> Iterator[Problem]:
         if seconds >= CERTIFICATE_S:
             continue
         days = int(seconds // 86400)
-        when = f"expires in {spoken_count(days, 'day')}" if days else "expires within a day"
+        when = f"expires in {format_count(days, 'day')}" if days else "expires within a day"
         if seconds < 0:
             when = "has expired"
         is_for_clients = use == "clients"

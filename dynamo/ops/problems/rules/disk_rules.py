@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
 from dynamo.ops.problems.rules.snapshot import DiskState, Problem, Remedy, Severity, Snapshot
-from dynamo.text.phrases import spoken_count, spoken_size
+from dynamo.text.phrases import format_count, format_size
 
 MONTH_S = 30 * DAY_S
 TRUSTED_S = 3 * DAY_S
@@ -80,7 +80,7 @@ def _space_problems(seen: Snapshot) -> Iterator[Problem]:
     elif disk.full:
         means = (
             f"{me} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
-            f"deletes, because it reserves the last {spoken_size(disk.reserve)} of free space for "
+            f"deletes, because it reserves the last {format_size(disk.reserve)} of free space for "
             "that."
         )
         says = f"{_the_disk(disk, me)} is full.{inodes}"
@@ -95,11 +95,11 @@ def _early_warning(disk: DiskState, me: str) -> str:
     ahead_s = MONTH_S if disk.growth_history_s >= TRUSTED_S else WEEK_S
     if disk.full_in_s is not None and disk.full_in_s < ahead_s:
         hours = max(round(disk.full_in_s / 3600), 1)
-        soon = f"{hours / 24:.0f} days" if hours >= 48 else spoken_count(hours, "hour")
+        soon = f"{hours / 24:.0f} days" if hours >= 48 else format_count(hours, "hour")
         return f"{_the_disk(disk, me)} will be full in {soon} at the current rate."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
-        return f"{_the_disk(disk, me)} has only {spoken_size(disk.free)} left for new files."
+        return f"{_the_disk(disk, me)} has only {format_size(disk.free)} left for new files."
     return ""
 
 
@@ -116,7 +116,7 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
         )
     if disk.damaged:
         says = (
-            f"{spoken_count(disk.damaged, 'replica')} on the disk of {part} "
+            f"{format_count(disk.damaged, 'replica')} on the disk of {part} "
             f"{'is' if disk.damaged == 1 else 'are'} damaged."
         )
         again = Remedy("Replace the disk if this happens again.")

@@ -14,7 +14,7 @@ from dynamo.kernel.hosts import by_host, host_of, index_of
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
 from dynamo.ops.problems.rules.speed_rules import speed_up
-from dynamo.text.phrases import spoken_names, spoken_size
+from dynamo.text.phrases import format_names, format_size
 
 UNEQUAL = 1.25
 """The tolerated ratio between the disk capacities of a node's processes."""
@@ -73,7 +73,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
         harm = "Some files temporarily have one replica fewer. Nothing is lost."
         if seen.partitions.unreadable:
             harm = "Some files are temporarily unreadable."
-        ports = spoken_names(named[name].address for name in names)
+        ports = format_names(named[name].address for name in names)
         opening = (
             f"If the log shows no fault, configure the firewalls to allow TCP and UDP to {ports}."
         )
@@ -83,7 +83,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
             "warn",
             host,
             f"{host} is up, but {len(names)} of its {count} processes {verb} down ({noun} "
-            f"{spoken_names(str(index_of(name) + 1) for name in names)}).",
+            f"{format_names(str(index_of(name) + 1) for name in names)}).",
             f"{harm} If a process has exited, {host} restarts it.",
             (check_log_remedy([host]), speed_up(seen) if is_slow else Remedy(opening)),
         )
@@ -99,8 +99,8 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
         seen.process_capacities
     ):
         smallest, largest = (
-            spoken_size(min(seen.process_capacities)),
-            spoken_size(max(seen.process_capacities)),
+            format_size(min(seen.process_capacities)),
+            format_size(max(seen.process_capacities)),
         )
         command = f"dynamo disk add {quote(seen.name)} {quote(seen.disk.where)} --node {seen.node}"
         yield Problem(
@@ -150,4 +150,4 @@ def _belongs(process: Neighbour) -> bool:
 
 def check_log_remedy(hosts: Iterable[str]) -> Remedy:
     """Return the remedy for hosts with processes that are down."""
-    return Remedy(f"If this persists, check the log of {spoken_names(hosts)}.")
+    return Remedy(f"If this persists, check the log of {format_names(hosts)}.")

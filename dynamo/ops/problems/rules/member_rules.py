@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
 from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
-from dynamo.text.phrases import spoken_count, spoken_names
+from dynamo.text.phrases import format_count, format_names
 
 TOGETHER_S = 3.0
 """Member failures detected within this many seconds count as simultaneous."""
@@ -33,11 +33,11 @@ def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
     # If both directions fail, the other member's problem covers it.
     callers = set(seen.unreached_by) - {other.name for other in blocked}
     if callers:
-        yield _port_closed(seen.name, seen.address, spoken_names(callers))
+        yield _port_closed(seen.name, seen.address, format_names(callers))
     if len(blocked) < max(len(up), 2):
         yield from (_port_closed(other.name, other.address, seen.name) for other in blocked)
         return
-    where = spoken_names(other.address for other in blocked)
+    where = format_names(other.address for other in blocked)
     yield Problem(
         "tcp_blocked",
         "warn",
@@ -67,7 +67,7 @@ def _port_closed(name: str, address: str, callers: str) -> Problem:
 
 def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
     me, name = seen.name, other.name
-    hints = spoken_count(other.undelivered, "hint")
+    hints = format_count(other.undelivered, "hint")
     return Problem(
         "hints_stay",
         "warn",
@@ -119,7 +119,7 @@ def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
                 "zone_away",
                 "warn",
                 zone,
-                f"{spoken_names(names)} of zone {zone} went down at the same time.",
+                f"{format_names(names)} of zone {zone} went down at the same time.",
                 "A shared component has probably failed, such as a switch or the power supply.",
                 (
                     Remedy(
@@ -132,7 +132,7 @@ def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
 
 def _mixed_releases(seen: Snapshot) -> Problem:
     summary = ", ".join(
-        f"{release or 'an older one'} ({spoken_names(names)})"
+        f"{release or 'an older one'} ({format_names(names)})"
         for release, names in sorted(seen.releases.items())
     )
     return Problem(

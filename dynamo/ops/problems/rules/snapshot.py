@@ -9,7 +9,7 @@ import attrs
 import msgspec
 
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.storage.disk.quarantined_data import SetAside
+from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.wire.speed import SpeedReport
 
 Severity = Literal["note", "warn", "bad"]
@@ -182,7 +182,7 @@ class DiskState:
     damaged: int = 0
     """The number of corrupt replicas awaiting repair."""
 
-    set_aside: SetAside = attrs.field(factory=SetAside)
+    set_aside: QuarantinedData = attrs.field(factory=QuarantinedData)
 
     limit: str = ""
     """Why the store cannot grow despite free disk space, or ""."""
