@@ -13,7 +13,7 @@ from dynamo.features.first_release.messages import BucketMake, Coordinate, Coord
 from dynamo.features.first_release.service import FORWARD_S
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -51,7 +51,7 @@ class FirstReleaseRequests:
             timeout=min(op.timeout, self.buckets.defaults.timeout),
         )
         written = await self.writer.write(
-            WriteOrder(
+            WriteRequest(
                 bucket_id=op.bucket_id,
                 key=op.key,
                 draft=None if op.draft is None else op.draft.draft(),

@@ -32,7 +32,7 @@ from dynamo.features.first_release.messages import Coordinate, CoordinateReply, 
 from dynamo.features.first_release.tokens import CompatibleTokens
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import WriteResult
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
@@ -53,7 +53,7 @@ class FirstRelease:
     view: ClusterView
     clock: IReactorTime
 
-    def would_damage(self, order: WriteOrder) -> bool:
+    def would_damage(self, order: WriteRequest) -> bool:
         draft = order.draft
         if draft is None:
             return False
@@ -70,10 +70,10 @@ class FirstRelease:
 
     async def forward_or_reserve(
         self,
-        order: WriteOrder,
+        order: WriteRequest,
         names: Sequence[str],
         stamp: int,
-        reserve: Callable[[WriteOrder, Sequence[str]], Awaitable[T]],
+        reserve: Callable[[WriteRequest, Sequence[str]], Awaitable[T]],
     ) -> WriteResult | T:
         older = first_release_members(self.view.protocol)
         if not older or not any(name in older for name in names):
@@ -124,7 +124,7 @@ def _later_properties(bucket: Bucket) -> tuple[object, ...]:
 _NONE = _later_properties(Bucket(""))
 
 
-def _coordinate(order: WriteOrder, stamp: int) -> Coordinate:
+def _coordinate(order: WriteRequest, stamp: int) -> Coordinate:
     quorum = order.quorum
     return Coordinate(
         order.bucket_id,
@@ -140,7 +140,7 @@ def _coordinate(order: WriteOrder, stamp: int) -> Coordinate:
     )
 
 
-def _result(order: WriteOrder, reply: CoordinateReply) -> WriteResult:
+def _result(order: WriteRequest, reply: CoordinateReply) -> WriteResult:
     if order.draft is not None and reply.version is None:
         raise Replaced
     return WriteResult(

@@ -27,7 +27,7 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.coordinator.scans import MergedScan
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, make_id, record_key
@@ -40,7 +40,7 @@ class VersionedFiles:
 
     replicas: Replicas
 
-    async def write(self, bucket: Bucket, key: str, order: WriteOrder) -> WriteResult:
+    async def write(self, bucket: Bucket, key: str, order: WriteRequest) -> WriteResult:
         """Store a new version or delete marker. A retry reuses the earlier attempt's version ID.
 
         Even a first attempt searches for others, because it may have stalled while the client

@@ -18,7 +18,7 @@ from dynamo.kernel.coordinator.client_disconnects import (
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, Upload
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.merge_attributes import least_stamp
 from dynamo.kernel.model.formats.versions import NULL, record_key
@@ -164,7 +164,7 @@ async def replace_version(
     """
     quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
     bucket_id, context = found.bucket.bucket_id, found.record.context
-    order = WriteOrder(bucket_id, _record_of(found), draft, context, quorum, attempt, client_left)
+    order = WriteRequest(bucket_id, _record_of(found), draft, context, quorum, attempt, client_left)
     await coordinator.replicas.write(order)
 
 

@@ -15,7 +15,7 @@ from dynamo.errors import QuorumNotMet, Replaced
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaAnswers
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import WriteResult
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.actors import node_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.counting import majority
@@ -30,14 +30,14 @@ class ClientRetries:
     replication: ReplicationContext
     reader: ReadCoordinator
 
-    async def look(self, order: WriteOrder, preference: PreferenceList) -> ReplicaAnswers:
+    async def look(self, order: WriteRequest, preference: PreferenceList) -> ReplicaAnswers:
         """Read the key's metadata from a majority of replicas, or from those that respond in
         time."""
         asked = attrs.evolve(order.quorum, r=majority(len(preference.owners)))
         return await self.reader.read_versions(order.bucket_id, order.key, asked)
 
     async def earlier_result(
-        self, order: WriteOrder, preference: PreferenceList, since: int, answers: ReplicaAnswers
+        self, order: WriteRequest, preference: PreferenceList, since: int, answers: ReplicaAnswers
     ) -> WriteResult:
         """Return the result of the earlier attempt found in `answers`.
 
@@ -55,7 +55,7 @@ class ClientRetries:
         node = node_of(version.actor) if version else self.replication.view.name
         return replace(order.result(record, fan_out.acks, node), is_repeated=True)
 
-    async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
+    async def _fetch(self, order: WriteRequest, names: Sequence[str]) -> Record:
         """Fetch the full record from the first of `names` to respond."""
         quorum = order.quorum
         inquiry = self.replication.inquire(names, peer_messages.Read(*order.record_id, True))
@@ -65,7 +65,7 @@ class ClientRetries:
         raise QuorumNotMet("write", 0, quorum.w, str(inquiry.error or f"no answer from {names[0]}"))
 
 
-def _require_newest(order: WriteOrder, record: Record) -> None:
+def _require_newest(order: WriteRequest, record: Record) -> None:
     """Raise `Replaced` if the earlier attempt's version has been overwritten or deleted."""
     made, is_delete = record.version_of(order.write), order.draft is None or order.draft.deleted
     if made is not None and (is_delete or not made.deleted):

@@ -36,7 +36,7 @@ from dynamo.kernel.coordinator.requests import (
     WriteResult,
 )
 from dynamo.kernel.coordinator.unversioned_files import PlainFiles
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard
 from dynamo.kernel.model.formats.authors import with_author
@@ -112,7 +112,7 @@ class Coordinator(BucketOperations):
                 await quotas.require_capacity(self, found, key, draft.size, attempt)
             found = self.replicas.latest_of(found)  # The bucket or ring may have changed.
             quorum = self.replicas.quorum_for(found, options, "write")
-            order = WriteOrder(found.bucket_id, raw, draft, context, quorum, attempt, client_left)
+            order = WriteRequest(found.bucket_id, raw, draft, context, quorum, attempt, client_left)
             order = replace(order, is_new_key=upload.is_new_key, transfer=received.transfer)
             written = await self._write(found, key, order, asked)
         except BaseException:
@@ -183,7 +183,7 @@ class Coordinator(BucketOperations):
             asked = asked._replace(author=author)
             await self._conditions.check(asked, is_large=False)
         raw = record_key(key, version_id or NULL).encode()
-        order = WriteOrder(
+        order = WriteRequest(
             found.bucket_id, raw, None, context, quorum, attempt, client_left, author=author
         )
         if version_id and asked is None:
@@ -235,7 +235,7 @@ class Coordinator(BucketOperations):
         return self._plain
 
     def _write(
-        self, bucket: Bucket, key: str, order: WriteOrder, asked: ConditionalOrder | None
+        self, bucket: Bucket, key: str, order: WriteRequest, asked: ConditionalOrder | None
     ) -> Awaitable[WriteResult]:
         if asked is not None:
             return run_shielded(self._conditions.write(asked, order.draft))

@@ -22,7 +22,7 @@ from dynamo.kernel.coordinator.requests import (
     Upload,
     WriteResult,
 )
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import Part
@@ -37,7 +37,7 @@ class Files(Protocol):
     `PlainFiles` uses one record per file, and the versioning feature one per object version.
     """
 
-    def write(self, bucket: Bucket, key: str, order: WriteOrder) -> Awaitable[WriteResult]:
+    def write(self, bucket: Bucket, key: str, order: WriteRequest) -> Awaitable[WriteResult]:
         """Store `order.draft` as the file `key`, or delete the file if it is None."""
 
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:

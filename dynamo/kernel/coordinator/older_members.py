@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
 from dynamo.kernel.coordinator.requests import WriteResult
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.wire.context_token import ContextTokens
 
@@ -19,7 +19,7 @@ class OlderMembers(Protocol):
     Without an implementation, the handshake rejects those members.
     """
 
-    def would_damage(self, order: WriteOrder) -> bool:
+    def would_damage(self, order: WriteRequest) -> bool:
         """Return True if a first-release member would corrupt or misreport this write."""
 
     async def shut_out(self, what: str) -> None:
@@ -30,10 +30,10 @@ class OlderMembers(Protocol):
 
     async def forward_or_reserve(
         self,
-        order: WriteOrder,
+        order: WriteRequest,
         names: Sequence[str],
         stamp: int,
-        reserve: Callable[[WriteOrder, Sequence[str]], Awaitable[T]],
+        reserve: Callable[[WriteRequest, Sequence[str]], Awaitable[T]],
     ) -> WriteResult | T:
         """Obtain a dot from the first available node in `names`, in a mixed-release cluster.
 

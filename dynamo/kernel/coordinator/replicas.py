@@ -19,7 +19,7 @@ from dynamo.kernel.coordinator.reads import ReplicaAnswers
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.coordinator.scans import MergedScan, Scanner
 from dynamo.kernel.coordinator.write_back import WriteBack
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import record_key
@@ -82,7 +82,7 @@ class Replicas:
         defaults = self.buckets.defaults
         return resolve_options(options, bucket.properties, defaults, members, operation)
 
-    def write(self, order: WriteOrder) -> Awaitable[WriteResult]:
+    def write(self, order: WriteRequest) -> Awaitable[WriteResult]:
         """Write one record, and return when W replicas have it (`WriteCoordinator.write`)."""
         return self.writer.write(order)
 

@@ -10,7 +10,7 @@ from dynamo.kernel.coordinator.listing import PageQuery, collect_page
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions, WriteResult
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record
 
@@ -21,7 +21,7 @@ class PlainFiles:
 
     replicas: Replicas
 
-    def write(self, bucket: Bucket, key: str, order: WriteOrder) -> Awaitable[WriteResult]:
+    def write(self, bucket: Bucket, key: str, order: WriteRequest) -> Awaitable[WriteResult]:
         return self.replicas.writer.write(order)
 
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:

@@ -12,7 +12,7 @@ from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Context, Version
 
@@ -54,7 +54,7 @@ class VersionImport:
         coordinator, bucket, key = self._coordinator, self._bucket, self._record_key
         quorum = self._quorum()  # The ring may have changed while the content arrived.
         await coordinator.replicas.write(
-            WriteOrder(bucket.bucket_id, key, version, context, quorum)
+            WriteRequest(bucket.bucket_id, key, version, context, quorum)
         )
         committed, self._uncommitted = self._uncommitted, []
         for received in committed:

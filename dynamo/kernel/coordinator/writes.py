@@ -31,7 +31,7 @@ from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
-from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
+from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
 from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_growth
@@ -80,7 +80,7 @@ class WriteCoordinator:
         self.retries = ClientRetries(self.replication, self.reader)
         self._own = LocalWrites(self.reserver, self.replication.clock)
 
-    async def write(self, order: WriteOrder) -> WriteResult:
+    async def write(self, order: WriteRequest) -> WriteResult:
         """Store a version or delete a file, and return once W replicas have acknowledged.
 
         Raises `QuorumNotMet`, `StorageFull`, or `Replaced` for a retry of a superseded write.
@@ -131,21 +131,21 @@ class WriteCoordinator:
             self._writes -= 1
             replication.in_flight.leave(since)
 
-    async def _with_shown_context(self, order: WriteOrder) -> WriteOrder:
+    async def _with_shown_context(self, order: WriteRequest) -> WriteRequest:
         """Set a delete's causal context from a quorum read, so that it removes all visible
         versions."""
         shown = await self.reader.read_shown(order.bucket_id, order.key, order.quorum)
         # A lost record has no context. Leave that case to the node that issues the dot.
         return replace(order, context=shown.context or None)
 
-    def _mark_isolated(self, order: WriteOrder) -> WriteOrder:
+    def _mark_isolated(self, order: WriteRequest) -> WriteRequest:
         """Flag and timestamp a write whose bucket may have been deleted without this node's
         knowledge, so that repair can preserve it."""
         if order.draft is not None:
             return replace(order, draft=isolated_writes.mark(order.draft))
         return self._with_time(order)
 
-    def _with_time(self, order: WriteOrder) -> WriteOrder:
+    def _with_time(self, order: WriteRequest) -> WriteRequest:
         """Assign a write id to a delete, so that its tombstone records when it happened."""
         if order.attempt is not None:
             return order
@@ -153,7 +153,7 @@ class WriteCoordinator:
         write = isolated_writes.make_write_id(self.replication.view.name, stamp)
         return replace(order, attempt=Attempt(write, first=True))
 
-    def _nodes_for_dot(self, order: WriteOrder, preference: PreferenceList) -> list[str]:
+    def _nodes_for_dot(self, order: WriteRequest, preference: PreferenceList) -> list[str]:
         """Return the nodes that may issue the version's dot, in order of preference.
 
         This node is preferred, since it needs no message. However, a write without a context
@@ -173,7 +173,7 @@ class WriteCoordinator:
             names.insert(0, me)
         return names
 
-    def _is_stored_first(self, order: WriteOrder, preference: PreferenceList) -> bool:
+    def _is_stored_first(self, order: WriteRequest, preference: PreferenceList) -> bool:
         """Return True if the coordinator should commit a write locally before replicating it.
 
         Otherwise it reserves a dot in memory, and all disks sync in parallel. That costs more CPU,
@@ -187,7 +187,7 @@ class WriteCoordinator:
 
     async def _store(
         self,
-        order: WriteOrder,
+        order: WriteRequest,
         preference: PreferenceList,
         stamp: int,
         stamps: StampInquiry | None,
@@ -228,7 +228,7 @@ class WriteCoordinator:
 
     def _submit(
         self,
-        order: WriteOrder,
+        order: WriteRequest,
         preference: PreferenceList,
         stamp: int,
         context: Context | None,
@@ -255,7 +255,7 @@ class WriteCoordinator:
             self._own.watch(own)
         waiting_for(me, stored).addBoth(self._own.end, own)
 
-    async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
+    async def _known_with_others(self, order: WriteRequest, lacked: Sequence[str]) -> Record:
         """Merge the local record with those of the owners that hold writes this node missed."""
         record_id, latest = order.record_id, order.quorum.keeps_latest
         lost = await self._read_from_others(record_id, lacked, latest)
@@ -266,7 +266,7 @@ class WriteCoordinator:
 
     async def _publish(
         self,
-        order: WriteOrder,
+        order: WriteRequest,
         preference: PreferenceList,
         stamp: int,
         stamps: StampInquiry | None,
@@ -315,7 +315,7 @@ class WriteCoordinator:
         return _result(order, record, fan_out, node if reserved.actor else view.name)
 
     async def _reserve(
-        self, order: WriteOrder, names: Sequence[str], stamp: int, refusal: DynamoError | None
+        self, order: WriteRequest, names: Sequence[str], stamp: int, refusal: DynamoError | None
     ) -> tuple[str, ReserveReply]:
         """Reserve a dot from one of `names`, and return that node's name and reply.
 
@@ -399,7 +399,7 @@ class WriteCoordinator:
         return known
 
     def _ask_for_stamps(
-        self, order: WriteOrder, preference: PreferenceList, asked: str
+        self, order: WriteRequest, preference: PreferenceList, asked: str
     ) -> StampInquiry:
         """Start a majority read of the key's timestamp. The node `asked` counts without a query."""
         write = b"" if order.attempt is None else order.write
@@ -407,7 +407,7 @@ class WriteCoordinator:
         return StampInquiry(self.replication, question, preference.owners, asked, order.quorum)
 
     async def _raise_stamp(
-        self, order: WriteOrder, preference: PreferenceList, stamp: int, stamps: StampInquiry
+        self, order: WriteRequest, preference: PreferenceList, stamp: int, stamps: StampInquiry
     ) -> int:
         """Return a timestamp above the key's timestamps on a majority of owners.
 
@@ -422,7 +422,7 @@ class WriteCoordinator:
             raise OtherAttemptStored
         return max(stamp, found.stamp + 1)
 
-    async def _stamp_of_seen(self, order: WriteOrder, preference: PreferenceList) -> int:
+    async def _stamp_of_seen(self, order: WriteRequest, preference: PreferenceList) -> int:
         """Return a timestamp at least as high as that of the version the client read.
 
         With a sloppy quorum, a majority of owners may lack that version.
@@ -439,7 +439,7 @@ def _highest_stamp(record: Record) -> int:
     return max((version.stamp for version in record.versions), default=0)
 
 
-def _result(order: WriteOrder, record: Record, fan_out: ReplicaFanOut, node: str) -> WriteResult:
+def _result(order: WriteRequest, record: Record, fan_out: ReplicaFanOut, node: str) -> WriteResult:
     """Build the write's result, and log a warning if the file is accumulating siblings."""
     if len(record.versions) == SIBLINGS_LOGGED and order.draft is not None:
         log.warn(

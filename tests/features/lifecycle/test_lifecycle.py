@@ -23,7 +23,7 @@ from dynamo.features.lifecycle.rules import (
 from dynamo.features.lifecycle.task import Lifecycle
 from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import Upload, WriteResult
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, parts_prefix
@@ -239,7 +239,7 @@ class Racing:
     def replicas(self) -> Racing:
         return Racing(self._real.replicas, self._act)
 
-    async def write(self, order: WriteOrder) -> WriteResult:
+    async def write(self, order: WriteRequest) -> WriteResult:
         await self._act()
         return await self._real.write(order)  # type: ignore[no-any-return]
 

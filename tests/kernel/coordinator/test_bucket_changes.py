@@ -27,7 +27,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.coordinator.buckets.bucket_closing import OLD_MS
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.events import Notice
 from dynamo.kernel.model.bucket import CLOSING, DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
@@ -421,7 +421,7 @@ def test_a_write_is_not_acknowledged_if_its_node_slept_while_the_empty_bucket_we
     sleeper, other = cluster.nodes["n3"], cluster.nodes["n1"].coordinator
     write = WriteCoordinator.write
 
-    async def write_and_sleep(writer: WriteCoordinator, order: WriteOrder) -> WriteResult:
+    async def write_and_sleep(writer: WriteCoordinator, order: WriteRequest) -> WriteResult:
         written = await write(writer, order)
         cluster.cut("n3")
         await other.change_documents("new", lambda _: {CLOSING: str(cluster.wall_ms())})

@@ -34,7 +34,7 @@ from dynamo.kernel.coordinator.extension_points import Cipher, CodedFiles, offer
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
-from dynamo.kernel.coordinator.write_order import require_reachable
+from dynamo.kernel.coordinator.write_request import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import PAST_END_OFFSET, ChunkList, ChunkSpan, ChunkSpans

@@ -16,7 +16,7 @@ from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 
-class WriteOrder(msgspec.Struct, frozen=True):
+class WriteRequest(msgspec.Struct, frozen=True):
     """A write or delete for `WriteCoordinator` to execute."""
 
     bucket_id: bytes
