@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 from tests.support.browser import Browser, find_chromium
 from tests.support.console_server import ConsoleServer
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 from tests.support.processes import START_S, TWISTD, Process
 
 UPDATES = 40

@@ -74,11 +74,11 @@ def find_circle(trees: dict[str, ast.AST]) -> list[str]:
     return []
 
 
-def test_no_files_import_each_other_in_a_circle() -> None:
+def test_there_are_no_import_cycles() -> None:
     assert find_circle({module(path): tree_of(path) for path in MODULES}) == []
 
 
-def test_a_circle_is_found_however_the_imports_are_written() -> None:
+def test_cycle_is_detected_in_any_import_style() -> None:
     sources = {
         "p.a": "from p import b",
         "p.b": "def late():\n    import p.c",
@@ -87,7 +87,7 @@ def test_a_circle_is_found_however_the_imports_are_written() -> None:
     assert set(find_circle({name: ast.parse(sources[name]) for name in sources})) == set(sources)
 
 
-def test_no_generator_coroutines_and_no_reminders_of_unfinished_work() -> None:
+def test_no_generator_coroutines_and_no_todo_comments() -> None:
     words = ("inline" + "Callbacks", "TO" + "DO", "FIX" + "ME")
     found = [
         f"{name_of(path)}:{number}: {line.strip()}"

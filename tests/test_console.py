@@ -49,7 +49,7 @@ def test_a_page_comes_without_the_modules_that_the_first_page_has_brought() -> N
         ('import a from "./b.js";', "a.js has a form of import or export that is not known"),
     ],
 )
-def test_a_module_that_would_not_work_when_joined_is_refused(text: str, mistake: str) -> None:
+def test_a_module_that_would_not_work_when_joined_is_rejected(text: str, mistake: str) -> None:
     with pytest.raises(ValueError, match=mistake):
         join_scripts({"app.js": 'import {a} from "./a.js";', "a.js": text})
 

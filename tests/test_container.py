@@ -92,7 +92,7 @@ esac
         ("n1 n2", "n1", "up n3, wait"),
     ],
 )
-def test_the_upgrade_of_compose_stops_a_node_only_while_all_are_well(
+def test_the_upgrade_of_compose_stops_a_node_only_while_all_are_healthy(
     tmp_path: Path, running: str, not_well: str, steps: str
 ) -> None:
     (tmp_path / "docker").write_text(DOCKER)

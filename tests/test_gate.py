@@ -40,7 +40,9 @@ def run_pytest(folder: Path, source: str, ci: str = "") -> subprocess.CompletedP
 
 
 @pytest.mark.parametrize(("ci", "status"), [("", 0), ("true", 1)])
-def test_a_missing_tool_is_named_and_fails_only_in_ci(tmp_path: Path, ci: str, status: int) -> None:
+def test_a_missing_tool_is_reported_and_fails_only_in_ci(
+    tmp_path: Path, ci: str, status: int
+) -> None:
     done = run_pytest(tmp_path, NEEDS_A_TOOL, ci)
     assert done.returncode == status
     assert "no-such-tool is not installed" in done.stdout
@@ -52,7 +54,7 @@ def test_a_class_that_cannot_be_collected_is_an_error(tmp_path: Path) -> None:
     assert "PytestCollectionWarning" in done.stdout
 
 
-def test_the_census_finds_what_no_tier_has_run(
+def test_census_finds_tests_that_no_tier_ran(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run_pytest(tmp_path, NEEDS_A_TOOL)

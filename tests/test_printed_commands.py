@@ -39,7 +39,7 @@ def find_mistakes(line: str) -> Iterator[str]:
         yield from set(re.findall(r"(?<!\S)--[a-z-]+", " ".join(words))) - known - {"--help"}
 
 
-def test_each_printed_command_has_its_verbs_and_options() -> None:
+def test_each_printed_command_has_its_subcommands_and_options() -> None:
     paths = [path for pattern in SOURCES for path in ROOT.glob(pattern) if path.is_file()]
     lines = {
         (str(path.relative_to(ROOT)), line)

@@ -19,7 +19,7 @@ def rows(heading: str) -> list[list[str]]:
     return [[cell.strip() for cell in line.strip("|").split(" | ")] for line in table[2:]]
 
 
-def test_no_tasks_wait_for_each_other_in_a_circle() -> None:
+def test_task_wait_graph_has_no_cycle() -> None:
     """Otherwise a cluster could stand still for ever."""
     waits = TopologicalSorter()
     for who, what, *_ in rows("Waits between tasks"):

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.browser import Browser, Page
 from tests.support.console_server import ConsoleServer
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 from tests.support.served_cluster import ServedCluster
 
 Open = Callable[..., Page]

@@ -9,7 +9,7 @@ import pytest
 
 from tests.browser.conftest import Open
 from tests.support.console_server import Handler
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 
 GB = 10**9
 HOSTILE = "<img src=x onerror=alert(1)>" + "W" * 200
@@ -60,7 +60,7 @@ def room(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("width", [1400, 400])
-def test_the_first_page_tells_the_room(show: Open, room: dict[str, Any], width: int) -> None:
+def test_overview_shows_capacity(show: Open, room: dict[str, Any], width: int) -> None:
     page = show(MadeUpCluster(5), width=width)
     page.wait_for_text("1.2 TB used")
     text = " ".join(page.text(".room").split())
@@ -78,7 +78,7 @@ def test_the_first_page_tells_the_room(show: Open, room: dict[str, Any], width: 
     page.wait("document.documentElement.scrollWidth <= innerWidth")
 
 
-def test_a_new_cluster_says_what_is_not_known_yet(show: Open, room: dict[str, Any]) -> None:
+def test_new_cluster_marks_unknown_capacity_figures(show: Open, room: dict[str, Any]) -> None:
     room.update(used=0, buckets=[], growth=None, full_in_seconds=None, not_counted=["n3"])
     page = show(MadeUpCluster(3))
     page.wait_for_text("No files yet.")
@@ -86,7 +86,7 @@ def test_a_new_cluster_says_what_is_not_known_yet(show: Open, room: dict[str, An
     assert "This excludes n3" in page.text(".room")
 
 
-def test_the_room_tells_what_codes_save(show: Open, room: dict[str, Any]) -> None:
+def test_capacity_card_shows_erasure_coding_savings(show: Open, room: dict[str, Any]) -> None:
     room["fits_coded"] = {"4+2": 4200 * GB}
     page = show(MadeUpCluster(6), width=400)
     page.wait_for_text("4.2 TB with 4+2 erasure coding")

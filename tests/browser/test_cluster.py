@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.browser.conftest import Open
 from tests.support.browser import Page
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 from tests.support.served_cluster import PARTITIONS, ServedCluster
 
 NOTICED_S = 15.0
@@ -41,7 +41,7 @@ def tab_to(page: Page, label: str) -> None:
     raise AssertionError(f"Tab does not lead to {label!r}.")
 
 
-def test_a_node_that_goes_away_and_comes_back_is_seen_everywhere(show: Open) -> None:
+def test_node_failure_and_recovery_are_shown_everywhere(show: Open) -> None:
     cluster = MadeUpCluster(5)
     page = show(cluster)
     page.wait("document.querySelector('h1').innerText === 'Healthy'")
@@ -66,7 +66,7 @@ def test_a_node_that_goes_away_and_comes_back_is_seen_everywhere(show: Open) -> 
     page.wait("!document.querySelector('.line.returns')")
 
 
-def test_a_joining_node_shows_what_it_has_and_what_is_on_its_way(show: Open) -> None:
+def test_joining_node_shows_transfer_progress(show: Open) -> None:
     cluster = MadeUpCluster(5)
     page = show(cluster)
     page.wait("document.querySelector('.place')")
@@ -81,7 +81,7 @@ def test_a_joining_node_shows_what_it_has_and_what_is_on_its_way(show: Open) -> 
     assert page.text("h1").startswith("n6 is joining")
 
 
-def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> None:
+def test_hovering_shows_ring_ownership(show: Open) -> None:
     page = show(ServedCluster(5))
     page.wait("document.querySelector('.place')")
     page.point(".node[aria-label^=n2]")
@@ -109,7 +109,7 @@ def test_a_dead_node_is_removed_with_the_keyboard_alone(show: Open) -> None:
     page.wait("document.querySelectorAll('.nodes tbody tr').length === 4")
 
 
-def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open) -> None:
+def test_going_below_the_replication_factor_needs_confirmation(show: Open) -> None:
     cluster = ServedCluster(3)
     page = show(cluster, "node/n1")
     page.wait("document.querySelector('.title button')")
@@ -131,7 +131,7 @@ def test_nodes_that_cannot_be_removed_are_to_be_replaced(show: Open) -> None:
         page.wait(f"document.querySelector('.problems').textContent.includes({advice!r})")
 
 
-def test_the_key_slash_finds_a_file(show: Open) -> None:
+def test_slash_shortcut_finds_a_file(show: Open) -> None:
     cluster = ServedCluster(5)
     cluster.fill("photos", "harbour at dusk.jpg", "harbour.jpg", "notes.md")
     page = show(cluster)
@@ -167,7 +167,7 @@ def paused(cluster: ServedCluster) -> list[str]:
     return [task["name"] for task in tasks if task["state"] == "paused"]
 
 
-def test_the_table_beside_the_ring_says_the_same(show: Open) -> None:
+def test_ring_table_matches_the_ring_diagram(show: Open) -> None:
     cluster = cluster_without(5, "n3")
     partitions = cluster.ask("/v1/problems")["partitions"]
     page = show(cluster)
@@ -181,7 +181,7 @@ def test_the_table_beside_the_ring_says_the_same(show: Open) -> None:
     assert f"{partitions['whole']} have all replicas" in page.text(".ring-table p").replace(",", "")
 
 
-def test_the_demo_can_be_broken_and_mended(show: Open) -> None:
+def test_demo_faults_can_be_injected_and_healed(show: Open) -> None:
     cluster = MadeUpCluster(3)
     cluster.demo = dict.fromkeys(cluster.members, "running")
     page = show(cluster)
@@ -198,7 +198,7 @@ def test_the_demo_can_be_broken_and_mended(show: Open) -> None:
     page.wait("document.querySelector('h1').innerText === 'Healthy'")
 
 
-def test_no_bar_to_break_a_real_cluster(show: Open) -> None:
+def test_real_cluster_has_no_fault_injection_bar(show: Open) -> None:
     page = show(ServedCluster(3))
     page.wait("document.querySelector('.nodes td')")
     page.wait("performance.getEntriesByName(new URL('demo/state', location).href).length")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.console_server import ConsoleServer
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 from tests.support.served_cluster import ServedCluster
 
 Serve = Callable[[MadeUpCluster], ConsoleServer]
@@ -23,7 +23,7 @@ document.dispatchEvent(new Event("visibilitychange"))"""
 """Lets the page believe that its tab is behind others, or in front again."""
 
 
-def test_when_the_node_dies_the_page_says_so_and_names_others(show: Open) -> None:
+def test_page_reports_its_dead_node_and_lists_alternatives(show: Open) -> None:
     cluster = ServedCluster(3)
     page = show(cluster)
     page.wait("document.querySelector('.nodes td')")
@@ -37,7 +37,7 @@ def test_when_the_node_dies_the_page_says_so_and_names_others(show: Open) -> Non
     page.wait("!document.querySelector('[role=alert]')", 15)
 
 
-def test_without_a_stream_the_page_asks_again_and_again(show: Open, serve: Serve) -> None:
+def test_page_polls_without_an_event_stream(show: Open, serve: Serve) -> None:
     cluster = MadeUpCluster(5)
     server = serve(cluster)
     server.streams = False
@@ -47,7 +47,7 @@ def test_without_a_stream_the_page_asks_again_and_again(show: Open, serve: Serve
     page.wait("document.querySelector('h1').innerText.startsWith('n3 is down.')")
 
 
-def test_a_stream_that_is_open_and_dead_is_opened_anew(show: Open, serve: Serve) -> None:
+def test_stalled_event_stream_is_reopened(show: Open, serve: Serve) -> None:
     """A proxy may keep the stream open when its node is gone, and answer from another node."""
     cluster = MadeUpCluster(5)
     server = serve(cluster)
@@ -61,7 +61,7 @@ def test_a_stream_that_is_open_and_dead_is_opened_anew(show: Open, serve: Serve)
     page.wait("document.querySelector('h1').innerText === 'Healthy'")
 
 
-def test_a_page_that_was_hidden_shows_what_is_true_now(show: Open) -> None:
+def test_hidden_page_refreshes_when_shown(show: Open) -> None:
     cluster = MadeUpCluster(5)
     page = show(cluster)
     page.wait("document.querySelectorAll('.nodes tbody tr').length === 5")
@@ -73,7 +73,7 @@ def test_a_page_that_was_hidden_shows_what_is_true_now(show: Open) -> None:
     page.wait("document.querySelector('.happened').innerText.includes('n5 has left.')")
 
 
-def test_what_happened_is_listed_once_and_in_its_order(show: Open) -> None:
+def test_events_are_listed_once_and_in_order(show: Open) -> None:
     """The stream also has an event that the answer about the past had already."""
     cluster = MadeUpCluster(5)
     cluster.tell_past()
@@ -86,9 +86,7 @@ def test_what_happened_is_listed_once_and_in_its_order(show: Open) -> None:
     assert shown == [event["text"] for event in list(cluster.happened)[:-6:-1]]
 
 
-def test_a_node_that_is_busy_at_first_is_asked_again_who_may_see_what(
-    show: Open, serve: Serve
-) -> None:
+def test_permission_query_is_retried_if_the_node_is_busy(show: Open, serve: Serve) -> None:
     cluster = MadeUpCluster(3)
     cluster.visitor = "nobody"
     server = serve(cluster)
@@ -124,7 +122,7 @@ def test_a_thousand_members_are_shown_in_pages(show: Open, serve: Serve) -> None
     page.wait("document.querySelector('.pager .dim').innerText === '51 to 100 of 1,000'")
 
 
-def test_ten_minutes_of_events_leave_nothing_behind(show: Open) -> None:
+def test_ten_minutes_of_events_cause_no_leak(show: Open) -> None:
     cluster = MadeUpCluster(20)
     page = show(cluster)
     page.wait("document.querySelector('.nodes td')")
@@ -167,7 +165,7 @@ def test_the_first_page_needs_few_files_and_says_that_it_loads(show: Open) -> No
     assert "Loading the console…" in page.text()
 
 
-def test_a_page_that_does_not_arrive_says_so(show: Open) -> None:
+def test_page_load_failure_is_reported(show: Open) -> None:
     cluster = ServedCluster(1)
     cluster.fill("photos")
     page = show(cluster)

@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from tests.browser.conftest import Open
 from tests.browser.test_pages import CONTRAST, HOSTILE, no_markup
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 
 
-def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> None:
+def test_overview_shows_deliveries_and_their_failures(show: Open) -> None:
     cluster, name = MadeUpCluster(3), HOSTILE + "W" * 100
     cluster.send_elsewhere(name)
     page = show(cluster, width=400)
@@ -31,7 +31,7 @@ def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> No
     assert page.js("document.documentElement.scrollWidth") == 400
 
 
-def test_a_mirror_that_has_stopped_shows_both_ways_out(show: Open) -> None:
+def test_stopped_mirror_shows_both_recovery_options(show: Open) -> None:
     cluster = MadeUpCluster(3)
     cluster.send_elsewhere("hook")
     held = {"held": 7, "held_keys": (HOSTILE,), "is_stopped": True, "mirror": "it's"}

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 KEY = "<img src=x onerror=alert(1)>"
 
 
-def test_a_code_is_set_and_its_fragments_are_shown(
+def test_a_scheme_is_set_and_its_fragments_are_shown(
     show: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

@@ -71,7 +71,7 @@ def test_selected_files_are_saved_as_a_zip_file(page: Page, tmp_path: Path) -> N
     assert page.js("document.documentElement.scrollWidth") == 400
 
 
-def test_a_download_that_is_refused_leaves_the_page_and_says_why(page: Page) -> None:
+def test_a_download_that_is_rejected_leaves_the_page_and_reports_why(page: Page) -> None:
     page.go(page.js("location.href") + "up/")
     page.wait(f"{ROWS}.length === 1")
     page.js(

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from tests.browser.conftest import Open
 from tests.browser.test_pages import CONTRAST, HOSTILE, no_markup
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 
 
 def test_a_host_is_one_node_and_its_page_has_its_processes(show: Open) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.browser.conftest import Open
 from tests.support.browser import Page
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 from tests.support.served_cluster import ServedCluster
 
 PAGES = {
@@ -77,9 +77,7 @@ def cluster_without_n3() -> MadeUpCluster:
 
 
 @pytest.mark.parametrize("path", PAGES)
-def test_a_page_is_readable_on_any_screen_and_asks_nobody_but_its_node(
-    show: Open, path: str
-) -> None:
+def test_page_is_readable_on_any_screen_and_contacts_only_its_node(show: Open, path: str) -> None:
     """WCAG AA asks for a contrast of 4.5 between text and background."""
     cluster = cluster_without_n3()
     cluster.visitor = VISITORS.get(path, "everybody")
@@ -131,7 +129,7 @@ def no_markup(page: Page) -> bool:
     return bool(page.js("!document.querySelector('img[src=x], main script, header script')"))
 
 
-def test_nodes_that_are_named_like_their_hosts_can_be_told_apart(show: Open) -> None:
+def test_nodes_that_are_named_like_their_hosts_can_be_distinguished(show: Open) -> None:
     """This is what a node is called by default."""
     hosts = [f"storage-{number}.rack7.frankfurt.example.com" for number in range(8, 13)]
     page = show(MadeUpCluster(hosts))
@@ -164,7 +162,7 @@ def test_a_key_can_be_pasted_as_the_log_shows_it(show: Open) -> None:
     assert fields == [key_id, "the-secret", ""]
 
 
-def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: Open) -> None:
+def test_a_dialog_has_a_name_and_reports_its_error_even_after_it_was_closed(show: Open) -> None:
     page = show(ServedCluster(1), "files")
     page.wait_for_text("seen by n1")
     page.click_button("New bucket")
@@ -185,7 +183,7 @@ def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: 
     assert page.text("dialog [role=alert]") == "The node is not responding."
 
 
-def test_of_names_that_somebody_looked_for_only_those_are_deleted(show: Open) -> None:
+def test_delete_after_a_search_affects_only_the_matches(show: Open) -> None:
     cluster = node_with("texts", *DRAFTS, "final")
     page = show(cluster, "files/texts/")
     page.wait("document.querySelector('.tools input')")
@@ -225,7 +223,7 @@ def test_the_panel_of_deletes_hides_no_button(show: Open) -> None:
     assert page.js(LAST_BUTTON_IS_FREE)
 
 
-def test_an_unknown_address_and_an_unknown_node_are_no_dead_ends(show: Open) -> None:
+def test_unknown_url_and_unknown_node_pages_offer_navigation(show: Open) -> None:
     page = show(ServedCluster(3), "nothing/here")
     page.wait("document.querySelector('.nodes td')")
     page.js("location.hash = '#/node/%'")

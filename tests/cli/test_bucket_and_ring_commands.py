@@ -32,17 +32,17 @@ def test_a_new_bucket_gets_only_the_given_properties(store: ScriptedNode) -> Non
     ("words", "close"),
     [("stauts", "status"), ("mb photos", "bucket make"), ("put a photos/", "cp"), ("x", "--help")],
 )
-def test_an_unknown_verb_leads_to_the_closest_one(words: str, close: str) -> None:
+def test_unknown_subcommand_suggests_the_closest_match(words: str, close: str) -> None:
     result = run_command(*words.split())
     assert result.exit_code == 2
     assert f"`dynamo {close}`" in result.stderr
 
 
-def test_buckets_and_keys_can_be_created_as_elsewhere(store: ScriptedNode) -> None:
+def test_bucket_create_alias_is_accepted(store: ScriptedNode) -> None:
     assert "already" in run_command("bucket", "create", "photos", url=store.url).stderr
 
 
-def test_make_does_not_reset_a_bucket_that_exists(store: ScriptedNode) -> None:
+def test_bucket_make_does_not_reset_an_existing_bucket(store: ScriptedNode) -> None:
     result = run_command("bucket", "make", "photos", url=store.url)
     assert (result.exit_code, store.requests("PUT")) == (1, [])
 
@@ -55,7 +55,7 @@ def test_set_keeps_the_other_properties(store: ScriptedNode) -> None:
     assert run_command("bucket", "set", "nix", "--w", "1", url=store.url).exit_code == 3
 
 
-def test_set_can_take_properties_away(store: ScriptedNode) -> None:
+def test_bucket_set_can_unset_properties(store: ScriptedNode) -> None:
     """The node gives a property without a value the cluster's default."""
     now = {"n": 5, "r": 2, "w": "quorum", "quorum": "strict", "max_bytes": 7, "conflicts": "latest"}
     store.prepare("GET /v1/buckets/photos", Reply(200, now))
@@ -85,7 +85,9 @@ def test_buckets_show_their_size_if_the_node_knows_it(store: ScriptedNode) -> No
 
 
 @pytest.mark.parametrize("args", [["bucket", "rm", "photos"], ["rm", "-r", "photos/dir"]])
-def test_without_a_terminal_a_question_needs_yes(store: ScriptedNode, args: list[str]) -> None:
+def test_confirmation_without_a_terminal_requires_the_yes_flag(
+    store: ScriptedNode, args: list[str]
+) -> None:
     store.fill({"dir/a": b"1"})
     result = run_command(*args, url=store.url)
     assert result.exit_code == 2
@@ -95,7 +97,7 @@ def test_without_a_terminal_a_question_needs_yes(store: ScriptedNode, args: list
     assert len(store.requests("DELETE")) == 1
 
 
-def test_a_bucket_that_an_earlier_try_deleted_is_deleted(store: ScriptedNode) -> None:
+def test_bucket_delete_succeeds_if_an_earlier_attempt_deleted_it(store: ScriptedNode) -> None:
     store.prepare(
         "DELETE /v1/buckets/photos",
         Reply(200, b"....", breaks_after=1),
@@ -112,7 +114,7 @@ def test_a_bucket_that_an_earlier_try_deleted_is_deleted(store: ScriptedNode) ->
         ("PUT", ["bucket", "set", "photos", "--n", "3"]),
     ],
 )
-def test_all_tries_of_a_change_have_the_same_key(
+def test_all_attempts_share_one_idempotency_key(
     store: ScriptedNode, method: str, args: list[str]
 ) -> None:
     """So the second one does not delete a bucket that somebody has made since the first one."""
@@ -168,7 +170,7 @@ def test_a_plan_is_one_line(store: ScriptedNode, args: list[str], text: str) -> 
     )
 
 
-def test_a_plan_names_the_node_with_the_only_complete_copies(store: ScriptedNode) -> None:
+def test_a_plan_names_the_node_with_the_only_complete_replicas(store: ScriptedNode) -> None:
     store.prepare("GET /v1/ring/plan", Reply(200, {**PLAN, "lowest_copies": 0}))
     result = run_command("ring", "plan", "--remove", "n3", url=store.url)
     assert result.stdout.endswith(
@@ -192,7 +194,7 @@ def test_leave_asks_the_node_itself_and_follows_the_change(store: ScriptedNode) 
     assert sent(store, "POST") == [{"force": False}]
 
 
-def test_a_change_that_would_be_refused_is_not_asked_for(store: ScriptedNode) -> None:
+def test_change_that_would_be_rejected_is_not_submitted(store: ScriptedNode) -> None:
     store.members.append(member("n3", liveness="dead"))
     why = 'Without n3 there are 2 members: add a node, or send {"force": true}.'
     store.prepare("GET /v1/ring/plan", Reply(200, {**PLAN, "why_not": why}))
@@ -205,7 +207,7 @@ def test_a_change_that_would_be_refused_is_not_asked_for(store: ScriptedNode) ->
     assert sent(store, "POST") == [{"name": "n3", "force": True}]
 
 
-def test_an_unknown_node_is_not_there(store: ScriptedNode) -> None:
+def test_unknown_node_is_not_found(store: ScriptedNode) -> None:
     for verb in ("leave", "remove", "replace", "cancel"):
         result = run_command("ring", verb, "n9", url=store.url)
         assert (result.exit_code, "The members are n1." in result.stderr) == (3, True)
@@ -237,7 +239,7 @@ def test_an_empty_bucket_has_nothing_to_delete(store: ScriptedNode) -> None:
     assert run_command("rm", "-r", "empty/dir/", url=store.url).exit_code == 3
 
 
-def test_rm_says_why_the_store_refuses(store: ScriptedNode) -> None:
+def test_rm_reports_the_rejection_reason(store: ScriptedNode) -> None:
     refusal = problem(403, "wrong_secret", "The token is wrong.")
     for method in ("GET", "HEAD"):
         store.prepare(f"{method} /v1/buckets/photos/objects/a", refusal)

@@ -73,7 +73,7 @@ def test_connect_needs_no_admin_token(store: ScriptedNode) -> None:
 @pytest.mark.parametrize(
     ("client", "says"), [("nobody", "Log in with"), ("key", "does not serve S3. Name another")]
 )
-def test_connect_does_not_deny_what_it_may_not_see(
+def test_connect_explains_missing_access_to_cluster_information(
     store: ScriptedNode, client: str, says: str
 ) -> None:
     refusal = problem(403, "no_credentials", "You need the admin token to do this.")

@@ -76,7 +76,7 @@ def test_names_of_downloads(store: ScriptedNode, args: list[str], written: list[
     assert sorted(files) == written
 
 
-def test_a_copy_within_the_store_keeps_what_was_stored_with_it(store: ScriptedNode) -> None:
+def test_copy_within_the_store_preserves_metadata(store: ScriptedNode) -> None:
     headers = {"Content-Type": "image/jpeg", "X-Dynamo-Meta-Camera": "old", "X-Other": "1"}
     reply = file_reply(b"meow")
     store.prepare(CAT, Reply(200, b"meow", {**reply.headers, **headers}))
@@ -111,7 +111,7 @@ def test_one_of_several_versions_can_replace_all(store: ScriptedNode) -> None:
         (["/cat", "/photos"], "Both paths"),
     ],
 )
-def test_cp_refuses_ambiguous_arguments_and_uploads_nothing(
+def test_cp_rejects_ambiguous_arguments_and_uploads_nothing(
     store: ScriptedNode, args: list[str], text: str
 ) -> None:
     make(cat="meow", dir__a="1")
@@ -122,7 +122,7 @@ def test_cp_refuses_ambiguous_arguments_and_uploads_nothing(
     assert not store.requests("PUT")
 
 
-def test_an_upload_carries_its_digest_and_a_key_of_its_own(store: ScriptedNode) -> None:
+def test_upload_sends_its_digest_and_a_unique_idempotency_key(store: ScriptedNode) -> None:
     make(a="1", b="2")
     assert run_command("cp", "a", "b", "photos/", url=store.url).exit_code == 0
     sent = {seen.path[-1]: seen.headers for seen in store.requests("PUT")}
@@ -142,7 +142,7 @@ def test_an_upload_is_sent_again_with_the_same_key(store: ScriptedNode) -> None:
     assert sent[0].headers["content-type"] == "image/jpeg"
 
 
-def test_a_file_that_changes_on_the_way_is_named(store: ScriptedNode) -> None:
+def test_file_modified_during_upload_is_reported(store: ScriptedNode) -> None:
     make(**{"cat.jpg": "meow"})
     store.prepare(PUT_CAT, problem(400, "digest_mismatch", "The digest differs."))
     result = run_command("cp", "cat.jpg", "photos/", url=store.url)
@@ -187,7 +187,7 @@ def test_a_named_pipe_is_not_replaced_by_a_file(store: ScriptedNode) -> None:
     assert Path("pipe").is_fifo()
 
 
-def test_a_download_goes_on_after_a_broken_connection(store: ScriptedNode) -> None:
+def test_a_download_continues_after_a_broken_connection(store: ScriptedNode) -> None:
     data = os.urandom(1_000_000)
     store.fill({"cat.jpg": data})
     whole = file_reply(data)
@@ -206,7 +206,7 @@ def test_a_download_goes_on_after_a_broken_connection(store: ScriptedNode) -> No
     assert asked[1]["if-range"] == f'"{blake3(data).hexdigest()}"'
 
 
-def test_a_file_that_is_replaced_meanwhile_is_read_anew(store: ScriptedNode) -> None:
+def test_a_file_that_is_replaced_meanwhile_is_read_again(store: ScriptedNode) -> None:
     old, new = os.urandom(500_000), os.urandom(400_000)
     store.prepare(CAT, file_reply(old, breaks_after=300_000), file_reply(new))
     assert run_command("cp", "photos/cat.jpg", ".", url=store.url).exit_code == 0
@@ -253,7 +253,7 @@ def test_other_files_are_copied_if_some_fail(store: ScriptedNode) -> None:
     assert sorted(os.listdir("new")) == ["\x1b[2Jz", "a"]
 
 
-def test_special_files_are_named_and_left_out(store: ScriptedNode) -> None:
+def test_special_files_are_reported_and_left_out(store: ScriptedNode) -> None:
     make(dir__a="1")
     os.mkfifo("dir/pipe")
     os.symlink("a", "dir/link")
@@ -267,14 +267,14 @@ def test_special_files_are_named_and_left_out(store: ScriptedNode) -> None:
     assert store.files() == {"dir/a": b"1", "dir/link": b"1"}
 
 
-def test_a_missing_bucket_ends_everything_at_once(store: ScriptedNode) -> None:
+def test_missing_bucket_aborts_the_whole_copy(store: ScriptedNode) -> None:
     make(**{f"dir__{number}": "1" for number in range(50)})
     result = run_command("cp", "-r", "./dir", "nix/", url=store.url)
     assert (result.exit_code, result.stderr) == (3, "There is no bucket named 'nix'.\n")
     assert len(store.requests("PUT")) <= 4
 
 
-def test_it_stops_after_many_failures(store: ScriptedNode) -> None:
+def test_cp_aborts_after_many_failures(store: ScriptedNode) -> None:
     store.fill({f"../{number}": b"" for number in range(FAILURES_MAX + 50)})
     result = run_command("cp", "-r", "photos/", "./new", url=store.url)
     assert result.exit_code == 1
@@ -289,7 +289,7 @@ def test_a_local_path_that_looks_like_a_stored_one_is_explained(store: ScriptedN
     assert "The file on this machine is ./dir/a." in result.stderr
 
 
-def test_json_prints_the_answer_to_each_upload(store: ScriptedNode) -> None:
+def test_json_prints_the_response_to_each_upload(store: ScriptedNode) -> None:
     make(a="1", b="2")
     result = run_command("cp", "a", "b", "photos/", "--json", url=store.url, time=FakeTime())
     assert result.exit_code == 0
@@ -323,7 +323,7 @@ def test_sources_with_the_same_name_do_not_overwrite_each_other(store: ScriptedN
 
 
 @pytest.mark.parametrize("option", [(), ("-r",)])
-def test_a_local_file_that_does_not_exist_is_named(
+def test_a_local_file_that_does_not_exist_is_reported(
     store: ScriptedNode, option: tuple[str, ...]
 ) -> None:
     result = run_command("cp", *option, "cta.jpg", "photos/", url=store.url)
@@ -336,7 +336,7 @@ def test_a_folder_that_does_not_exist_cannot_be_copied(store: ScriptedNode) -> N
     assert run_command("cp", "-r", "photos/dri/", "./back", url=store.url).exit_code == 3
 
 
-def test_a_file_that_is_called_like_a_folder_is_not_left_out_in_silence(
+def test_file_named_like_a_folder_is_not_silently_skipped(
     store: ScriptedNode,
 ) -> None:
     store.fill({"dir": b"0", "dir/a": b"1"})

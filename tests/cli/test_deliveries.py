@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from tests.support.made_up_cluster import made_up_deliveries
+from tests.support.fake_cluster import made_up_deliveries
 from tests.support.scripted_node import NOW, Reply, ScriptedNode, run_command
 
 

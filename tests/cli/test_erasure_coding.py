@@ -23,7 +23,7 @@ CODE = {
 }
 
 
-def test_only_what_is_given_of_a_code_is_sent(store: ScriptedNode) -> None:
+def test_only_given_erasure_coding_options_are_sent(store: ScriptedNode) -> None:
     store.prepare("PUT /v1/buckets/photos/code", Reply(200, CODE))
     result = run_command("bucket", "set", "photos", "--code-after", "0", url=store.url)
     assert (
@@ -32,12 +32,12 @@ def test_only_what_is_given_of_a_code_is_sent(store: ScriptedNode) -> None:
     assert [json.loads(seen.body) for seen in store.requests("PUT")] == [{"after_s": 0}]
 
 
-def test_a_mistyped_code_makes_no_bucket(store: ScriptedNode) -> None:
+def test_mistyped_erasure_coding_scheme_creates_no_bucket(store: ScriptedNode) -> None:
     assert run_command("bucket", "make", "new", "--code", "4-2", url=store.url).exit_code == 2
     assert not store.requests("PUT")
 
 
-def test_a_refused_code_names_the_option_and_what_was_done(store: ScriptedNode) -> None:
+def test_a_rejected_scheme_names_the_option_and_what_was_done(store: ScriptedNode) -> None:
     store.prepare("PUT /v1/buckets/new/code", problem(409, "less", "So ask again with force."))
     result = run_command("bucket", "make", "new", "--code", "2+1", url=store.url)
     assert result.exit_code == 1
@@ -45,7 +45,7 @@ def test_a_refused_code_names_the_option_and_what_was_done(store: ScriptedNode) 
     assert "So add --force." in result.stderr
 
 
-def test_status_has_the_bytes_of_codes(store: ScriptedNode) -> None:
+def test_status_shows_erasure_coded_bytes(store: ScriptedNode) -> None:
     store.prepare("GET /v1/codes", Reply(200, {"buckets": [CODE, CODE | {"code": "off"}]}))
     rows = [
         line for line in run_command("status", url=store.url).stdout.splitlines() if "+2" in line
@@ -53,7 +53,7 @@ def test_status_has_the_bytes_of_codes(store: ScriptedNode) -> None:
     assert rows == ["photos  4+2, for now 3+2  2 nodes    3 GB     1 MB   4 GB"]
 
 
-def test_wait_goes_on_until_the_fragments_are_back(store: ScriptedNode) -> None:
+def test_wait_continues_until_the_fragments_are_back(store: ScriptedNode) -> None:
     answers = (Reply(200, {"buckets": [CODE | {"checking": c}]}) for c in (True, False))
     store.prepare("GET /v1/codes", *answers)
     assert run_command("wait", url=store.url).stderr == (

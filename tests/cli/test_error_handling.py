@@ -21,18 +21,18 @@ def run_process(store, *args, **env):
     return subprocess.run(command, env=env, capture_output=True, check=False)
 
 
-def test_a_terminal_without_a_character_gets_a_placeholder(store):
+def test_unencodable_character_is_printed_as_a_placeholder(store):
     store.fill({"é😀": b"x"}, "b")
     assert b"\xe9\\U0001f600\n" in run_process(store, "ls", "b", PYTHONIOENCODING="latin-1").stdout
     assert b" - " in run_process(store, "status", PYTHONIOENCODING="latin-1").stdout
 
 
-def test_an_argument_that_is_no_text_is_named(store):
+def test_undecodable_argument_is_reported(store):
     done = run_process(store, "ls", "b/\udcff")
     assert (done.returncode, b"contains bytes that are invalid" in done.stderr) == (2, True)
 
 
-def test_an_answer_of_another_program_gives_no_traceback(store):
+def test_a_response_of_another_program_gives_no_traceback(store):
     store.prepare("GET /v1/buckets", Reply(200, {"hello": "world"}))
     done = run_process(store, "ls")
     assert (done.returncode, done.stderr.count(b"\n")) == (1, 1)
@@ -54,14 +54,14 @@ def test_a_mistyped_argument_changes_nothing(store, args, says):
     assert (result.exit_code, says in result.stderr, store.requests()) == (2, True, [])
 
 
-def test_a_key_with_curly_quotes_is_refused_and_not_shown(store, monkeypatch):
+def test_a_key_with_curly_quotes_is_rejected_and_not_shown(store, monkeypatch):
     monkeypatch.setenv("DYNAMO_KEY", "“DK1.hunter2”")
     told = run_command("ls", url=store.url).stderr
     assert told.startswith("DYNAMO_KEY has a character")
     assert "hunter2" not in told
 
 
-def test_a_login_keeps_the_key_that_it_replaces(store, monkeypatch):
+def test_login_preserves_the_replaced_key(store, monkeypatch):
     store_login(Login("http://127.0.0.1:1", "DK1.first"))
     monkeypatch.setenv("DYNAMO_KEY", "DK2.second")
     assert run_command("login", store.url).exit_code == 0
@@ -71,7 +71,7 @@ def test_a_login_keeps_the_key_that_it_replaces(store, monkeypatch):
     assert list(replaced.parent.iterdir()) == []
 
 
-def test_rm_deletes_only_the_files_that_it_has_asked_about(store, monkeypatch):
+def test_rm_deletes_only_confirmed_files(store, monkeypatch):
     store.fill({"old/a": b"x"}, "b")
     monkeypatch.setattr(rm, "confirm", lambda *_, **__: store.fill({"old/new": b"x"}, "b"))
     run_command("rm", "-r", "b/old/", url=store.url)
@@ -84,7 +84,7 @@ def test_rm_deletes_nothing_before_all_questions_are_answered(store):
     assert len(store.files("b")) == 2
 
 
-def test_where_does_not_deny_a_file_whose_node_is_away(store):
+def test_where_does_not_report_a_file_missing_if_its_node_is_down(store):
     away = {"name": "n3", "liveness": "dead", "versions": [], "context": {}, "error": "no answer"}
     store.prepare("GET /v1/ring/b/f", Reply(200, {"preference": ["n3"], "replicas": [away]}))
     result = run_command("where", "b/f", url=store.url)

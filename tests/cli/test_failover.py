@@ -65,13 +65,13 @@ def test_a_node_is_named_by_host_address_or_url(text: str, url: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "ftp://n1", "http://n1/path", "n1:port", "http://", "n1 n2"])
-def test_other_texts_are_wrong_use(text: str) -> None:
+def test_invalid_node_address_is_a_usage_error(text: str) -> None:
     with pytest.raises(Failure) as refused:
         node_url(text)
     assert refused.value.exit_code == 2
 
 
-def test_the_option_comes_before_the_environment(
+def test_option_overrides_the_environment(
     store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_NODE", "127.0.0.1:1")
@@ -135,7 +135,7 @@ def test_the_members_behind_a_tunnel_are_not_remembered(
     assert not (tmp_path / "file").exists()
 
 
-def test_the_memory_is_private_and_small(tmp_path: Path) -> None:
+def test_member_cache_is_private_and_bounded(tmp_path: Path) -> None:
     path = tmp_path / "state" / "dynamo" / "members.json"
     known = KnownMembers(str(path))
     for number in range(STARTS_MAX + 3):
@@ -150,13 +150,13 @@ def test_the_memory_is_private_and_small(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{", '{"http://a": 3}', '{"http://a": {"name": "x"}}'])
-def test_a_damaged_memory_is_ignored(tmp_path: Path, text: str) -> None:
+def test_corrupt_member_cache_is_ignored(tmp_path: Path, text: str) -> None:
     path = tmp_path / "members.json"
     path.write_text(text)
     assert KnownMembers(str(path)).find("http://a") is None
 
 
-def test_no_answer_is_one_sentence_and_status_1() -> None:
+def test_no_response_prints_one_sentence_and_exits_with_1() -> None:
     result = run_command("ls", url="127.0.0.1:1")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr.startswith("No node responds at 127.0.0.1:1 (connection refused).")
@@ -172,7 +172,7 @@ def test_the_command_proposes_no_new_node_if_one_was_used_here() -> None:
     assert "dynamo init" not in result.stderr
 
 
-def test_a_busy_node_is_asked_again_after_the_time_it_names(store: ScriptedNode) -> None:
+def test_busy_node_is_retried_after_the_requested_delay(store: ScriptedNode) -> None:
     busy = problem(503, "overloaded", "This node is overloaded.", **{"Retry-After": "7"})
     store.prepare("GET /v1/buckets", busy, busy, Reply(200, {"buckets": []}))
     time = FakeTime()
@@ -188,7 +188,7 @@ def test_the_command_gives_up_with_status_75(store: ScriptedNode) -> None:
     assert len(store.requests("GET", "/v1/buckets")) == TRIES_MAX
 
 
-def test_a_command_fails_at_once_if_retry_after_is_too_long(store: ScriptedNode) -> None:
+def test_a_command_fails_immediately_if_retry_after_is_too_long(store: ScriptedNode) -> None:
     wait = {"Retry-After": str(int(WAITS_S_MAX) + 1)}
     store.prepare("GET /v1/buckets", problem(503, "overloaded", "Later.", **wait))
     time = FakeTime()
@@ -196,7 +196,7 @@ def test_a_command_fails_at_once_if_retry_after_is_too_long(store: ScriptedNode)
     assert time.slept == []
 
 
-def test_a_node_that_is_not_ready_is_passed_over(store: ScriptedNode, other: ScriptedNode) -> None:
+def test_a_node_that_is_not_ready_is_skipped(store: ScriptedNode, other: ScriptedNode) -> None:
     introduce(store, other)
     run_command("status", url=store.url)
     store.prepare("GET /v1/buckets", problem(503, "not_ready", "It has not joined."))
@@ -248,7 +248,7 @@ def test_a_proxy_may_close_the_connection_after_each_answer(store: ScriptedNode)
     assert run_command("status", url=store.url).exit_code == 0
 
 
-def test_the_address_for_other_nodes_is_recognized(store: ScriptedNode) -> None:
+def test_cluster_port_address_is_recognized(store: ScriptedNode) -> None:
     store.prepare("GET /v1/cluster", problem(404, "no_such_route", "Nothing is served here."))
     for verb in ("status", "ls"):
         result = run_command(verb, url=store.url)

@@ -36,7 +36,7 @@ def test_wait_waits_for_a_process_whose_join_has_not_begun(store: ScriptedNode) 
     assert (result.exit_code, "n2/2 is joining." in result.stderr) == (1, True)
 
 
-def test_a_process_cannot_be_taken_out_alone(store: ScriptedNode) -> None:
+def test_a_process_cannot_be_removed_alone(store: ScriptedNode) -> None:
     add_host(store)
     result = run_command("ring", "remove", "n2/2", "--yes", url=store.url)
     assert (result.exit_code, store.requests("POST")) == (2, [])
@@ -51,6 +51,6 @@ def test_a_replacement_gets_as_many_processes(store: ScriptedNode) -> None:
     assert "weight: 1.0, processes: 2}" in told
 
 
-def test_a_change_of_the_number_of_processes_is_told(store: ScriptedNode) -> None:
+def test_a_change_of_the_number_of_processes_is_reported(store: ScriptedNode) -> None:
     store.cluster["change"] = {"joining": [], "leaving": [], "regrouping": ["n1"]}
     assert rows(store)[-1] == "n1 is changing the number of processes."

@@ -52,7 +52,7 @@ def test_a_setting_may_be_in_no_section_or_in_an_inner_one() -> None:
     assert files.ca == Path("/other.pem")
 
 
-def test_a_machine_without_a_network_keeps_to_itself() -> None:
+def test_machine_without_a_network_gets_a_local_only_node() -> None:
     result = run_command("init", "--no-start", "--address", "127.0.0.1")
     assert result.exit_code == 0
     config = load("node.yaml", host_name="host")
@@ -85,7 +85,7 @@ def test_the_first_node_takes_the_secret_that_it_is_given(monkeypatch: pytest.Mo
     assert SECRET in run_command("invite").stdout
 
 
-def test_the_configuration_can_be_in_a_new_folder() -> None:
+def test_the_configuration_can_be_in_a_new_directory() -> None:
     assert init("--name", "n1", "--conf", "etc/dynamo/node.yaml") == ""
     assert load("etc/dynamo/node.yaml", host_name="host").node.name == "n1"
 
@@ -160,7 +160,7 @@ def name_in(conf: str = "node.yaml") -> str:
     return load(conf, host_name="host").cluster.name
 
 
-def test_a_new_cluster_gets_a_name_that_its_invitation_has(monkeypatch) -> None:
+def test_generated_cluster_name_appears_in_the_invitation(monkeypatch) -> None:
     """`invite` finds the configuration from any folder."""
     assert init() == ""
     name = name_in()
@@ -239,7 +239,7 @@ def test_expand_keeps_names_ports_a_secret_and_the_former_file(secret: str) -> N
         ("password", "192.0.2.1", "could guess the secret"),
     ],
 )
-def test_a_refused_expand_changes_nothing(secret: str, host: str, why: str) -> None:
+def test_a_rejected_expand_changes_nothing(secret: str, host: str, why: str) -> None:
     Path("node.yaml").write_text(OLD % secret)
     assert why in run_command("expand", "--address", host).stderr
     assert [path.name for path in Path().iterdir()] == ["node.yaml"]

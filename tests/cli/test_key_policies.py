@@ -79,7 +79,7 @@ def test_a_repeated_import_keeps_what_was_changed_here(store: ScriptedNode) -> N
         assert text in again.stderr
 
 
-def test_an_import_names_what_it_refuses(store: ScriptedNode) -> None:
+def test_an_import_names_what_it_rejects(store: ScriptedNode) -> None:
     key(store, "make", "taken", "--id", "taken")
     key(store, "make", "ann", "--id", "ann", "--secret", "her secret", "--owner", "*")
     ldap = {"parent": "uid=bob", "claims": {"ldapUser": "bob"}}
@@ -104,7 +104,7 @@ def test_an_import_names_what_it_refuses(store: ScriptedNode) -> None:
         (allow("ListenBucketNotification", "b"), "ListenBucketNotification", "own"),
     ],
 )
-def test_an_unsupported_statement_is_named(statement: Any, named: str, policy: str) -> None:
+def test_an_unsupported_statement_is_reported(statement: Any, named: str, policy: str) -> None:
     (found,) = list_keys(export_of(READ, statement), ())
     assert (named in found.problems[0], list(found.policies)) == (True, [policy])
 

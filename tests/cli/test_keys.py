@@ -25,7 +25,7 @@ def bodies(store: ScriptedNode, method: str, start: str) -> list[tuple[str, Any]
     return [(seen.path, json.loads(seen.body)) for seen in store.requests(method, start)]
 
 
-def test_a_key_is_made_with_its_rights_and_printed_once(store: ScriptedNode) -> None:
+def test_a_key_is_made_with_its_permissions_and_printed_once(store: ScriptedNode) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
     store.prepare("PUT /v1/buckets/photos/keys/DK1", Reply(200, {}))
     rights = ("--read", "photos", "--write", "photos/2027/", "--expires", "90d")
@@ -39,7 +39,7 @@ def test_a_key_is_made_with_its_rights_and_printed_once(store: ScriptedNode) -> 
     ]
 
 
-def test_a_new_key_is_printed_as_json_with_its_rights(store: ScriptedNode) -> None:
+def test_a_new_key_is_printed_as_json_with_its_permissions(store: ScriptedNode) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
     store.prepare("GET /v1/buckets/%2A", problem(404, "no_such_bucket", "There is none."))
     store.prepare("PUT /v1/keys/DK1/rights", Reply(200, {}))
@@ -73,7 +73,7 @@ def test_no_key_is_made_for_a_bucket_that_does_not_exist(store: ScriptedNode) ->
     assert (result.exit_code, store.requests("POST")) == (3, [])
 
 
-def test_a_key_without_rights_is_no_surprise(store: ScriptedNode) -> None:
+def test_key_without_permissions_prints_how_to_grant_them(store: ScriptedNode) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
     advice = "dynamo key allow DK1 --write BUCKET\n"
     assert run_command("key", "make", "backup", url=store.url).stderr.endswith(advice)
@@ -82,7 +82,7 @@ def test_a_key_without_rights_is_no_surprise(store: ScriptedNode) -> None:
     assert "no permissions" not in able.stderr
 
 
-def test_a_key_does_not_seem_to_protect_an_open_cluster(
+def test_key_creation_warns_on_an_open_cluster(
     store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
@@ -108,7 +108,7 @@ def test_a_key_is_found_by_its_name_and_revoked(store: ScriptedNode) -> None:
     assert run_command("key", "rm", "nix", "--yes", url=store.url).exit_code == 3
 
 
-def test_keys_are_listed_with_their_rights(store: ScriptedNode) -> None:
+def test_keys_are_listed_with_their_permissions(store: ScriptedNode) -> None:
     rights = [
         {"bucket": "photos", "right": "owner", "prefix": None},
         {"bucket": "logs", "right": "write", "prefix": "web/"},
@@ -120,7 +120,7 @@ def test_keys_are_listed_with_their_rights(store: ScriptedNode) -> None:
     assert lines[2].split() == ["old", "DK3", "never", "none"]
 
 
-def test_a_link_is_printed_alone_on_stdout(store: ScriptedNode) -> None:
+def test_a_presigned_url_is_printed_alone_on_stdout(store: ScriptedNode) -> None:
     told = {"url": "http://n/x?sig", "method": "GET", "until": "2027-01-15T09:00:00Z"}
     store.prepare("POST /v1/links", Reply(200, told))
     store.fill({"cat.jpg": b""})
@@ -135,7 +135,7 @@ def test_a_link_is_printed_alone_on_stdout(store: ScriptedNode) -> None:
 
 
 @pytest.mark.parametrize("place", ["photos/cta.jpg", "nix/cat.jpg"])
-def test_a_link_to_a_file_that_does_not_exist_has_a_warning(
+def test_a_presigned_url_to_a_file_that_does_not_exist_has_a_warning(
     store: ScriptedNode, place: str
 ) -> None:
     told = {"url": "http://n/x?sig", "method": "GET", "until": None}
@@ -171,7 +171,7 @@ def test_a_request_that_the_key_may_not_make_is_tried_with_the_token(
     assert used == [f"Bearer {KEY}", f"Bearer {TOKEN}"]
 
 
-def test_whoever_has_not_logged_in_is_told_how(store: ScriptedNode) -> None:
+def test_missing_login_prints_instructions(store: ScriptedNode) -> None:
     refusal = problem(403, "no_credentials", "You need the admin token to do this.")
     store.prepare("GET /v1/keys", refusal)
     result = run_command("key", "ls", url=store.url)
@@ -179,7 +179,7 @@ def test_whoever_has_not_logged_in_is_told_how(store: ScriptedNode) -> None:
     assert result.stderr == "You need the admin token to do this. Log in with `dynamo login`.\n"
 
 
-def test_a_login_is_checked_stored_for_this_user_alone_and_used(
+def test_login_is_verified_stored_privately_and_used(
     store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_KEY", KEY)
@@ -217,7 +217,7 @@ def test_stored_credentials_stay_with_their_cluster() -> None:
     assert not present_login(near).has_credentials
 
 
-def test_nothing_secret_is_sent_where_others_could_read_it() -> None:
+def test_secrets_are_not_sent_over_insecure_connections() -> None:
     login = Login("", KEY, TOKEN)
     assert login.credentials("http://192.0.2.1:8001", "/v1/buckets") == []
     assert login.credentials("http://localhost:8001", "/v1/ring/plan?join=n4") == [TOKEN, KEY]

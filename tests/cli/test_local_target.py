@@ -32,7 +32,7 @@ def store(folder: TargetFolder, name: str, data: bytes = b"new") -> None:
 @example(["link/x"])
 @example(["a", "a/b"])
 @example(["a/b", "a"])
-def test_no_name_leads_out_of_the_folder(names: list[str]) -> None:
+def test_no_key_escapes_the_target_directory(names: list[str]) -> None:
     """Each name is either a file at exactly that place, or refused."""
     with TemporaryDirectory() as above:
         outside, inside = Path(above, "outside"), Path(above, "inside")
@@ -54,7 +54,7 @@ def test_no_name_leads_out_of_the_folder(names: list[str]) -> None:
         assert {str(path.relative_to(inside)): path.read_bytes() for path in files} == stored
 
 
-def test_a_file_and_a_folder_of_one_name_are_explained(tmp_path: Path) -> None:
+def test_a_file_and_a_directory_of_one_name_are_explained(tmp_path: Path) -> None:
     with TargetFolder(str(tmp_path)) as folder:
         store(folder, "a")
         with pytest.raises(Failure, match="conflicts with this path"):

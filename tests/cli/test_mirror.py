@@ -51,7 +51,7 @@ def mirrored(store: ScriptedNode) -> ScriptedNode:
         ("resume docs --fetch", "This imports 2 files from http://far/docs."),
     ],
 )
-def test_a_command_that_may_cost_files_shows_how_many_and_asks(mirrored, words, question):
+def test_destructive_command_shows_file_count_and_asks_to_confirm(mirrored, words, question):
     done = run_command("mirror", *words.split(), url=mirrored.url)
     assert (done.exit_code, question in done.stderr) == (2, True)
     assert "--yes" in done.stderr

@@ -118,7 +118,7 @@ class Kubernetes:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_no_node_is_stopped_while_another_is_away(
+def test_no_node_is_stopped_while_another_is_down(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes fail before and during the upgrade, probes time out, and so does the API."""
@@ -171,7 +171,7 @@ def test_running_pods_stay_if_none_is_ready(monkeypatch: pytest.MonkeyPatch) -> 
     assert cluster.removed == []
 
 
-def test_a_job_without_its_rights_ends_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_job_without_its_permissions_ends_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Kubernetes(monkeypatch)
     cluster.statuses = [401]
     with pytest.raises(Failure, match="with a longer --timeout"):
@@ -179,7 +179,7 @@ def test_a_job_without_its_rights_ends_at_once(monkeypatch: pytest.MonkeyPatch) 
     assert cluster.now == 0
 
 
-def test_fewer_nodes_are_refused_until_the_last_ones_have_left(
+def test_scale_down_is_rejected_until_nodes_are_decommissioned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = Kubernetes(monkeypatch, 5)

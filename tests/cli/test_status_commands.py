@@ -36,14 +36,14 @@ def make_trouble(store: ScriptedNode) -> None:
 @pytest.mark.parametrize(
     "verb", [["status"], ["status", "--json"], ["doctor"], ["doctor", "--json"]]
 )
-def test_the_exit_status_says_how_bad_it_is(
+def test_exit_status_reflects_severity(
     store: ScriptedNode, verb: list[str], problems: list[Any], status: int
 ) -> None:
     store.problems = problems
     assert run_command(*verb, url=store.url).exit_code == status
 
 
-def test_status_shows_who_is_away_and_what_to_do(store: ScriptedNode) -> None:
+def test_status_shows_who_is_down_and_what_to_do(store: ScriptedNode) -> None:
     make_trouble(store)
     assert run_command("status", url=store.url).stdout == (
         "demo: n3 is down. All data is still available.\n"
@@ -58,7 +58,7 @@ def test_status_shows_who_is_away_and_what_to_do(store: ScriptedNode) -> None:
     )
 
 
-def test_status_shows_what_an_older_node_does_not_tell_as_a_dash(store: ScriptedNode) -> None:
+def test_status_shows_a_dash_for_fields_an_older_node_omits(store: ScriptedNode) -> None:
     make_trouble(store)
     lines = run_command("status", "--all", url=store.url).stdout.splitlines()
     assert lines[2].split() == ["n1", "z1", "healthy", "30", "%", "8,160", "412", "0.2.0"]
@@ -92,7 +92,7 @@ def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
         (["ring", "plan", "--join", "n4"], "/v1/ring/plan"),
     ],
 )
-def test_json_is_the_answer_unchanged(store: ScriptedNode, args: list[str], path: str) -> None:
+def test_json_prints_the_raw_response(store: ScriptedNode, args: list[str], path: str) -> None:
     told = b'{ "problems": [],"cluster":"demo","node" :"n1","members": [], "objects": [],'
     told += b'"prefixes": [], "replicas": [{"versions": [1]}], "new": "\xc3\xa4", "x": 1.50 }'
     store.prepare(f"GET {path}", Reply(200, told))
@@ -114,7 +114,7 @@ def replica(name: str, **changes: Any) -> dict[str, Any]:
     return {**told, "hint_for": [], **changes}
 
 
-def test_where_shows_each_copy(store: ScriptedNode) -> None:
+def test_where_shows_each_replica(store: ScriptedNode) -> None:
     old = {**replica("n4")["versions"][0], "modified": "2027-01-14T07:37:00Z"}
     replicas = [
         replica("n1"),
@@ -181,7 +181,7 @@ def test_wait_does_not_wait_for_hints_that_are_newer_than_itself(store: Scripted
     assert (result.exit_code, len(time.slept)) == (0, 3)
 
 
-def test_wait_says_what_is_missing_when_it_gives_up(store: ScriptedNode) -> None:
+def test_wait_reports_pending_work_on_timeout(store: ScriptedNode) -> None:
     store.members += [
         member("n2", liveness="dead"),
         member("n3", hints=96),
@@ -201,14 +201,14 @@ def test_wait_notices_a_killed_node_before_the_others_do(store: ScriptedNode) ->
     assert (result.exit_code, "n2 is not ready. It is not running." in result.stderr) == (1, True)
 
 
-def test_wait_ends_at_once_if_the_user_may_not_see_the_members(store: ScriptedNode) -> None:
+def test_wait_ends_immediately_if_the_user_may_not_see_the_members(store: ScriptedNode) -> None:
     store.prepare("GET /v1/cluster", problem(403, "no_credentials", "Nobody may do this."))
     result = run_command("wait", url=store.url)
     assert result.exit_code == 4
     assert result.stderr.startswith("Nobody may do this.")
 
 
-def test_wait_is_patient_while_no_node_answers() -> None:
+def test_wait_retries_while_no_node_responds() -> None:
     time = FakeTime()
     result = run_command("wait", "--timeout", "5", url="127.0.0.1:1", time=time)
     assert result.exit_code == 1
@@ -224,7 +224,7 @@ def event(number: int) -> dict[str, Any]:
     }
 
 
-def test_watch_prints_each_event_once_and_goes_on(store: ScriptedNode) -> None:
+def test_watch_prints_each_event_once_and_continues(store: ScriptedNode) -> None:
     def stream(*numbers: int) -> Reply:
         lines = [b"event: hello\ndata: {}\n\n:\n\n"]
         for number in numbers:
@@ -289,7 +289,7 @@ def test_ls_marks_files_that_cannot_be_read(store: ScriptedNode) -> None:
     assert result.stdout.split() == ["cannot", "be", "read", "now", "cat.jpg"]
 
 
-def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
+def test_first_release_node_is_shown_without_a_problem_report(
     store: ScriptedNode,
 ) -> None:
     store.prepare("GET /v1/problems", problem(404, "no_such_route", "Nothing is served."))
@@ -305,14 +305,14 @@ def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
     assert result.stdout.startswith("demo: n1 is not ready. 1 of 2 needed nodes are up.")
 
 
-def test_status_does_not_call_a_node_well_whose_only_disk_hangs(store: ScriptedNode) -> None:
+def test_status_reports_node_with_a_hung_sole_disk_as_unhealthy(store: ScriptedNode) -> None:
     store.members.append(member("n2"))
     store.problems = [{**SHORT, "code": "disk_hangs", "about": "n2"}]
     lines = run_command("status", url=store.url).stdout.splitlines()
     assert [line.split()[2:4] for line in lines if line.startswith("n2 ")] == [["disk", "hung"]]
 
 
-def test_status_shows_a_slow_node_beside_the_others_with_their_times(store: ScriptedNode) -> None:
+def test_status_compares_latencies_of_a_slow_node_and_its_peers(store: ScriptedNode) -> None:
     store.members[0] |= {"round_trip": None, "sync": 0.0021, "p99": 0.31}
     store.members.append(member("n2", round_trip=0.28, sync=None, p99=1.24))
     store.problems = [SHORT, {**SHORT, "code": "node_slow", "about": "n2", "says": "n2 is slow."}]

@@ -64,9 +64,7 @@ def test_colours_can_be_switched_off(store: ScriptedNode) -> None:
 
 
 @pytest.mark.parametrize(("answer", "left"), [("n\n", 1), ("\n", 1), ("y\n", 0)])
-def test_the_user_is_asked_before_much_is_deleted(
-    store: ScriptedNode, answer: str, left: int
-) -> None:
+def test_large_delete_asks_for_confirmation(store: ScriptedNode, answer: str, left: int) -> None:
     store.fill({"dir/a": b""})
     shown = on_terminal(store, "rm", "-r", "photos/dir", answer=answer)
     assert "Delete 1 file in photos/dir/? [y/N]:" in shown

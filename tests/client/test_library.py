@@ -92,7 +92,7 @@ def test_siblings_must_be_merged(client: Client) -> None:
     assert (merged.data, merged.content_type) == (b"b||a\r\n\r\n!", "text/csv")
 
 
-def test_a_truncated_multipart_body_is_refused() -> None:
+def test_a_truncated_multipart_body_is_rejected() -> None:
     with pytest.raises(Failure, match="incomplete"):
         parse_multipart(b"--B\r\nETag: a\r\n\r\none\r\n--B\r\nETag: b\r\n\r\ntw", "B")
 
@@ -116,7 +116,7 @@ def test_an_update_keeps_a_concurrent_write(
     assert [each.data for each in client.get("b", "f").siblings] == kept
 
 
-def test_an_update_that_could_lose_a_write_is_refused(client: Client) -> None:
+def test_an_update_that_could_lose_a_write_is_rejected(client: Client) -> None:
     client.create_bucket("b", conflicts="latest")
     with pytest.raises(Failure, match="quorum: strict"):
         client.update("b", "f", lambda old: b"")

@@ -21,7 +21,7 @@ PACKAGES = Path(sys.prefix) / "node_modules"
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
 @pytest.mark.parametrize("client", ["aws-js", "minio-js"])
-def test_a_client_does_its_usual_work(
+def test_client_completes_the_standard_workload(
     client: str, server: S3Server, bucket: str, samples: Samples, tmp_path: Path
 ) -> None:
     for script in SCRIPTS.iterdir():

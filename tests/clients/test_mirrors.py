@@ -179,7 +179,7 @@ def test_encrypted_files_stay_encrypted(scene, default):
 
 
 @pytest.mark.parametrize("scene", ["garage"], indirect=True)
-def test_an_encrypted_file_is_kept_from_garage(scene):
+def test_encrypted_file_is_not_sent_to_garage(scene):
     scene.put("secret", ServerSideEncryption="AES256")
     scene.add()
     assert "must support SSE-S3" in scene.wait(status=1)
@@ -219,7 +219,7 @@ def add_user(scene: Scene, tmp_path) -> RealStore:
 
 @to_minio
 @pytest.mark.parametrize("has_versions", [False, True])
-def test_a_user_with_a_dot_and_rights_for_one_prefix(scene, has_versions, tmp_path):
+def test_a_user_with_a_dot_and_permissions_for_one_prefix(scene, has_versions, tmp_path):
     user = add_user(scene, tmp_path)
     if has_versions:
         scene.keep_versions()

@@ -111,7 +111,7 @@ def test_a_new_writer_of_slatedb_fences_the_others(
     asyncio.run(asyncio.wait_for(work(), COMMAND_S))
 
 
-def test_clients_learn_that_a_large_upload_was_refused(
+def test_clients_learn_that_a_large_upload_was_rejected(
     server: S3Server, bucket: str, samples: Samples
 ) -> None:
     """The node answers before it has read the body. obstore sends it without asking first."""

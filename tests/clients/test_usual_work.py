@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("kind", [Aws, Boto3, MinioPython, Obstore, PyArrow, Rclone, S3Cmd, S3Fs])
-def test_a_client_does_its_usual_work(
+def test_client_completes_the_standard_workload(
     kind: type[FileClient], server: S3Server, bucket: str, samples: Samples, tmp_path: Path
 ) -> None:
     folder = tmp_path / "work"

@@ -289,7 +289,7 @@ def written(folder: Path, text: str) -> Path:
 
 
 @pytest.mark.parametrize(("text", "line"), BAD)
-def test_a_bad_file_is_refused_in_one_line(tmp_path: Path, text: str, line: str) -> None:
+def test_a_bad_file_is_rejected_in_one_line(tmp_path: Path, text: str, line: str) -> None:
     """The line names the file, the key, the mistake and a correct value."""
     path = written(tmp_path, text)
     with pytest.raises(ConfigError) as refusal:
@@ -298,7 +298,7 @@ def test_a_bad_file_is_refused_in_one_line(tmp_path: Path, text: str, line: str)
     assert len(str(refusal.value).splitlines()) == 1
 
 
-def test_a_missing_file_or_a_folder_is_refused(tmp_path: Path) -> None:
+def test_a_missing_file_or_a_directory_is_rejected(tmp_path: Path) -> None:
     for path, reason in [
         (tmp_path / "none.yaml", "No such file or directory"),
         (tmp_path, "Is a directory"),
@@ -310,7 +310,7 @@ def test_a_missing_file_or_a_folder_is_refused(tmp_path: Path) -> None:
         )
 
 
-def test_a_file_that_is_not_utf8_or_too_large_is_refused(tmp_path: Path) -> None:
+def test_a_file_that_is_not_utf8_or_too_large_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "n.yaml"
     path.write_bytes(b"# fine\nnode: {name: caf\xe9}\n")
     with pytest.raises(ConfigError, match="line 2: is not UTF-8; save the file as UTF-8"):
@@ -321,7 +321,7 @@ def test_a_file_that_is_not_utf8_or_too_large_is_refused(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_endless_nesting_is_refused(tmp_path: Path) -> None:
+def test_endless_nesting_is_rejected(tmp_path: Path) -> None:
     """Both deep nesting and a value that contains itself are reported in one line."""
     for text in ["[" * 600, "listen: &a {api: *a}\n", "&a [*a]\n"]:
         with pytest.raises(ConfigError) as refusal:
@@ -329,7 +329,7 @@ def test_endless_nesting_is_refused(tmp_path: Path) -> None:
         assert len(str(refusal.value).splitlines()) == 1
 
 
-def test_a_data_dir_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_data_dir_that_is_a_file_is_rejected(tmp_path: Path) -> None:
     """The operator learns of it before the node starts."""
     (tmp_path / "data").write_text("")
     path = written(tmp_path, LISTEN + "node: {name: n1}\n")
@@ -341,13 +341,13 @@ def test_a_data_dir_that_is_a_file_is_refused(tmp_path: Path) -> None:
     )
 
 
-def test_a_data_dir_that_cannot_exist_is_refused(tmp_path: Path) -> None:
+def test_a_data_dir_that_cannot_exist_is_rejected(tmp_path: Path) -> None:
     path = written(tmp_path, LISTEN + f"node: {{data_dir: {'a' * 300}}}\n")
     with pytest.raises(ConfigError, match=r"cannot be used \(File name too long\)"):
         load(path, host_name="host")
 
 
-def test_a_data_dir_that_cannot_be_written_is_refused(
+def test_a_data_dir_that_cannot_be_written_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if os.geteuid() == 0:  # Permissions do not apply to root.

@@ -43,7 +43,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_variable_takes_the_place_of_the_setting_in_the_file(file: Path) -> None:
+def test_variable_overrides_the_config_file(file: Path) -> None:
     environ = {
         "DYNAMO_NAME": "007",
         "DYNAMO_JOIN": "n1:7001, [::1]:7001",
@@ -143,7 +143,7 @@ def test_other_variables_change_nothing(file: Path) -> None:
 
 
 @pytest.mark.parametrize("variable", BAD)
-def test_a_wrong_variable_is_refused_in_one_line(file: Path, variable: str) -> None:
+def test_a_wrong_variable_is_rejected_in_one_line(file: Path, variable: str) -> None:
     """The line names the variable, the mistake and a correct value."""
     text, why = BAD[variable]
     with pytest.raises(ConfigError) as refused:
@@ -157,7 +157,7 @@ def test_a_setting_must_not_have_two_variables(file: Path) -> None:
         load(file, host_name="host", environ=environ)
 
 
-def test_a_mistake_in_the_file_is_still_found_there(file: Path) -> None:
+def test_config_file_error_is_still_attributed_to_the_file(file: Path) -> None:
     file.write_text("listen: 5")
     with pytest.raises(ConfigError) as refused:
         load(file, host_name="host", environ={"DYNAMO_LISTEN_API": "127.0.0.1:1"})

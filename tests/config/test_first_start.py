@@ -82,7 +82,7 @@ def test_the_first_node_of_a_cluster_makes_its_secrets_and_keeps_them(tmp_path: 
     assert again.shared_admin_token == made.shared_admin_token
 
 
-def test_clients_with_keys_need_an_operator_also_on_one_machine(tmp_path: Path) -> None:
+def test_key_auth_requires_an_admin_token_even_on_one_machine(tmp_path: Path) -> None:
     """Clients of other machines may come through a proxy."""
     made = start(tmp_path, access="keys")
     assert made.shared_admin_token != ""
@@ -121,7 +121,7 @@ def test_a_new_node_joins_a_cluster_without_a_secret_but_starts_none(tmp_path: P
     assert (made.config.cluster.sends_open, made.config.access) == (True, None)
 
 
-def test_a_node_that_joins_a_cluster_without_keys_asks_for_none(tmp_path: Path) -> None:
+def test_node_joining_an_open_cluster_requires_no_keys(tmp_path: Path) -> None:
     settings = {"seeds": ["192.0.2.2:7001"]}
     news = SeedStatus(True, has_no_secret=True, has_no_keys=True)
     assert start(tmp_path, THERE, THERE, settings, news).config.access == "open"
@@ -130,7 +130,7 @@ def test_a_node_that_joins_a_cluster_without_keys_asks_for_none(tmp_path: Path) 
     assert start(tmp_path, THERE, THERE, settings, access="keys").config.access == "keys"
 
 
-def test_nobody_is_told_to_delete_the_secret_of_the_cluster(tmp_path: Path) -> None:
+def test_no_message_advises_deleting_the_cluster_secret(tmp_path: Path) -> None:
     start(tmp_path, THERE, THERE)
     (tmp_path / "data" / "secrets" / "cluster").write_bytes(b"")
     with pytest.raises(ConfigError, match=r"Copy it from another node or a backup$"):
@@ -172,13 +172,13 @@ def test_a_node_that_has_lost_all_its_secrets_does_not_open_its_port_to_everybod
     assert again.config.cluster.secrets == secrets
 
 
-def test_files_that_belong_to_somebody_else_are_named(tmp_path: Path) -> None:
+def test_files_that_belong_to_somebody_else_are_reported(tmp_path: Path) -> None:
     (tmp_path / "data" / "secrets" / "members.pem").mkdir(parents=True)
     with pytest.raises(ConfigError, match=r"members\.pem cannot be written .*has that path"):
         start(tmp_path, settings={"secret": STRONG})
 
 
-def test_a_full_disk_is_named_as_such(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_is_reported_as_such(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -187,7 +187,7 @@ def test_a_full_disk_is_named_as_such(tmp_path: Path, monkeypatch: pytest.Monkey
         start(tmp_path, THERE, THERE)
 
 
-def test_a_new_node_refuses_a_weak_secret_unless_its_cluster_runs(tmp_path: Path) -> None:
+def test_a_new_node_rejects_a_weak_secret_unless_its_cluster_runs(tmp_path: Path) -> None:
     """A node that was used before goes on with it. So does a new one that also knows a good one,
     because the cluster may be about to change its secret."""
     with pytest.raises(ConfigError, match=r"can be guessed.*openssl rand"):
@@ -212,14 +212,14 @@ def test_clients_get_tls_also_if_the_cluster_has_no_secret(tmp_path: Path) -> No
     assert start(tmp_path, THERE, HERE).certificate_secrets == made.certificate_secrets
 
 
-def test_the_operators_token_and_certificate_take_the_place_of_the_nodes(tmp_path: Path) -> None:
+def test_operator_token_and_certificate_override_generated_ones(tmp_path: Path) -> None:
     tls = {"cert": "cert.pem", "key": "key.pem"}
     made = start(tmp_path, THERE, THERE, {"admin_token": TOKEN}, tls=tls)
     assert (made.shared_admin_token, made.certificate_secrets) == ("", ())
     assert files(tmp_path) == {"cluster", "members.pem"}
 
 
-def test_an_admin_token_that_is_too_short_is_refused_wherever_it_is(tmp_path: Path) -> None:
+def test_an_admin_token_that_is_too_short_is_rejected_wherever_it_is(tmp_path: Path) -> None:
     start(tmp_path, THERE, THERE)
     (tmp_path / "data" / "secrets" / "admin").write_text("admin\n")
     with pytest.raises(ConfigError, match=r"secrets/admin: .* at least 16 characters"):
@@ -232,7 +232,7 @@ def test_certificates_between_members_need_a_secret_too(tmp_path: Path) -> None:
             start(tmp_path, settings={"secret": secret, "tls": {"ca": "ca.pem"}})
 
 
-def test_an_invitation_has_all_that_members_have_in_common(tmp_path: Path) -> None:
+def test_invitation_contains_all_shared_settings(tmp_path: Path) -> None:
     settings = {"name": "my files", "secret": 'it\'s "$secret"', "partitions": 512}
     made = start(tmp_path, HERE, HERE, settings, replication={"n": 2})
     assert shlex.split(invitation(made.config)) == [
@@ -243,13 +243,13 @@ def test_an_invitation_has_all_that_members_have_in_common(tmp_path: Path) -> No
     ]
 
 
-def test_an_invitation_has_all_secrets_while_they_change(tmp_path: Path) -> None:
+def test_invitation_contains_all_secrets_during_rotation(tmp_path: Path) -> None:
     made = start(tmp_path, settings={"secret": [None, STRONG]})
     assert shlex.split(invitation(made.config))[-1] == f'cluster.secret=[null, "{STRONG}"]'
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o640, None])
-def test_secrets_only_go_into_a_log_that_nobody_else_reads(
+def test_secrets_are_logged_only_to_a_private_log(
     tmp_path: Path, mode: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a mode the log is a socket, as under systemd."""

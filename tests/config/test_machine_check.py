@@ -37,7 +37,7 @@ def test_a_host_name_to_listen_on_is_resolved() -> None:
         ("192.0.2.1:7001", "192.0.2.1:7001 is not an address of this machine"),
     ],
 )
-def test_an_address_of_another_machine_is_refused(address: str, why: str) -> None:
+def test_an_address_of_another_machine_is_rejected(address: str, why: str) -> None:
     with pytest.raises(ConfigError) as refused:
         check_usable(listening(cluster=address), "n.yaml")
     assert str(refused.value).startswith(f"n.yaml: listen.cluster: {why}")
@@ -51,7 +51,7 @@ def test_an_address_of_another_machine_is_refused(address: str, why: str) -> Non
         ("cluster", socket.SOCK_DGRAM),
     ],
 )
-def test_a_port_in_use_is_refused(key: str, kind: socket.SocketKind) -> None:
+def test_a_port_in_use_is_rejected(key: str, kind: socket.SocketKind) -> None:
     """This happens if the same node is started twice."""
     with socket.socket(socket.AF_INET, kind) as other:
         other.bind(("127.0.0.1", 0))
@@ -74,14 +74,14 @@ def test_a_port_in_use_is_refused(key: str, kind: socket.SocketKind) -> None:
         ("advertise", {"cluster": "a" * 250 + ":1", "api": "b" * 250 + ":1"}),
     ],
 )
-def test_a_value_that_cannot_work_is_refused(section: str, values: dict[str, Any]) -> None:
+def test_a_value_that_cannot_work_is_rejected(section: str, values: dict[str, Any]) -> None:
     """It would keep the node busy for ever, or fit into no message."""
     with pytest.raises(ConfigError) as refused:
         build({"listen": LISTEN, section: values})
     assert refused.value.key in (f"{section}.{next(iter(values))}", "node.name")
 
 
-def test_an_address_from_the_environment_is_refused_under_the_name_of_its_variable() -> None:
+def test_invalid_address_from_the_environment_names_its_variable() -> None:
     config = listening(cluster="192.0.2.1:7001")
     environ = {"DYNAMO_LISTEN_CLUSTER": "192.0.2.1:7001"}
     with pytest.raises(ConfigError, match=r"^environment: DYNAMO_LISTEN_CLUSTER: 192"):

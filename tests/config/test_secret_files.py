@@ -48,7 +48,7 @@ def test_the_lines_of_a_file_are_the_secrets_of_a_list(tmp_path: Path) -> None:
         (b"\xfe\xfd", "is not text"),
     ],
 )
-def test_a_file_without_a_secret_is_refused(
+def test_a_file_without_a_secret_is_rejected(
     tmp_path: Path, content: bytes | None, why: str
 ) -> None:
     if content is not None:
@@ -73,7 +73,7 @@ def test_a_secret_and_its_file_exclude_each_other(tmp_path: Path) -> None:
         load(path, host_name="n1")
 
 
-def test_a_variable_takes_the_place_of_a_file(tmp_path: Path) -> None:
+def test_variable_overrides_a_secret_file(tmp_path: Path) -> None:
     path = written(tmp_path, "secret_file: missing, admin_token: the token of the file")
     (tmp_path / "admin").write_text("the token of the variable")
     environ = {

@@ -46,7 +46,7 @@ def test_a_secret_may_be_in_a_file_and_is_never_shown(tmp_path: Path) -> None:
         (f"{{a: {{{URL}, requests_at_once: 0}}}}", "0 is not valid; use a number from 1 to 256"),
     ],
 )
-def test_a_mistake_is_named_without_the_secret(tmp_path: Path, webhooks: str, said: str) -> None:
+def test_a_mistake_is_reported_without_the_secret(tmp_path: Path, webhooks: str, said: str) -> None:
     with pytest.raises(ConfigError) as refused:
         load_with(tmp_path, webhooks)
     assert said in str(refused.value)

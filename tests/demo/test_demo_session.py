@@ -127,7 +127,7 @@ def test_k_kills_the_last_node_and_s_starts_it_again(demo: Demo) -> None:
 
 
 @pytest.mark.parametrize("key", ["k", "f"])
-def test_a_fault_that_lets_files_fail_needs_the_key_twice(demo: Demo, key: str) -> None:
+def test_fault_that_breaks_availability_needs_a_second_keypress(demo: Demo, key: str) -> None:
     demo.press("f")
     told = demo.press(key)
     assert "Without n2, only n1 is left, and a write needs 2." in told
@@ -162,7 +162,7 @@ def test_a_adds_a_node_that_the_next_run_starts_too(demo: Demo, tmp_path: Path) 
     assert configurations(both) == both
 
 
-def test_a_node_that_has_left_the_ring_begins_anew(demo: Demo, tmp_path: Path) -> None:
+def test_a_node_that_has_left_the_ring_starts_over(demo: Demo, tmp_path: Path) -> None:
     """The cluster would refuse its old data."""
     for node in demo.cluster.nodes:
         node.config.node.data_dir.mkdir(parents=True)
@@ -188,7 +188,7 @@ def test_the_next_run_forgets_an_added_node_that_has_left(demo: Demo, tmp_path: 
     assert (tmp_path / "n3.yaml").exists()
 
 
-def test_repairs_are_told_once_and_in_the_words_of_the_nodes(demo: Demo) -> None:
+def test_repairs_are_reported_once_with_the_node_messages(demo: Demo) -> None:
     got = "n3 has received 7 hints from n1 in 0.1 s."
     demo.happen("hints_delivered", "n3", got)
     demo.happen("bucket_made", "n1", "The bucket demo was created.")

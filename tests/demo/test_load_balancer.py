@@ -70,7 +70,7 @@ def lose(link: Any) -> None:
     link.connectionLost(Failure(ConnectionDone()))
 
 
-def test_a_request_and_its_answer_pass_unchanged_but_for_the_connection_header() -> None:
+def test_request_and_its_response_pass_unchanged_but_for_the_connection_header() -> None:
     house = House()
     house.send(GET[:10])
     assert not house.reactor.tcpClients
@@ -96,7 +96,7 @@ def test_if_a_node_does_not_run_another_one_gets_the_request(method: str) -> Non
     assert house.wire.value() == ANSWER
 
 
-def test_if_a_node_dies_before_its_answer_a_read_is_sent_again() -> None:
+def test_if_a_node_dies_before_its_response_a_read_is_sent_again() -> None:
     house = House()
     house.send(GET)
     lose(house.connect()[1])
@@ -126,7 +126,7 @@ def test_a_long_request_is_not_kept_in_memory() -> None:
     assert house.visitor._kept is None
 
 
-def test_a_frozen_node_is_abandoned() -> None:
+def test_a_paused_node_is_abandoned() -> None:
     house = House()
     house.send(GET)
     _, link, wire = house.connect()
@@ -165,7 +165,7 @@ def test_a_browser_gets_the_console_without_any_node() -> None:
     assert not house.reactor.tcpClients
 
 
-def test_a_client_that_sends_no_request_is_cut_off() -> None:
+def test_idle_client_is_disconnected() -> None:
     house = House()
     house.send(GET[:10])
     house.reactor.advance(HEAD_SECONDS + 1)

@@ -87,5 +87,5 @@ def test_a_chunked_body_is_decoded_to_the_original(pieces: list[bytes], cuts: li
     "endless",
     [b"0" * (LINE_MAX + 1), b"1;" + b"a" * LINE_MAX, b"0\r\n" + b"a" * TRAILERS_MAX + b"a"],
 )
-def test_an_endless_line_is_refused(endless: bytes) -> None:
+def test_an_endless_line_is_rejected(endless: bytes) -> None:
     assert decoded(endless, list(range(0, len(endless), 100))) is None

@@ -103,7 +103,7 @@ def test_a_node_answers_to_no_other_host_name(client: Client, host: str, path: s
     assert b"advertise.names" in refused.body
 
 
-def test_a_request_that_was_signed_for_the_s3_port_is_refused_here(client: Client) -> None:
+def test_a_request_that_was_signed_for_the_s3_port_is_rejected_here(client: Client) -> None:
     """There, `/file/b/k` is the object `b/k` in the bucket `file`."""
     refused = ask(client, "GET", "/file/b/k", "127.0.0.1:9001")
     assert (refused.status, b"serves another API" in refused.body) == (421, True)
@@ -164,7 +164,7 @@ def test_own_pages_and_other_clients_can_make_changes(
     assert ask(client, method, path, body=body, **FORM, **headers).status in (200, 201, 204)
 
 
-def test_an_upload_by_form_from_another_site_is_refused(client: Client, calls: Calls) -> None:
+def test_an_upload_by_form_from_another_site_is_rejected(client: Client, calls: Calls) -> None:
     body, kind = multipart(("name", b"f", None), ("bucket", b"b", None), ("file", b"x", "x"))
     refused = ask(client, "POST", "/create/file/", body=body, Content_Type=kind, Origin="null")
     assert refused.json()["error"] == "other_site"
@@ -192,7 +192,7 @@ def test_json_from_a_browser_needs_the_json_content_type(client: Client, kind: s
         {"Accept_Language": "en"},
     ],
 )
-def test_the_port_for_peers_refuses_browsers(cluster: RestCluster, headers: dict[str, Any]) -> None:
+def test_the_port_for_peers_rejects_browsers(cluster: RestCluster, headers: dict[str, Any]) -> None:
     client = cluster.connect(guard=only_members)
     assert ask(client, "GET", "/v1/buckets", **headers).status == 403
     assert ask(client, "GET", "/v1/buckets", "n7.example:7001").status == 200

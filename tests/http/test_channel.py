@@ -174,7 +174,7 @@ def test_requests_are_read_correctly_however_they_are_split(
 
 
 @given(noise=st.binary(max_size=300), cut=st.integers(0, 300))
-def test_random_bytes_are_refused_without_an_exception(noise: bytes, cut: int) -> None:
+def test_random_bytes_are_rejected_without_an_exception(noise: bytes, cut: int) -> None:
     """The connection closes in the end."""
     clock = Clock()
     client = Client(make_site(clock, Echo()))
@@ -327,7 +327,7 @@ def test_an_empty_line_before_a_request_is_ignored(client: Client) -> None:
         (b"POST /echo HTTP/1.1\r\nHost: n\r\nContent-Length: 10000001\r\n\r\n", 413),
     ],
 )
-def test_an_invalid_or_oversized_request_is_refused(
+def test_an_invalid_or_oversized_request_is_rejected(
     client: Client, data: bytes, status: int
 ) -> None:
     client.send(data)
@@ -371,7 +371,7 @@ def test_an_overloaded_node_tells_the_client_when_to_retry(client: Client) -> No
     assert (response.status, response.headers["retry-after"]) == (503, "1")
 
 
-def test_a_chunked_body_above_the_limit_is_refused(clock: Clock, echo: Echo) -> None:
+def test_a_chunked_body_above_the_limit_is_rejected(clock: Clock, echo: Echo) -> None:
     client = Client(make_site(clock, echo, body_limit=100_000))
     client.send(request_bytes("POST", "/echo", None, {"Transfer-Encoding": "chunked"}))
     client.send(chunked(b"x" * 150_000, 10_000)[:-5])
@@ -382,7 +382,7 @@ def test_a_chunked_body_above_the_limit_is_refused(clock: Clock, echo: Echo) -> 
 # Answers that are sent before the whole body has arrived.
 
 
-def test_after_an_early_answer_the_rest_of_the_body_is_discarded(client: Client) -> None:
+def test_after_an_early_response_the_rest_of_the_body_is_discarded(client: Client) -> None:
     """Many clients read the answer only after they have sent the body. The connection
     closes after that."""
     data = request_bytes("POST", "/refuse", b"x" * LARGE)
@@ -456,7 +456,7 @@ def test_the_server_sends_100_continue_if_it_wants_the_body(client: Client, size
     ("path", "size", "status"),
     [("/refuse", LARGE, 404), ("/refuse", 5, 404), ("/echo", LIMIT + 1, 413), ("/none", 5, 404)],
 )
-def test_a_refusal_is_not_preceded_by_100_continue(
+def test_a_rejection_is_not_preceded_by_100_continue(
     client: Client, path: str, size: int, status: int
 ) -> None:
     head = b"POST %s HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\nExpect: 100-continue\r\n\r\n"

@@ -37,7 +37,7 @@ def test_a_half_close_within_a_body_is_an_incomplete_body(
 
 
 @pytest.mark.parametrize("size", [100, LARGE])
-def test_silence_within_a_body_ends_in_a_time_out(client: Client, clock: Clock, size: int) -> None:
+def test_stalled_body_times_out(client: Client, clock: Clock, size: int) -> None:
     data = request_bytes("POST", "/echo", b"x" * size)
     client.send(data[: len(data) // 2])
     clock.advance(19)
@@ -80,7 +80,7 @@ def test_a_slow_handler_does_not_time_out(client: Client, clock: Clock, echo: Ec
 
 
 @pytest.mark.parametrize("size", [100, LARGE])
-def test_a_connection_lost_within_a_body_gets_no_answer(
+def test_a_connection_lost_within_a_body_gets_no_response(
     client: Client, echo: Echo, size: int
 ) -> None:
     client.send(request_bytes("POST", "/echo", b"x" * size)[:-3])
@@ -265,13 +265,13 @@ def test_a_stopping_node_can_abort_its_connections(faces: Site, echo: Echo) -> N
     assert finished == [None]
 
 
-def test_a_node_without_connections_stops_at_once(faces: Site) -> None:
+def test_a_node_without_connections_stops_immediately(faces: Site) -> None:
     finished: list[None] = []
     faces.finish().addCallback(finished.append)
     assert finished == [None]
 
 
-def test_a_new_front_gets_the_requests_of_open_connections(clock: Clock, echo: Echo) -> None:
+def test_new_front_end_serves_existing_connections(clock: Clock, echo: Echo) -> None:
     served, seen = make_site(clock, echo), []
     client = Client(served)
     client.ask("GET", "/path/before")

@@ -103,7 +103,7 @@ class Port:
 # Requests.
 
 
-def test_a_connection_starts_only_one_request_in_a_reactor_turn() -> None:
+def test_a_connection_starts_only_one_request_in_a_reactor_iteration() -> None:
     port = Port()
     first, second = port.client(), port.client()
     first.send(request_bytes("GET", "/now") * 10)
@@ -117,7 +117,7 @@ def test_a_connection_starts_only_one_request_in_a_reactor_turn() -> None:
     assert (port.store.asked, len(first.responses())) == (11, 10)
 
 
-def test_sending_more_requests_does_not_buy_more_turns() -> None:
+def test_pipelining_gains_no_extra_reactor_iterations() -> None:
     """New requests wait behind earlier ones, and only a limited number of bytes is read
     in advance."""
     port = Port()
@@ -173,7 +173,7 @@ def test_each_header_byte_is_parsed_at_most_twice(
     assert parsed <= 2 * len(data)
 
 
-def test_too_many_header_fields_are_refused_before_the_rest_is_parsed(
+def test_too_many_header_fields_are_rejected_before_the_rest_is_parsed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The size limit alone would allow eight thousand fields."""
@@ -186,7 +186,7 @@ def test_too_many_header_fields_are_refused_before_the_rest_is_parsed(
         assert seen[-1].lines == heads.FIELDS_MAX + 1
 
 
-def test_a_flood_of_empty_lines_is_refused() -> None:
+def test_a_flood_of_empty_lines_is_rejected() -> None:
     client = Port().client()
     client.send(b"\r\n" * 30_000)
     assert [answer.status for answer in client.responses()] == [400]
@@ -248,7 +248,7 @@ def test_a_download_does_not_stall_if_its_client_waits_for_a_busy_node(has_read:
         assert client.wire.aborted != has_read
 
 
-def test_the_memory_that_connections_hold_is_counted_and_given_back() -> None:
+def test_connection_memory_is_accounted_and_released() -> None:
     port = Port()
     clients = [
         stall(port),
@@ -264,7 +264,7 @@ def test_the_memory_that_connections_hold_is_counted_and_given_back() -> None:
     assert port.budget.used == 0
 
 
-def test_a_node_with_full_memory_refuses_bodies_but_answers_other_requests() -> None:
+def test_a_node_with_full_memory_rejects_bodies_but_answers_other_requests() -> None:
     port = Port(memory=MIB)
     while port.budget.used + 60_000 <= MIB:
         port.client().send(request_bytes("POST", "/late", b"x" * 60_000))
@@ -366,7 +366,7 @@ def test_new_clients_that_may_use_tls_keep_their_connections_while_older_ones_ar
     assert [wire.aborted for wire in wires] == [False] * 3
 
 
-def test_a_new_client_that_may_use_tls_takes_the_place_of_one_that_stalls() -> None:
+def test_new_optional_tls_client_evicts_a_stalled_one() -> None:
     port = Port(connections=2)
     stalled = [stall(port), stall(port)]
     port.clock.advance(STALLED_S)
@@ -376,7 +376,7 @@ def test_a_new_client_that_may_use_tls_takes_the_place_of_one_that_stalls() -> N
     assert [len(client.responses()) for client in stalled] == [1, 0]
 
 
-def test_a_new_client_that_may_use_tls_counts_once_if_there_is_no_room() -> None:
+def test_new_optional_tls_client_counts_once_at_the_connection_limit() -> None:
     port = Port(connections=1)
     port.client().send(request_bytes("GET", "/late"))
     [wire] = connect(port, 1)
@@ -396,7 +396,7 @@ def test_the_number_of_extra_connections_for_health_checks_is_limited() -> None:
 # Reactor turns.
 
 
-def test_the_longer_each_action_takes_the_fewer_start_in_a_turn() -> None:
+def test_slower_actions_mean_fewer_starts_per_reactor_iteration() -> None:
     """This leaves time for work that does not wait for a turn."""
     port = Port()
     begun: list[int] = []
@@ -416,7 +416,7 @@ def test_the_longer_each_action_takes_the_fewer_start_in_a_turn() -> None:
     assert min(begun) >= 1
 
 
-def test_a_connection_is_paused_for_a_turn_after_it_took_much_time() -> None:
+def test_expensive_connection_is_paused_for_one_reactor_iteration() -> None:
     port = Port()
     client = port.client()
     port.store.now_takes_s = 0.02

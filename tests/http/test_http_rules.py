@@ -290,7 +290,7 @@ def test_an_http_1_0_client_gets_no_100_continue(version: bytes, told: int) -> N
     assert [answer.status for answer in client.responses()] == [200]
 
 
-def test_an_unwanted_body_is_not_taken_for_requests() -> None:
+def test_an_unwanted_body_is_not_mistaken_for_requests() -> None:
     """RFC 9112 §9.3: a server reads a body to its end, or closes the connection."""
     client = RestCluster().connect()
     smuggled = get() * 2000

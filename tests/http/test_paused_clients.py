@@ -101,7 +101,7 @@ def test_paused_uploads_wait_on_the_disk(tmp_path: Path, step: int) -> None:
 
 
 @on_linux
-def test_uploads_that_go_on_slowly_stay_in_memory(tmp_path: Path) -> None:
+def test_uploads_that_continue_slowly_stay_in_memory(tmp_path: Path) -> None:
     uploads = Uploads(tmp_path)
     for at in range(SENT, SENT + 5):
         uploads.send(at, at + 1)
@@ -149,7 +149,7 @@ def test_paused_uploads_stay_in_memory_if_the_disk_is_full(
     uploads.require_intact()
 
 
-def test_bytes_that_the_disk_has_changed_are_not_stored(
+def test_corrupted_spool_data_is_not_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     uploads = Uploads(tmp_path)
@@ -161,7 +161,7 @@ def test_bytes_that_the_disk_has_changed_are_not_stored(
     ] * MANY
 
 
-def test_a_real_node_has_a_spool_with_room_for_a_chunk(tmp_path: Path) -> None:
+def test_a_real_node_has_a_spool_with_space_for_a_chunk(tmp_path: Path) -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
     config = build({"listen": listen, "node": {"data_dir": str(tmp_path)}})
     node = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float)
@@ -169,7 +169,7 @@ def test_a_real_node_has_a_spool_with_room_for_a_chunk(tmp_path: Path) -> None:
     assert CHUNK_BYTES == LARGE_READ
 
 
-def test_the_spool_leaves_the_room_that_deletes_need(
+def test_the_spool_leaves_the_space_that_deletes_need(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
@@ -185,7 +185,7 @@ def test_the_spool_leaves_the_room_that_deletes_need(
 
 
 @pytest.mark.parametrize("chunks", [1, 3])
-def test_paused_downloads_give_their_chunks_back_and_outlive_a_delete(chunks: int) -> None:
+def test_paused_downloads_release_chunks_and_survive_a_delete(chunks: int) -> None:
     cluster, body = TestCluster(3), body_of(chunks * CHUNK_BYTES)
     cluster.put("n1", "k", body)
     coordinator, found = cluster.nodes["n1"].coordinator, cluster.get("n1", "k")

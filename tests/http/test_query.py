@@ -11,7 +11,7 @@ from dynamo.http.query import count_parameters, find_values, parse_query, split_
 
 
 @given(st.lists(st.tuples(st.binary().filter(lambda name: b" " not in name), st.binary())))
-def test_an_encoded_query_gives_its_parameters_back(pairs: list[tuple[bytes, bytes]]) -> None:
+def test_query_parameters_round_trip(pairs: list[tuple[bytes, bytes]]) -> None:
     query = urlencode(pairs).encode()
     assert parse_query(query) == tuple(pairs)
     assert count_parameters(query) == len(pairs)

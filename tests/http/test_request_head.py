@@ -30,7 +30,7 @@ PUT = b"PUT / HTTP/1.1\r\nHost: n\r\n"
         (PUT + b"Transfer-Encoding: chunked, gzip", "only supported Transfer-Encoding"),
     ],
 )
-def test_a_malformed_head_is_refused_with_its_reason(head, told):
+def test_malformed_headers_are_rejected_with_the_reason(head, told):
     """The reason is the same if the end of the head has not arrived yet."""
     with pytest.raises(BadHead, match=told):
         parse(head)

@@ -84,7 +84,7 @@ def test_no_error_handler_of_an_app_sees_a_path_without_a_route(client: Client, 
     assert (response.status, response.json()["error"]) == (404, "no_such_route")
 
 
-def test_a_wrong_method_is_told_the_right_ones(client: Client) -> None:
+def test_wrong_method_response_lists_allowed_methods(client: Client) -> None:
     response = client.ask("DELETE", "/file/b/k")
     assert (response.status, response.headers["allow"]) == (405, "GET, HEAD")
 
@@ -106,7 +106,7 @@ def test_an_error_goes_to_the_handlers_of_its_own_app_first(client: Client) -> N
 @pytest.mark.parametrize(
     ("kind", "status", "code"), [("index", 404, "no_such_bucket"), ("busy", 503, "overloaded")]
 )
-def test_what_these_raise_or_leave_goes_to_the_shared_handlers(
+def test_errors_unhandled_by_the_app_reach_the_shared_handlers(
     client: Client, kind: str, status: int, code: str
 ) -> None:
     response = client.ask("GET", f"/v1/raise/{kind}")

@@ -129,7 +129,7 @@ def pair(new: Pair) -> Pair:
     return new
 
 
-def test_a_small_answer_needs_no_turn_of_the_reactor(pair: Pair) -> None:
+def test_a_small_response_needs_no_reactor_iteration(pair: Pair) -> None:
     assert pair.client.selected_alpn_protocol() == "http/1.1"
     pair.server.write(b"hello")
     pair.read()
@@ -185,7 +185,7 @@ def test_bytes_that_are_written_before_the_handshake_follow_it(new: Pair) -> Non
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nothing_overtakes_earlier_bytes(pair: Pair, seed: int) -> None:
+def test_writes_stay_in_order(pair: Pair, seed: int) -> None:
     rng, sent = Random(seed), b""
     for _ in range(20):
         pieces = [rng.randbytes(rng.choice([0, 1, 70_000, 300_000])) for _ in range(2)]
@@ -209,7 +209,7 @@ def test_a_client_that_does_not_read_pauses_the_producer_and_holds_one_step(pair
     assert not pair.inside.is_paused
 
 
-def test_a_connection_closes_behind_its_last_byte_and_waits_for_no_goodbye(pair: Pair) -> None:
+def test_connection_closes_after_last_byte_without_awaiting_close_notify(pair: Pair) -> None:
     pair.server.write(bytes(MIB))
     pair.server.loseConnection()
     pair.server.write(b"too late")
@@ -218,7 +218,7 @@ def test_a_connection_closes_behind_its_last_byte_and_waits_for_no_goodbye(pair:
     assert pair.inside.reason is ConnectionDone
 
 
-def test_the_bytes_before_a_goodbye_arrive(pair: Pair) -> None:
+def test_data_before_close_notify_is_delivered(pair: Pair) -> None:
     pair.client.write(b"last words")
     with suppress(ssl.SSLWantReadError):
         pair.client.unwrap()
@@ -262,7 +262,7 @@ def test_a_fin_without_close_notify_is_no_half_close(pair: Pair) -> None:
     assert (pair.inside.reason, pair.inside.has_input_ended) == (ConnectionLost, False)
 
 
-def test_an_end_without_a_goodbye_is_not_a_clean_one(pair: Pair) -> None:
+def test_eof_without_close_notify_is_unclean(pair: Pair) -> None:
     pair.far.shutdown(socket.SHUT_WR)
     pair.tcp.connectionLost(Failure(pair.tcp.doRead()))
     assert pair.inside.reason is ConnectionLost

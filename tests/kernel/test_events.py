@@ -70,7 +70,9 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
     ],
     ids=lambda value: value if isinstance(value, str) and " " not in value else "",
 )
-def test_a_fact_becomes_a_sentence(told: Notice, kind: str, node: str, text: str) -> None:
+def test_fact_is_rendered_as_an_event_message(
+    told: Notice, kind: str, node: str, text: str
+) -> None:
     assert (told.kind, told.node, told.text) == (kind, node, text)
 
 
@@ -93,7 +95,7 @@ def change(event: Event, after: Liveness, before: Liveness | None) -> MemberChan
     return MemberChanged(event, record("n3").with_liveness(after), old, "why")
 
 
-def test_a_death_and_a_return_are_told() -> None:
+def test_a_death_and_a_return_are_reported() -> None:
     """A suspicion is not, because most members refute it."""
     told: list[Notice] = []
     notices = MemberNotices(told.append)
@@ -113,7 +115,7 @@ def test_a_death_and_a_return_are_told() -> None:
     assert {(each.node, each.cause) for each in told} == {("n3", "why")}
 
 
-def test_members_that_a_node_finds_when_it_starts_are_not_told() -> None:
+def test_members_that_a_node_finds_when_it_starts_are_not_reported() -> None:
     told: list[Notice] = []
     notices = MemberNotices(told.append)
     notices.report_change(change("joined", Liveness.ALIVE, None), 1.0)
@@ -123,7 +125,7 @@ def test_members_that_a_node_finds_when_it_starts_are_not_told() -> None:
     assert [each.text for each in told] == ["n3 is back after 3.0 s."]
 
 
-def test_a_member_that_leaves_for_good_is_told_with_the_ring() -> None:
+def test_decommission_is_reported_with_the_ring_change() -> None:
     told: list[Notice] = []
     gone = record("n3", liveness=Liveness.LEFT, role=Role.LEAVING)
     assert not MemberNotices(told.append).report_change(
@@ -164,7 +166,7 @@ class Follower:
         return found
 
 
-def test_the_changes_of_a_ring_are_told_at_their_begin_and_end() -> None:
+def test_the_changes_of_a_ring_are_reported_at_their_begin_and_end() -> None:
     node = Follower()
     node.follow(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     assert node.texts() == [("founded", "n1", "The cluster was bootstrapped with n1, n2 and n3.")]
@@ -195,7 +197,7 @@ def test_a_dead_member_is_removed() -> None:
     ]
 
 
-def test_a_new_number_of_processes_is_no_new_share() -> None:
+def test_process_count_change_is_not_reported_as_a_share_change() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     node.change(ring("n1", "n2", "n3", "n3/2"), 1.0)
     assert [(kind, text.partition(" About")[0]) for kind, _, text in node.texts()] == [
@@ -204,7 +206,7 @@ def test_a_new_number_of_processes_is_no_new_share() -> None:
     ]
 
 
-def test_a_change_of_weights_has_no_newcomers() -> None:
+def test_weight_change_reports_no_joining_nodes() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     node.change(Ring([*ring("n1", "n2").members, RingMember("n3", weight=2.0)], 64, 3), 1.0)
     assert node.texts() == [
@@ -213,7 +215,7 @@ def test_a_change_of_weights_has_no_newcomers() -> None:
     ]
 
 
-def test_a_cancelled_change_is_told() -> None:
+def test_a_cancelled_change_is_reported() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     node.follow(node.layout.change(ring("n1", "n2", "n3", "n4").members))
     node.follow(node.layout.change(ring("n1", "n2", "n3").members))
@@ -231,7 +233,7 @@ def test_a_node_that_missed_the_change_hears_of_its_result() -> None:
     ]
 
 
-def test_a_node_that_finds_a_cluster_does_not_tell_its_members() -> None:
+def test_joining_node_does_not_announce_existing_members() -> None:
     node = Follower()
     node.follow(NONE.found_cluster(ring("n1", "n2", "n3").members, 7).renew())
     assert node.texts() == []

@@ -139,7 +139,7 @@ def test_tree_nodes_that_do_not_exist_have_no_children(shape: TreeShape, nodes: 
         assert (not children) == (not any(0 <= node < width for node in nodes))
 
 
-def test_an_answer_of_the_wrong_length_is_refused() -> None:
+def test_a_response_of_the_wrong_length_is_rejected() -> None:
     """If a peer leaves out hashes, this must not look as if it agreed on them."""
     shape = TreeShape.for_partitions(1024)
     with pytest.raises(ValueError, match="16 nodes"):

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.random_faults import Story
 from tests.support.random_seeds import make_seeds
-from tests.support.story import Story
 
 
 @pytest.mark.parametrize("seed", make_seeds(range(40), 15))

@@ -57,17 +57,17 @@ def test_the_commands_about_keys_print_what_the_page_shows(machine: Machine) -> 
     assert find_differences(steps, printed) == []
 
 
-def test_the_cart_and_its_follower(machine: Machine) -> None:
+def test_shopping_cart_and_follower_examples_work(machine: Machine) -> None:
     assert machine.run(f"python {EXAMPLES}/shopping_cart.py add milk") == "milk\n"
     assert machine.run(f"python {EXAMPLES}/follow.py carts 0") == 'stored "alice"\n'
 
 
-def test_the_log_and_the_lock(machine: Machine) -> None:
+def test_commit_log_and_lock_examples_work(machine: Machine) -> None:
     assert machine.run(f"python {EXAMPLES}/commit_log.py one two") == "0 one\n1 two\n"
     assert "with token 1." in machine.run(f"python {EXAMPLES}/lock.py alice")
 
 
-def test_the_maker_of_thumbnails(machine: Machine) -> None:
+def test_thumbnail_example_works(machine: Machine) -> None:
     (machine.folder / "secret").write_text("a long random text")
     machine.leave_running(f"SECRET_FILE=secret python {EXAMPLES}/thumbnails.py 8080", "Waiting")
     Image.new("RGB", (512, 256)).save(machine.folder / "cat.png")

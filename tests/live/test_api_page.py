@@ -40,7 +40,7 @@ async def test_the_commands_print_what_the_page_shows(tmp_path: Path) -> None:
         await cluster.close()
 
 
-def test_only_nodes_and_what_is_left_out_may_differ() -> None:
+def test_transcripts_may_differ_only_in_nodes_and_elisions() -> None:
     shown = '{"id":"…","node":"n1","vector_clocks":{"n1":{"n1":1}},"size":4}'
     step, other_nodes = Step("", shown), shown.replace("n1", "n2").replace("…", "x")
     assert step.is_shown(other_nodes)

@@ -253,7 +253,7 @@ def test_an_invalid_request_gets_the_documented_error(cluster: Cluster, case: st
     assert str(cluster["n1"].data_dir) not in answers[0].body.decode()
 
 
-def test_the_cluster_port_refuses_requests_of_web_pages(cluster: Cluster) -> None:
+def test_the_cluster_port_rejects_requests_of_web_pages(cluster: Cluster) -> None:
     """Otherwise a page could store and delete data by /peer/ops if the cluster has no secret."""
     line, port = b"POST /peer/ops", cluster["n1"].cluster
     [refused] = talk(port, request(line, HOST + b"Origin: null\r\n", b"x"))
@@ -341,7 +341,7 @@ def test_200_idle_connections_do_not_stop_other_clients(cluster: Cluster) -> Non
         (request(b"GET /peer/chunks/" + b"0" * 64), 404),
     ],
 )
-def test_invalid_peer_requests_are_refused(cluster: Cluster, data: bytes, status: int) -> None:
+def test_invalid_peer_requests_are_rejected(cluster: Cluster, data: bytes, status: int) -> None:
     assert talk(cluster["n1"].cluster, data)[0].status == status
 
 

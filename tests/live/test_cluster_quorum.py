@@ -73,7 +73,7 @@ async def test_a_download_continues_when_the_replica_it_comes_from_dies(cluster:
 
 
 @pytest_twisted.ensureDeferred
-async def test_one_node_of_three_refuses_requests_that_need_two(cluster: Cluster) -> None:
+async def test_one_node_of_three_rejects_requests_that_need_two(cluster: Cluster) -> None:
     """They get status 503 with the number of replicas.
 
     Requests with R=1 or W=1 succeed, and the other nodes get these writes when they are back.

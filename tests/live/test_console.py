@@ -158,9 +158,7 @@ async def test_folders_are_opened_and_left_again(files: Files) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_files_and_folders_are_uploaded_and_come_back_the_same(
-    files: Files, tmp_path: Path
-) -> None:
+async def test_uploaded_files_and_folders_round_trip(files: Files, tmp_path: Path) -> None:
     large = bytes(range(256)) * 8000
     (tmp_path / "trip" / "day 1").mkdir(parents=True)
     (tmp_path / "trip" / "day 1" / "<b>.txt").write_text("hello")
@@ -185,7 +183,7 @@ async def test_files_and_folders_are_uploaded_and_come_back_the_same(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_folder_that_cannot_be_read_is_named_and_holds_up_no_other(
+async def test_a_folder_that_cannot_be_read_is_reported_and_blocks_no_other(
     files: Files, tmp_path: Path
 ) -> None:
     for name in ("locked", "open"):
@@ -200,9 +198,7 @@ async def test_a_folder_that_cannot_be_read_is_named_and_holds_up_no_other(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_stored_file_is_replaced_only_if_a_person_says_so(
-    files: Files, tmp_path: Path
-) -> None:
+async def test_overwrite_requires_confirmation(files: Files, tmp_path: Path) -> None:
     await files.ask("PUT", "note.txt", b"stored")
     (tmp_path / "note.txt").write_text("mine")
     files.open()
@@ -236,7 +232,7 @@ async def test_hostile_names_are_shown_as_text_and_lead_to_their_files(files: Fi
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_file_that_no_browser_can_name_does_not_take_its_bucket_along(
+async def test_deleting_a_dot_segment_key_does_not_delete_its_bucket(
     files: Files,
 ) -> None:
     """A browser turns `DELETE /v1/buckets/B/objects/..` into `DELETE /v1/buckets/B/`."""
@@ -272,7 +268,7 @@ async def test_the_open_folder_shows_what_others_store(files: Files) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_person_chooses_between_two_versions(files: Files) -> None:
+async def test_user_chooses_between_two_siblings(files: Files) -> None:
     missing = await files.ask("GET", "plan.txt")
     for text in (b"at nine", b"at ten"):
         await files.ask("PUT", "plan.txt", text, context=missing.headers["x-dynamo-context"])
@@ -290,7 +286,7 @@ async def test_a_person_chooses_between_two_versions(files: Files) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_every_background_task_has_a_name_for_people(files: Files) -> None:
+async def test_every_background_task_has_a_display_name(files: Files) -> None:
     files.page.go(f"{files.cluster['n1'].url}/#/node/n1")
     files.page.wait("document.querySelectorAll('.work th[scope=row]').length > 9", SOON_S)
     names = "[...document.querySelectorAll('.work th[scope=row]')].map(name => name.innerText)"
@@ -310,7 +306,7 @@ def test_on_a_slow_line_the_first_page_shows_the_ring(cluster: Cluster, browser:
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_pages_show_a_killed_node_and_who_keeps_its_copies(
+async def test_the_pages_show_a_killed_node_and_who_keeps_its_replicas(
     files: Files, browser: Browser
 ) -> None:
     cluster, page = files.cluster, browser.open(f"{files.cluster['n1'].url}/")

@@ -162,7 +162,7 @@ async def test_a_key_opens_its_files_and_nothing_else(node: Cluster, browser: Br
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_key_that_may_only_write_replaces_nothing_unasked(
+async def test_write_only_key_does_not_overwrite_without_confirmation(
     node: Cluster, browser: Browser, tmp_path: Path
 ) -> None:
     key_id, secret = await make_key(node, "inbox", "write")
@@ -186,7 +186,7 @@ async def test_a_key_that_may_only_write_replaces_nothing_unasked(
 
 
 @pytest_twisted.ensureDeferred
-async def test_who_makes_a_bucket_can_change_it_at_once(node: Cluster, browser: Browser) -> None:
+async def test_bucket_creator_can_change_it_immediately(node: Cluster, browser: Browser) -> None:
     told = (await ask(node, "POST", "keys", {"name": "maker", "create_buckets": True})).json()
     page = browser.open(f"{node['n1'].url}/#/files/")
     log_in(page, told["id"], told["secret"])
@@ -200,7 +200,7 @@ async def test_who_makes_a_bucket_can_change_it_at_once(node: Cluster, browser: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_an_upload_goes_on_after_a_new_log_in(
+async def test_an_upload_continues_after_a_new_log_in(
     node: Cluster, browser: Browser, tmp_path: Path
 ) -> None:
     key_id, secret = await make_key(node, "trip", "read", "write")

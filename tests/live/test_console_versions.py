@@ -94,7 +94,7 @@ def look_at(page):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_deleted_folder_comes_back(node, browser):
+async def test_deleted_folder_is_restored(node, browser):
     owner = await Owner(node, BUCKET).begin()
     await owner.keep_versions()
     for name in NAMES:
@@ -157,7 +157,7 @@ async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, bro
 
 
 @pytest_twisted.ensureDeferred
-async def test_each_setting_says_what_it_does_and_does_it(node, browser):
+async def test_each_setting_is_described_and_takes_effect(node, browser):
     owner = await Owner(node, f"{BUCKET}2").begin()
     page = owner.open(browser, f"files/{owner.bucket}/")
     use(page, "Settings")

@@ -43,7 +43,7 @@ def copy_of(cluster: Cluster, folder: Path, name: str) -> Process:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_of_another_name_refuses_a_copied_directory(
+async def test_a_node_of_another_name_rejects_a_copied_directory(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """Both nodes would issue dots under the same actor name, and writes would be lost."""

@@ -133,7 +133,7 @@ def test_several_signals_at_once_stop_the_demo_in_order(tmp_path: Path, start: S
     assert not any(is_running(pid) for pid in pids(printed))
 
 
-def test_a_port_that_is_in_use_is_named_before_any_node_starts(
+def test_a_port_that_is_in_use_is_reported_before_any_node_starts(
     tmp_path: Path, start: Start
 ) -> None:
     paths = confs(tmp_path, "n1", "n2")
@@ -245,7 +245,7 @@ class Terminal:
         return found[0]
 
 
-def test_a_newcomer_sees_a_node_die_and_nothing_fail(tmp_path: Path, start: Start) -> None:
+def test_demo_survives_a_node_failure_without_errors(tmp_path: Path, start: Start) -> None:
     """The demo has real nodes here. At its end the terminal is as it was before."""
     terminal = Terminal()
     ends = dict.fromkeys(("stdin", "stdout", "stderr"), terminal.other)

@@ -102,7 +102,7 @@ async def problems(cluster: Cluster, name: str) -> dict[str, str]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_member_whose_store_is_cut_while_it_runs_recovers_in_the_same_process(
+async def test_member_recovers_in_process_from_a_truncated_store(
     tmp_path: Path,
 ) -> None:
     async with filled(tmp_path, "n1", "n2", "n3") as cluster:
@@ -196,7 +196,7 @@ async def test_on_a_disk_that_another_program_fills_a_node_starts_reads_and_dele
 
 @pytest.mark.long
 @pytest_twisted.ensureDeferred
-async def test_a_member_fetches_its_chunks_again_if_their_folder_is_gone(tmp_path: Path) -> None:
+async def test_a_member_fetches_its_chunks_again_if_their_directory_is_gone(tmp_path: Path) -> None:
     async with filled(tmp_path, "n1", "n2") as cluster:
         chunks = cluster["n2"].data_dir / "chunks"
         before = sorted(chunks.glob("??/*"))
@@ -233,7 +233,7 @@ async def test_an_older_store_beside_newer_chunks_costs_no_file(tmp_path: Path) 
 
 @pytest.mark.long
 @pytest_twisted.ensureDeferred
-async def test_a_node_runs_with_few_addresses(tmp_path: Path) -> None:
+async def test_node_runs_with_limited_virtual_address_space(tmp_path: Path) -> None:
     async with filled(tmp_path, "n1") as cluster:
         cluster["n1"].command = ["sh", "-c", 'ulimit -v 2000000; exec "$@"', "sh", *TWISTD]
         await restart(cluster, "n1")

@@ -57,7 +57,7 @@ async def test_the_shopping_cart_merges_siblings(tmp_path: Path) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_follower_goes_on_where_it_was(tmp_path, monkeypatch):
+async def test_follower_resumes_from_its_position(tmp_path, monkeypatch):
     async def follow(bucket):
         return await deferToThread(run_example, "follow.py", cluster["n1"].url, bucket, "0")
 

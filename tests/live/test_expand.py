@@ -91,7 +91,7 @@ def test_a_node_that_joins_with_the_secret_alone_finds_the_name(
     assert f"name: {name}" in other.run("cat node.yaml")
 
 
-def test_a_file_that_names_no_cluster_joins_one_of_init(machines: Machines) -> None:  # noqa: F811
+def test_config_without_cluster_name_joins_a_cluster_created_by_init(machines: Machines) -> None:  # noqa: F811
     one, other = machines
     one.leave_running("dynamo init --name n1", until="The cluster was bootstrapped")
     invitation = one.run("dynamo invite").strip()

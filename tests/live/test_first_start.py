@@ -47,7 +47,7 @@ def machines(tmp_path: Path) -> Iterator[tuple[Machine, Machine]]:
 
 
 @pytest.mark.long
-def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
+def test_new_user_sets_up_two_nodes_with_tls_and_a_key(
     machines: tuple[Machine, Machine],
 ) -> None:
     one, other = machines

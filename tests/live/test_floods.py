@@ -134,7 +134,7 @@ async def test_request_heads_that_arrive_slowly_do_not_block_other_clients(
 
 @pytest.mark.parametrize("secret", ["s", None])
 @pytest_twisted.ensureDeferred
-async def test_strangers_on_the_cluster_port_use_little_memory(
+async def test_unknown_peers_on_the_cluster_port_use_little_memory(
     tmp_path: Path, secret: str | None
 ) -> None:
     async with alone(tmp_path, cluster={"secret": secret}) as cluster:

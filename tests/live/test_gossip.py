@@ -248,7 +248,7 @@ async def test_a_paused_node_is_found_dead_and_comes_back_by_itself(cluster: Clu
 
 
 @pytest_twisted.ensureDeferred
-async def test_nodes_with_another_secret_or_cluster_name_are_refused(
+async def test_nodes_with_another_secret_or_cluster_name_are_rejected(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """They are not ready, and no member lists them."""

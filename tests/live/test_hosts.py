@@ -178,7 +178,7 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
 
 
 @pytest_twisted.ensureDeferred
-async def test_long_answers_of_another_process_arrive_whole_and_in_order(tmp_path: Path) -> None:
+async def test_long_responses_of_another_process_arrive_whole_and_in_order(tmp_path: Path) -> None:
     """A client with a small buffer asks for all files at once. Others leave in the middle."""
     async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:
         host, rng = cluster["n1"], Random(1)
@@ -211,7 +211,7 @@ async def test_long_answers_of_another_process_arrive_whole_and_in_order(tmp_pat
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_host_that_cannot_start_says_why_once(tmp_path: Path) -> None:
+async def test_a_host_that_cannot_start_reports_why_once(tmp_path: Path) -> None:
     """Its further processes have not touched the data directory of another node."""
     async with running(Cluster(tmp_path, ["n1"], seeds=[])) as cluster:
         settings = {"node": {"processes": 2, "data_dir": str(cluster["n1"].data_dir)}}
@@ -261,7 +261,7 @@ async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> No
 
 
 @pytest_twisted.ensureDeferred
-async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_path: Path) -> None:
+async def test_other_hosts_reject_nothing_while_a_process_or_a_host_is_down(tmp_path: Path) -> None:
     """A host gets a new disk and fewer processes. Another one leaves, and all its processes end."""
     settings = {"node": {"processes": 2}, "cluster": {"secret": os.urandom(32).hex()}}
     async with running(Cluster(tmp_path, settings=settings)) as cluster:
@@ -293,7 +293,7 @@ async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_
 
 
 @pytest_twisted.ensureDeferred
-async def test_new_clients_are_served_once_while_a_process_stands_still(tmp_path: Path) -> None:
+async def test_new_clients_are_served_once_while_a_process_stalls(tmp_path: Path) -> None:
     """Some connections wait in its lane, and some writes have been passed to it."""
     async with running(Cluster(tmp_path, settings={"node": {"processes": 2}})) as cluster:
         address, paths = cluster["n1"].url.removeprefix("http://"), "/v1/buckets/b/objects/{}"

@@ -23,7 +23,7 @@ from twisted.internet.protocol import DatagramProtocol, Factory, Protocol
 from dynamo.http.optional_tls import TLS_HANDSHAKE
 from dynamo.kernel.gossip.datagram_codec import SEALED
 from dynamo.kernel.wire.request_signing import HEADER, TIME, Signer
-from tests.live.test_cluster_ends import running
+from tests.live.test_cluster_edge_cases import running
 from tests.live.test_gossip import metric
 from tests.support.processes import ASK_S, Cluster, gather, until
 
@@ -106,7 +106,7 @@ async def make_key(cluster: Cluster) -> tuple[str, dict[str, str]]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_all_nodes_refuse_a_key_as_soon_as_it_is_revoked(cluster: Cluster) -> None:
+async def test_all_nodes_reject_a_key_as_soon_as_it_is_revoked(cluster: Cluster) -> None:
     """Its client asks each node again and again while the key is revoked through one of them."""
     key_id, proof = await make_key(cluster)
     served: set[str] = set()
@@ -134,7 +134,7 @@ async def test_all_nodes_refuse_a_key_as_soon_as_it_is_revoked(cluster: Cluster)
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_stranger_at_the_address_of_a_dead_node_gets_and_changes_nothing(
+async def test_an_unknown_peer_at_the_address_of_a_dead_node_gets_and_changes_nothing(
     cluster: Cluster,
 ) -> None:
     _, proof = await make_key(cluster)

@@ -25,7 +25,7 @@ SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """The path of a user who has installed nothing yet."""
 
 
-def test_three_nodes_by_hand_answer_as_the_readme_shows(tmp_path: Path) -> None:
+def test_manual_three_node_setup_matches_the_readme(tmp_path: Path) -> None:
     steps = [
         step
         for kind, block in BLOCK.findall((ROOT / "README.md").read_text())

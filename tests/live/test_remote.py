@@ -147,7 +147,7 @@ async def pair() -> AsyncIterator[Pair]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_refused_operation_does_not_affect_the_others_of_its_batch(pair: Pair) -> None:
+async def test_a_rejected_operation_does_not_affect_the_others_of_its_batch(pair: Pair) -> None:
     """Its record is larger than a request may be."""
     far = pair.far(pair.serve(Signer([])))
     body = bytes(BATCH_BYTES_MAX)
@@ -284,7 +284,7 @@ async def test_merges_in_one_batch_give_the_same_result_as_one_by_one(pair: Pair
 
 @pytest.mark.parametrize("signer", [Signer([]), Signer(["b"])])
 @pytest_twisted.ensureDeferred
-async def test_a_peer_with_another_secret_is_refused_and_changes_nothing(
+async def test_a_peer_with_another_secret_is_rejected_and_changes_nothing(
     pair: Pair, signer: Signer
 ) -> None:
     """The error names the secret."""
@@ -387,7 +387,7 @@ async def test_a_response_that_is_too_long_is_cut_off(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_request_can_be_cancelled_at_once(pair: Pair) -> None:
+async def test_a_request_can_be_cancelled_immediately(pair: Pair) -> None:
     """This says nothing about the health of the peer."""
     waiting = pair.far(pair.say(None)).read_chunk(b"d" * 32)
     reactor.callLater(0.05, waiting.cancel)

@@ -14,7 +14,7 @@ from tests.support.processes import ROOT, free_ports
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
-def test_a_site_that_has_burnt_gets_all_back_from_the_second(tmp_path: Path) -> None:
+def test_destroyed_site_is_fully_restored_from_the_second(tmp_path: Path) -> None:
     ports = [str(port) for port in free_ports(6)]
     done = subprocess.run(
         ["sh", str(ROOT / "examples" / "second_site.sh")],

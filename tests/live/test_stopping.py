@@ -31,7 +31,7 @@ os.kill(1, signal.{name})
 
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest_twisted.ensureDeferred
-async def test_a_node_serves_during_its_delay_and_sends_its_clients_away(
+async def test_node_serves_and_drains_clients_during_its_shutdown_delay(
     tmp_path: Path, processes: int
 ) -> None:
     settings = {"node": {"processes": processes}, "limits": {"shutdown_delay": 3}}
@@ -68,9 +68,7 @@ async def test_a_node_serves_during_its_delay_and_sends_its_clients_away(
 
 
 @pytest.mark.parametrize(("sent", "status"), [("SIGTERM", 15), ("SIGBUS", 14)])
-def test_the_first_process_of_a_container_ends_although_it_starts_or_hangs(
-    sent: str, status: int
-) -> None:
+def test_container_pid_1_exits_even_while_starting_or_hung(sent: str, status: int) -> None:
     """TERM comes before Twisted handles it. The handler of BUS hangs, and so ALRM has to end it."""
     if not shutil.which("unshare") or subprocess.run([*AS_INIT, "true"], check=False).returncode:
         pytest.skip("This system gives no namespace for process ids.")

@@ -74,7 +74,7 @@ def test_an_option_of_twistd_behind_the_plugin_gives_one_line_of_error(tmp_path:
 
 @pytest.mark.long
 @pytest_twisted.ensureDeferred
-async def test_a_node_serves_each_new_client_on_a_system_with_less_than_linux(
+async def test_node_serves_new_clients_without_linux_specific_features(
     tmp_path: Path,
 ) -> None:
     """macOS has Twisted use `select`, which ends at descriptor 1023. The BSDs lack ENODATA."""

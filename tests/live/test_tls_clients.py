@@ -119,7 +119,7 @@ async def test_clients_that_never_close_their_connections_do_not_keep_others_out
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_stops_at_once_although_a_client_is_connected(tls: Tls) -> None:
+async def test_a_node_stops_immediately_although_a_client_is_connected(tls: Tls) -> None:
     with tls.dial() as client:
         client.sendall(request_bytes("GET", "/healthz"))
         assert client.recv(1 << 16)

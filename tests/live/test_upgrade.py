@@ -308,7 +308,7 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
 
 @each_release()
 @pytest_twisted.ensureDeferred
-async def test_the_last_old_member_restarts_and_another_goes_back(
+async def test_last_old_member_restarts_and_another_is_downgraded(
     tmp_path: Path, release: Release
 ) -> None:
     """With a secret, members of the first release are the only ones that talk without TLS."""
@@ -323,7 +323,7 @@ async def test_the_last_old_member_restarts_and_another_goes_back(
 
 @each_release()
 @pytest_twisted.ensureDeferred
-async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: Release) -> None:
+async def test_downgrade_keeps_files_with_one_replica(tmp_path: Path, release: Release) -> None:
     old = release.unpack(tmp_path)
     async with running(tmp_path, old) as upgrade:
         for name in NAMES:
@@ -335,7 +335,7 @@ async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: R
 
 @each_release(before=CONDITIONAL_WRITES)
 @pytest_twisted.ensureDeferred
-async def test_conditional_writes_wait_for_the_last_upgrade_and_close_the_way_back(
+async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
     tmp_path: Path, release: Release
 ) -> None:
     old, path = release.unpack(tmp_path), "/v1/buckets/latest/objects/once"

@@ -170,7 +170,7 @@ async def running(
 @pytest.mark.parametrize("has_versions", [True, False])
 @each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
-async def test_feeds_deliveries_and_conditions_go_on_where_they_were(
+async def test_feeds_deliveries_and_conditions_continue_where_they_were(
     tmp_path: Path, release: Release, has_versions: bool
 ) -> None:
     """Both targets are away when the upgrade begins, so the earlier release leaves them work."""
@@ -223,7 +223,7 @@ async def test_feeds_deliveries_and_conditions_go_on_where_they_were(
 @pytest.mark.long
 @each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
-async def test_the_way_back_keeps_feeds_deliveries_and_conditions(
+async def test_downgrade_keeps_feeds_deliveries_and_conditions(
     tmp_path: Path, release: Release
 ) -> None:
     webhook, old = Webhook(), release.unpack(tmp_path)

@@ -37,13 +37,13 @@ MUTANTS = (
     _without(
         "code-frees-before-the-last-yes",
         "An owner frees its copy although one holder has no fragment.",
-        tests.test_copies_stay_until_the_last_holder_has_confirmed,
+        tests.test_replicas_stay_until_the_last_holder_has_confirmed,
         Edit(f"{CODES}.holder_client:_judge", "== holders", ">= holders - 1"),
     ),
     _without(
         "code-takes-a-copy-for-a-fragment",
         "A holder says yes because it has the chunks, and stores no row.",
-        tests.test_the_copy_of_an_owner_is_not_its_fragment,
+        tests.test_owner_replica_does_not_count_as_its_fragment,
         Edit(
             f"{HOLDER}._read_local",
             "if fragment is not None:",
@@ -62,13 +62,13 @@ MUTANTS = (
     _without(
         "code-says-yes-under-other-terms",
         "A holder answers for its own code, whichever the asker has.",
-        tests.test_holders_with_another_code_do_not_confirm,
+        tests.test_holders_with_another_scheme_do_not_confirm,
         Edit(f"{HOLDER}._require_terms", " or plan.terms != op.terms", ""),
     ),
     _without(
         "code-frees-for-an-old-yes",
         "A member frees a fragment that has become its own again while it was asking.",
-        tests.test_an_old_confirmation_frees_nothing_after_the_code_has_changed_back,
+        tests.test_stale_ack_frees_no_replica_after_scheme_reverts,
         Edit(
             f"{REBALANCE}._hand_over", "not plans.are_current(plan.bucket_id, plan.terms)", "False"
         ),
@@ -84,7 +84,7 @@ MUTANTS = (
     _without(
         "code-purges-beside-work",
         "The round that frees fragments does not wait for requests in progress.",
-        tests.test_fragments_stay_for_a_change_of_tags_that_is_on_its_way,
+        tests.test_fragments_are_kept_for_an_in_flight_tag_update,
         Edit(ROUNDS, "await all_results(self._drain_member(name, ring) for name in names)", "()"),
         Edit(ROUNDS, "_agreed(agreed, await self._ask_all(names, fence))", "agreed"),
     ),
@@ -97,7 +97,7 @@ MUTANTS = (
     _without(
         "code-leaves-with-its-fragments",
         "A member leaves before the new holders have their fragments.",
-        tests.test_a_member_leaves_only_after_its_fragments,
+        tests.test_member_leaves_only_after_transferring_its_fragments,
         Edit(f"{REBALANCE}.why_staying", "plan is None or not self.is_finished(plan)", "False"),
     ),
     _without(
@@ -109,7 +109,7 @@ MUTANTS = (
     _without(
         "code-trusts-a-joiner",
         "A fragment is freed for the yes of a member that may never be in the ring.",
-        tests.test_nothing_is_freed_for_a_member_that_only_joins,
+        tests.test_nothing_is_freed_while_the_holder_is_still_joining,
         Edit(f"{REBALANCE}._hand_over", " and plans.are_members(plan.holders(file.key))", ""),
     ),
     _without(

@@ -58,20 +58,20 @@ MUTANTS = (
     _without(
         "feed-reads-over-gaps",
         "A reader goes on in a log that lacks rows.",
-        tests.test_a_damaged_log_is_replaced_by_a_pass,
+        tests.test_corrupt_log_falls_back_to_a_full_scan,
         Edit(f"{LOGS}:read_log", "if last != row.previous and", "if False and"),
     ),
     # Passes.
     _without(
         "feed-skips-the-pass",
         "A reader begins at the end of a log that it does not know.",
-        tests.test_a_damaged_log_is_replaced_by_a_pass,
+        tests.test_corrupt_log_falls_back_to_a_full_scan,
         Edit(f"{PAGE}.finish", "frozenset(map(tag_of, passing))", "frozenset()"),
     ),
     _without(
         "feed-pass-runs-ahead",
         "A pass goes beyond the files that one of its members has named.",
-        tests.test_a_pass_keeps_step_with_the_member_that_has_most_files,
+        tests.test_full_scan_is_paced_by_the_member_with_the_most_files,
         Edit(f"{PAGE}._scanned_files", "if last is None or file <= last", "if True"),
     ),
     _without(
@@ -103,7 +103,7 @@ MUTANTS = (
     _without(
         "feed-never-expires",
         "A reader goes on although deletes may be forgotten.",
-        tests.test_a_position_lasts_for_a_week_and_then_all_is_freed,
+        tests.test_position_expires_after_a_week_and_logs_are_freed,
         Edit(f"{READER}._read_page", "if is_late and page.strangers", "if False"),
     ),
     # Looks.
@@ -116,32 +116,32 @@ MUTANTS = (
     _without(
         "feed-ignores-the-copy",
         "An entry counts as read although the state that was found lacks the member's copy.",
-        tests.test_a_write_whose_node_died_before_it_told_anybody_is_reported,
+        tests.test_unreplicated_write_of_a_crashed_node_is_reported,
         Edit(f"{LOOKER}._find_by_read", "in merged.by_key(file).items()", "in ()"),
     ),
     _without(
         "feed-counts-empty-disks",
         "Owners that have lost their disks count towards a majority.",
-        tests.test_owners_that_have_lost_their_disks_bring_no_old_state_back,
+        tests.test_wiped_owners_do_not_resurrect_an_old_state,
         Edit(f"{RESPONDER}._copies", " and not awaited", ""),
     ),
     _without(
         "feed-passes-what-it-cannot-read",
         "A log goes on behind a file whose state could not be found.",
-        tests.test_a_log_waits_at_a_file_while_most_of_its_owners_are_down,
+        tests.test_a_log_waits_at_a_file_while_a_majority_of_its_owners_are_down,
         Edit(f"{PAGE}.take", "self._unread[step.member] = step", "pass"),
     ),
     _without(
         "feed-silent-when-cut-off",
         "A node that reaches nobody says that nothing has changed.",
-        tests.test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed,
+        tests.test_partitioned_node_does_not_report_no_changes,
         Edit(f"{READER}._read_logs", "if 2 * len(hosts_of(news))", "if 9 * len(hosts_of(news))"),
     ),
     # Repeats and orders.
     _without(
         "feed-witness-from-before",
         "A member that had a state before the reader began proves that the reader knows it.",
-        tests.test_a_write_that_is_under_way_when_a_reader_begins_is_reported,
+        tests.test_a_write_that_is_in_flight_when_a_reader_begins_is_reported,
         Edit(f"{PAGE}.is_known", "state.stamp > self._before.began", "True"),
     ),
     _without(
@@ -153,7 +153,7 @@ MUTANTS = (
     _without(
         "feed-witness-not-passed",
         "A member proves that the reader knows a file which its pass has not reached.",
-        tests.test_a_pass_keeps_step_with_the_member_that_has_most_files,
+        tests.test_full_scan_is_paced_by_the_member_with_the_most_files,
         Edit(f"{PAGE}.is_read", " or member in self.holders[file]", ""),
         Edit(f"{PAGE}.is_read", "file <= self._before.passed", "True"),
     ),
@@ -166,13 +166,13 @@ MUTANTS = (
     _without(
         "feed-orders-by-own-clock",
         "The members do not learn the orders that a reader gets.",
-        tests.test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag,
+        tests.test_reread_page_has_higher_sequencers_despite_lagging_clocks,
         Edit(f"{RESPONDER}._look_up", "op.order", "0"),
     ),
     _without(
         "feed-orders-by-the-fastest-clock",
         "One clock that is ahead lifts the orders above all that the others will give.",
-        tests.test_a_clock_that_is_ahead_does_not_lift_the_orders,
+        tests.test_fast_clock_does_not_inflate_sequencers,
         Edit(
             "dynamo.features.feed.rules.sequencers:allocate_sequence_numbers", "median_low(", "max("
         ),

@@ -24,7 +24,7 @@ from functools import partial
 from tests.mutants import (
     of_antientropy,
     of_buckets,
-    of_conditions,
+    of_conditional_writes,
     of_disks,
     of_dots,
     of_erasure_coding,
@@ -35,11 +35,11 @@ from tests.mutants import (
     of_operator,
     of_quorums,
     of_records,
+    of_retries,
     of_rings,
     of_stalls,
     of_storage,
     of_syncs,
-    of_tries,
 )
 from tests.mutants.patch import Mutant
 from tests.mutants.stories import STORIES, goes_right
@@ -51,7 +51,7 @@ _MODULES = (
     of_quorums,
     of_storage,
     of_syncs,
-    of_tries,
+    of_retries,
     of_hints,
     of_hosts,
     of_disks,
@@ -59,20 +59,20 @@ _MODULES = (
     of_buckets,
     of_members,
     of_rings,
-    of_conditions,
+    of_conditional_writes,
     of_erasure_coding,
     of_feeds,
     of_operator,
 )
 
 SITUATIONS = {
-    **of_conditions.SITUATIONS_OF,
+    **of_conditional_writes.SITUATIONS_OF,
     **of_disks.SITUATIONS_OF,
     **of_erasure_coding.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
     **of_syncs.SITUATIONS_OF,
-    **of_tries.SITUATIONS_OF,
+    **of_retries.SITUATIONS_OF,
     **{name: partial(goes_right, story) for name, story in STORIES.items()},
 }
 """For some mutants, a function that plays a situation and returns True if all goes right in it."""

@@ -42,7 +42,7 @@ def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
     assert len({kills[name].cpu for name in "abc"} | {float(os.getpid())}) == 4
 
 
-def test_a_run_is_left_at_its_first_violation_and_no_other() -> None:
+def test_hunt_stops_at_the_first_violation_but_normal_runs_continue() -> None:
     """This saves time. Outside of a hunt, a run continues after a violation."""
     schedule, tally = Schedule(), Tally()
     for number in (1, 2, 3):

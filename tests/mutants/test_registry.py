@@ -69,7 +69,7 @@ def test_each_mutant_finds_the_text_that_it_changes() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(PROBES.keys() - STORIES.keys()))
-def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
+def test_mutant_fails_its_probe_only_while_applied(name: str) -> None:
     """Its probe fails only while the mutant is applied."""
     # This import has loaded all modules of a node. A module that is loaded later gets the original.
     assert dynamo.node
@@ -82,18 +82,18 @@ def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
 
 
 @pytest.mark.parametrize("story", dict.fromkeys(STORIES.values()))
-def test_a_story_goes_right_without_a_mutant(story: Any) -> None:
+def test_scenario_passes_without_a_mutant(story: Any) -> None:
     story()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(STORIES))
-def test_a_client_gets_a_wrong_answer_in_the_story_of_a_mutant(name: str) -> None:
+def test_mutant_causes_a_wrong_response_in_its_scenario(name: str) -> None:
     with applied(MUTANTS[name]), pytest.raises(WrongAnswer):
         STORIES[name]()
 
 
-def test_every_mutant_has_a_probe_and_says_who_should_notice() -> None:
+def test_every_mutant_has_a_probe_and_an_expected_detector() -> None:
     """The number of mutants also shows that none has replaced another of the same name."""
     assert sorted([*PROBES, *NEED_OPERATOR]) == sorted(MUTANTS)
     assert len(MUTANTS) >= 25
@@ -115,7 +115,7 @@ def test_every_mutant_is_found_by_a_situation_or_by_a_known_seed() -> None:
         ("dynamo.kernel.quorum.counting:minority", "return"),
     ],
 )
-def test_a_seam_that_moved_is_told(where: str, old: str) -> None:
+def test_missing_patch_target_is_reported(where: str, old: str) -> None:
     """A mutant whose text is not found raises an error, and its other edits are undone."""
     first = Edit(
         "dynamo.kernel.model.record:Record.put", "counter = union.get(actor, 0) + 1", "counter = 1"
@@ -130,7 +130,7 @@ def test_a_seam_that_moved_is_told(where: str, old: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["merge-drops-a-side", "w-minus-one"])
-def test_the_oracle_is_not_led_astray(name: str) -> None:
+def test_oracle_is_unaffected_by_mutants(name: str) -> None:
     """The oracle calls functions of the node to know what is right. They are the unchanged ones."""
     asked = """
 def merge():

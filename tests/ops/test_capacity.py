@@ -43,7 +43,7 @@ class Store:
         return json.loads(self.get("/v1/room"))
 
 
-def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
+def test_capacity_is_reported_and_its_history_survives_a_restart() -> None:
     store = Store()
     store.pass_days(0, free=90 * GB)
     store.s3.put("b", b"x" * 4000, "photos")
@@ -65,7 +65,7 @@ def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
     assert "dynamo_disk_growth_bytes_per_day 4e+09" in metrics
 
 
-def test_a_member_that_is_away_is_named_and_the_files_still_count() -> None:
+def test_a_member_that_is_down_is_reported_and_the_files_still_count() -> None:
     store = Store()
     assert list(capacity_lines(store.room())) == [], "no disk is known"
     store.pass_days(0, free=90 * GB)
@@ -75,14 +75,14 @@ def test_a_member_that_is_away_is_named_and_the_files_still_count() -> None:
     assert (room["used"], room["fits"], room["not_counted"]) == (1000, 90 * GB, ["n3"])
 
 
-def test_a_damaged_history_begins_anew() -> None:
+def test_a_damaged_history_starts_over() -> None:
     store = Store()
     store.pass_days(0, free=90 * GB)
     store.cluster.nodes["n2"].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
     assert store.restart().self_check.room.store.history.samples == ()
 
 
-def test_inodes_limit_the_capacity_and_are_named_before_they_run_out() -> None:
+def test_inodes_limit_the_capacity_and_are_reported_before_they_run_out() -> None:
     store = Store()
     for node in store.cluster.up:
         space = DiskSpace(100 * GB, 91 * GB, inodes=100_000, inodes_free=10_000)

@@ -39,7 +39,7 @@ def test_a_history_stays_small_and_reaches_back_three_months() -> None:
     assert history.disk_growth_rate(now, 3 * used, 1000 * GB) == (72 * GB, 7 * DAY)
 
 
-def test_no_pace_is_told_in_the_first_hour() -> None:
+def test_no_growth_rate_is_reported_in_the_first_hour() -> None:
     history = UsageHistory().add(UsageSample(START, 0, 0))
     assert history.disk_growth_rate(START + HOUR - 1, GB, GB) is None
     assert history.disk_growth_rate(START + HOUR, GB, GB) == (24 * GB, HOUR)
@@ -51,7 +51,7 @@ def test_a_fast_day_counts_only_if_it_would_fill_the_disk_within_a_week() -> Non
     assert history.disk_growth_rate(now, 70 * GB, 400 * GB) == (70 * GB, DAY)
 
 
-def test_copies_that_moved_here_are_no_growth() -> None:
+def test_rebalanced_replicas_do_not_count_as_growth() -> None:
     history = UsageHistory((UsageSample(START, 0, 0),), steady_since=START + 600)
     assert (history.is_due(START + 601), history.is_due(START + 700)) == (False, True)
     history = history.add(UsageSample(START + 700, 0, 500 * GB))
@@ -70,7 +70,7 @@ def disk(node: str, free: int, id: str = "", share: float = 1, pace: int = 0) ->
     return MemberDisk(node=node, id=id, size=1000, free=free, bytes_per_day=pace, share=share)
 
 
-def test_the_first_full_disk_ends_the_room() -> None:
+def test_first_full_disk_limits_capacity() -> None:
     found = find_capacity([disk("a", 900, pace=90), disk("b", 100, share=0.5, pace=5)])
     assert (found.size, found.free, found.fits) == (2000, 1000, 200)
     assert (found.full_first, found.full_in_s) == ("a", 10 * DAY)

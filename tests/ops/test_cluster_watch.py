@@ -64,7 +64,7 @@ def test_a_client_hears_once_of_each_change() -> None:
     assert [kind for kind, _ in client.look() or ()] == ["problems"]
 
 
-def test_members_are_asked_in_turn_for_their_numbers() -> None:
+def test_members_are_polled_in_turn_for_statistics() -> None:
     cluster = GossipCluster()
     n1, n2, n3 = cluster.form("n1", "n2", "n3")
     client = Watcher(n1)

@@ -18,13 +18,13 @@ def look(**facts: Any) -> Snapshot:
 
 
 @pytest.mark.parametrize(("fault", "words"), [("", "is down"), ("is read-only", "is read-only")])
-def test_other_nodes_name_a_dead_disk_by_its_folder(fault: str, words: str) -> None:
+def test_other_nodes_name_a_dead_disk_by_its_directory(fault: str, words: str) -> None:
     (problem,) = find_problems(look(disks={"n1/2": HostDisk(1, 9, 1, "/mnt/my disk", fault=fault)}))
     assert (problem.code, problem.says) == ("disk_away", f"The disk /mnt/my disk of n1 {words}.")
     assert problem.do[1].command == "dynamo disk replace n1 '/mnt/my disk' --node a:1"
 
 
-def test_a_disk_that_was_given_up_is_no_problem_any_more() -> None:
+def test_retired_disk_is_no_longer_a_problem() -> None:
     assert find_problems(look(disks={"n1/2": HostDisk(1, 9, 1, "/a", "lost", "is gone")})) == []
 
 

@@ -80,6 +80,6 @@ def test_only_the_latest_notices_are_kept() -> None:
     assert log.after(1) is None
 
 
-def test_a_number_from_the_future_is_unknown() -> None:
+def test_future_sequence_number_is_unknown() -> None:
     assert EventLog().after(1) is None
     assert EventLog().after(-1) is None

@@ -89,7 +89,7 @@ def happened(text: str) -> tuple[str, Any]:
 HELLO = ("hello", {"node": "n1"})
 
 
-def test_a_stream_begins_with_the_present_state_and_goes_on_with_changes() -> None:
+def test_a_stream_begins_with_the_present_state_and_continues_with_changes() -> None:
     node = Node()
     node.member("n2", 2)
     node.happen("This is over.")
@@ -107,7 +107,7 @@ def test_a_stream_begins_with_the_present_state_and_goes_on_with_changes() -> No
     assert watcher.read() == [members(("n2", 4)), happened("n2 grows.")]
 
 
-def test_all_clients_share_two_looks_a_second() -> None:
+def test_all_clients_share_two_polls_per_second() -> None:
     """Without clients the node does not look at all."""
     node = Node()
     node.pass_time(5)
@@ -122,7 +122,7 @@ def test_all_clients_share_two_looks_a_second() -> None:
     assert node.clock.getDelayedCalls() == []
 
 
-def test_slow_looks_use_a_hundredth_of_the_time() -> None:
+def test_slow_polls_use_one_percent_of_the_time() -> None:
     node = Node()
     node.look_s = 0.02
     Watcher(node)
@@ -130,7 +130,7 @@ def test_slow_looks_use_a_hundredth_of_the_time() -> None:
     assert 45 <= len(node.looks) <= 51
 
 
-def test_one_slow_look_delays_no_news() -> None:
+def test_one_slow_poll_delays_no_events() -> None:
     """Another process had the processor meanwhile, so the look itself was cheap."""
     node = Node()
     Watcher(node)
@@ -170,7 +170,7 @@ def test_a_connection_may_break_between_two_notices() -> None:
 
 
 @pytest.mark.parametrize("known", ["b00t.1", "b00t.99", "other.5", "b00t.", "5", "b00t.-1", "é.5"])
-def test_a_client_that_missed_too_much_begins_anew(known: str) -> None:
+def test_a_client_that_missed_too_much_starts_over(known: str) -> None:
     """This also happens if the id is not from this run of the process."""
     node = Node(kept=1)
     for number in range(3):
@@ -234,7 +234,7 @@ def test_streams_end_when_the_node_stops() -> None:
     assert Client(node.site).ask("GET", PATH).json()["code"] == "not_ready"
 
 
-def test_past_events_come_as_one_json_answer() -> None:
+def test_past_events_are_returned_as_one_json_response() -> None:
     node = Node()
     for text in ("one", "two", "three"):
         node.happen(text)

@@ -105,7 +105,7 @@ def test_a_task_can_be_paused_and_resumed() -> None:
         assert desk.steps == 2
 
 
-def test_a_task_is_hurried_until_it_is_resumed() -> None:
+def test_a_task_is_expedited_until_it_is_resumed() -> None:
     """A hurried task may use all the time there is. A paused task goes on when it is hurried."""
     desk = Desk()
     desk.clock.advance(0)
@@ -150,7 +150,7 @@ def test_an_unknown_task_is_not_found(verb: str) -> None:
         ("POST", "/%FF/pause", 400, "bad_name"),
     ],
 )
-def test_other_requests_are_refused(method: str, path: str, status: int, code: str) -> None:
+def test_other_requests_are_rejected(method: str, path: str, status: int, code: str) -> None:
     desk = Desk()
     refused = desk.ask(method, path)
     assert (refused.status, refused.json()["code"]) == (status, code)

@@ -173,12 +173,12 @@ def test_hints_for_a_node_that_is_down_are_reported() -> None:
 @pytest.mark.parametrize(
     ("count", "share"), [(1, "0.1 %"), (99, "10 %"), (545, "53 %"), (1023, "99 %")]
 )
-def test_a_share_of_the_files_is_a_number_that_people_read(count: int, share: str) -> None:
+def test_file_share_is_human_readable(count: int, share: str) -> None:
     (problem,) = found(partitions=Partitions(1024 - count, count))
     assert problem.says.startswith(f"About {share} of all files")
 
 
-def test_a_member_whose_copies_no_other_could_take_is_replaced_and_not_removed() -> None:
+def test_member_whose_replicas_cannot_move_is_replaced_and_not_removed() -> None:
     away = (Neighbour(name="n2", away_s=5.0), Neighbour(name="n3"))
     few = attrs.evolve(WELL, members=3, alive=2, silent=("n2",), partitions=Partitions(0, 64))
     problems = {p.code: p for p in find_problems(attrs.evolve(few, neighbours=away))}
@@ -232,7 +232,7 @@ def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
     ]
 
 
-def test_a_member_that_may_have_the_only_copy_is_not_called_harmless() -> None:
+def test_a_member_that_may_have_the_only_replica_is_not_called_harmless() -> None:
     away = (Neighbour(name="n2", away_s=5.0),)
     (problem,) = find_problems(attrs.evolve(WELL, neighbours=away, copies_least=1))
     assert "still available" not in problem.says

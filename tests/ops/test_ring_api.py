@@ -227,7 +227,7 @@ def test_a_plan_to_remove_a_dead_member_copies_only_from_the_others() -> None:
     assert (told["lowest_copies"], told["why_not"]) == (1, None)
 
 
-def test_a_plan_says_why_its_change_would_be_refused() -> None:
+def test_a_plan_reports_why_its_change_would_be_rejected() -> None:
     """The text is that of the refusal."""
     desk = Desk()
     told = desk.plan("remove=d").json()
@@ -313,7 +313,7 @@ def test_the_expected_time_follows_the_present_rate_of_transfers() -> None:
         ("join=b", 409, "already_member"),
     ],
 )
-def test_a_bad_request_for_a_plan_is_refused(query: str, status: int, code: str) -> None:
+def test_a_bad_request_for_a_plan_is_rejected(query: str, status: int, code: str) -> None:
     desk = Desk()
     refused = desk.plan(query)
     assert (refused.status, refused.json()["code"]) == (status, code)
@@ -339,7 +339,7 @@ def test_only_one_plan_is_computed_at_a_time() -> None:
         assert desk.plan("join=f").status == 200
 
 
-def test_a_path_below_that_of_plans_is_not_taken_for_a_plan() -> None:
+def test_a_path_below_that_of_plans_is_not_mistaken_for_a_plan() -> None:
     """A bucket may be named `plan`."""
     desk = Desk()
     assert desk.client.ask("GET", "/v1/ring/plan/key").json()["code"] == "no_such_route"
@@ -392,7 +392,7 @@ def test_a_request_to_leave_or_remove_is_accepted(
         ("remove", b'{"name": "c", "cancel": true}'),
     ],
 )
-def test_a_bad_body_is_refused(path: str, body: bytes) -> None:
+def test_a_bad_body_is_rejected(path: str, body: bytes) -> None:
     desk = Desk()
     refused = desk.post(path, body)
     assert (refused.status, refused.json()["code"]) == (400, "bad_body")
@@ -400,7 +400,7 @@ def test_a_bad_body_is_refused(path: str, body: bytes) -> None:
 
 
 @pytest.mark.parametrize("path", ["leave?cancel=true", "remove?name=c"])
-def test_options_in_the_query_are_refused(path: str) -> None:
+def test_options_in_the_query_are_rejected(path: str) -> None:
     """They belong in the body, and must not be ignored silently."""
     desk = Desk()
     refused = desk.post(path, b'{"name": "c"}' if path.startswith("remove") else b"")
@@ -408,7 +408,7 @@ def test_options_in_the_query_are_refused(path: str) -> None:
     assert desk.changer.calls == []
 
 
-def test_a_long_body_is_refused() -> None:
+def test_a_long_body_is_rejected() -> None:
     desk = Desk()
     refused = desk.post("remove", b'{"name": "%s"}' % (b"x" * 5000))
     assert (refused.status, desk.changer.calls) == (413, [])
@@ -423,7 +423,7 @@ def test_a_long_body_is_refused() -> None:
         (NotReady("Two of five members agreed in time."), 503, "not_ready"),
     ],
 )
-def test_a_refused_change_is_answered_with_the_reason(
+def test_a_rejected_change_is_answered_with_the_reason(
     path: str, error: Exception, status: int, code: str
 ) -> None:
     desk = Desk()
@@ -435,7 +435,7 @@ def test_a_refused_change_is_answered_with_the_reason(
 
 
 @pytest.mark.parametrize("path", ["leave", "remove"])
-def test_a_refusal_because_of_another_change_says_when_that_change_ends(path: str) -> None:
+def test_a_rejection_because_of_another_change_says_when_that_change_ends(path: str) -> None:
     """It also says what the other change waits for, if that is known."""
     desk = Desk()
     desk.changer.fails = Refused("change_under_way", "c is still joining.")
@@ -524,7 +524,7 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
     assert told.waits_for == []
 
 
-def test_the_removal_of_a_last_copy_needs_accept_loss() -> None:
+def test_the_removal_of_a_last_replica_needs_accept_loss() -> None:
     desk = Desk()
     desk.view.words.update(b="dead", c="dead", d="dead")
     assert "last copy" in desk.plan("remove=b").json()["loss"]

@@ -21,7 +21,7 @@ def test_a_row_stands_for_neighbouring_partitions() -> None:
 
 
 @pytest.mark.parametrize("away", [("n1",), ("n1", "n7"), ("n1", "n2", "n3", "n4")])
-def test_a_row_shows_the_partition_with_the_most_owners_away(away: tuple[str, ...]) -> None:
+def test_row_shows_the_partition_with_the_most_owners_down(away: tuple[str, ...]) -> None:
     def missing(partition: int) -> int:
         return len({*RING.owners(partition, 3)}.intersection(away))
 

@@ -102,7 +102,7 @@ def test_a_large_ring_is_shown_in_at_most_1024_rows() -> None:
     assert shown == hit != {row for row, owners in enumerate(names(first.json())) if "n1" in owners}
 
 
-def test_a_client_that_knows_the_overview_is_told_so() -> None:
+def test_unchanged_overview_returns_not_modified() -> None:
     """A small ring is shown completely, whichever members are down."""
     desk = Desk()
     first = desk.ask()

@@ -43,7 +43,7 @@ def judge(beats: list[Beat], seconds: float = 40.0, meter: StallMeter | None = N
         (Beat(0.29, 0.04, used=0.06, throttled=0.22), "throttled"),
     ],
 )
-def test_a_process_that_loses_time_says_why_until_it_is_over(beat: Beat, cause: str) -> None:
+def test_stalling_process_reports_the_cause_until_it_recovers(beat: Beat, cause: str) -> None:
     meter = StallMeter()
     report = judge([beat], meter=meter)
     assert (report.is_slow, report.stalls) == (True, cause)
@@ -65,7 +65,7 @@ def test_a_busy_process_and_one_long_pause_are_not_slow(beats: list[Beat]) -> No
         assert not meter.judge().is_slow
 
 
-def test_the_times_of_a_limited_group_are_read(tmp_path: Path) -> None:
+def test_cpu_times_of_a_limited_cgroup_are_read(tmp_path: Path) -> None:
     (tmp_path / "cpu.stat").write_text("nr_throttled 7\nthrottled_usec 1500000\n")
     assert read_cpu_times([tmp_path, tmp_path / "gone"]).throttled == pytest.approx(1.5)
 
@@ -92,13 +92,13 @@ def told(problems: list[Problem]) -> list[tuple[str, str]]:
     return [(problem.code, problem.about) for problem in problems]
 
 
-def test_all_nodes_say_the_same_of_a_slow_one() -> None:
+def test_all_nodes_agree_about_a_slow_node() -> None:
     for report in (PAUSED, SpeedReport(sync=0.4, slow_disk="/data/store")):
         assert neighbour(speed=report) == found(name="n2", neighbours=(), speed=report) != []
 
 
 @pytest.mark.parametrize("sign", [{"tcp_blocked": True}, {"udp_blocked": True}])
-def test_missed_answers_are_blamed_on_the_process_that_stalls(sign: dict[str, Any]) -> None:
+def test_missed_responses_are_blamed_on_the_process_that_stalls(sign: dict[str, Any]) -> None:
     assert told(neighbour(speed=STARVING)) == []
     assert told(neighbour(speed=STARVING, **sign)) == [("processors_starved", "n2")]
     others = tuple(attrs.evolve(other, **sign) for other in WELL.neighbours)
@@ -118,7 +118,7 @@ def test_a_member_that_takes_connections_has_no_closed_port() -> None:
     assert told(neighbour(tcp_blocked=True, takes_connections=True)) == [("node_slow", "n2")]
 
 
-def test_a_slow_member_is_not_called_away_in_a_pause_but_when_it_has_died() -> None:
+def test_slow_member_is_reported_down_when_dead_but_not_when_paused() -> None:
     short = {"silent": ("n2",), "partitions": Partitions(10, 54)}
     for away_s, first in ((3.0, "node_slow"), (30.0, "node_away")):
         gone = Neighbour(name="n2", liveness="dead", away_s=away_s, speed=PAUSED)

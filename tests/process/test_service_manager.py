@@ -25,7 +25,7 @@ def listener(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[s
         yield found, path if request.param == "file" else f"@{path}"
 
 
-def test_it_reports_the_start_at_once_and_then_what_the_node_waits_for(
+def test_it_reports_the_start_immediately_and_then_what_the_node_waits_for(
     listener: tuple[socket.socket, str],
 ) -> None:
     found, address = listener

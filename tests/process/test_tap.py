@@ -130,7 +130,9 @@ def test_the_log_goes_where_twistd_was_told_to_write_it(twistd: dict[str, Any], 
         ({"nodaemon": False, "pidfile": "twistd.pid"}, "twistd.pid"),
     ],
 )
-def test_nodes_in_the_foreground_can_share_a_folder(twistd: dict[str, Any], pidfile: str) -> None:
+def test_nodes_in_the_foreground_can_share_a_directory(
+    twistd: dict[str, Any], pidfile: str
+) -> None:
     """They write twistd's default pid file only as daemons."""
     parent: Any = options(**twistd).parent
     assert parent["pidfile"] == pidfile

@@ -30,7 +30,7 @@ def versioned():
     return s3
 
 
-def test_a_request_keeps_what_it_does_not_name():
+def test_update_preserves_omitted_properties():
     s3 = S3Cluster(3)
     made = ask(s3, "PUT", "buckets/b", b'{"n": 3, "w": 3, "public": "read", "max_bytes": 9}')
     assert ask(s3, "PUT", "buckets/b", at="n2") == made

@@ -42,7 +42,7 @@ def test_the_end_of_a_body_waits_for_the_thread_that_hashes_it(size: int, is_rig
     assert ended == [None] if is_right else ended[0].check(BadRequest)
 
 
-def test_a_checksum_has_only_one_text() -> None:
+def test_checksum_has_one_canonical_encoding() -> None:
     """The CRC-32 of an empty body is 0. A lenient decoder would find it in each of these texts."""
     s3 = S3Cluster(1)
     s3.make_bucket()

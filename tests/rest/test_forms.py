@@ -289,7 +289,7 @@ def test_a_large_file_is_streamed(client: Client, cluster: RestCluster, calls: C
      "/read/file/"],
 )  # fmt: skip
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "OPTIONS"])
-def test_other_methods_are_refused(client: Client, path: str, method: str) -> None:
+def test_other_methods_are_rejected(client: Client, path: str, method: str) -> None:
     response = client.ask(method, path)
     assert (response.status, response.headers["allow"]) == (405, "POST")
     if method != "HEAD":
@@ -454,7 +454,7 @@ def test_a_quorum_error_says_how_many_replicas_answered(
     assert "1 answered" in response.json()["detail"]
 
 
-def test_the_client_is_told_what_its_node_cannot_do(
+def test_node_failures_are_reported_to_the_client(
     client: Client, cluster: RestCluster, logged_errors: Errors
 ) -> None:
     cluster.nodes["n1"].drive.fault = StorageFull()

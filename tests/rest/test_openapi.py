@@ -77,7 +77,7 @@ def test_fields_have_their_docstrings(document: Any) -> None:
     assert field["description"] == "The `start_after` for the next page, null on the last one."
 
 
-def test_errors_of_features_stand_at_the_routes_in_which_they_occur(document: Any) -> None:
+def test_feature_errors_are_documented_on_their_routes(document: Any) -> None:
     for code, names in ("bucket_full", FILE_WRITES), ("bucket_locked", BUCKET_DELETES):
         told = [each for each in operations(document).values() if code in json.dumps(each)]
         assert {each["operationId"] for each in told} >= set(names)

@@ -429,7 +429,7 @@ def test_an_idempotency_key_that_is_empty_or_too_long_is_rejected(client: Client
         ("PATCH", K, "DELETE, GET, HEAD, PUT"),
     ],
 )
-def test_other_methods_are_refused(client: Client, method: str, path: str, allow: str) -> None:
+def test_other_methods_are_rejected(client: Client, method: str, path: str, allow: str) -> None:
     response = client.ask(method, path, b"")
     assert problem(response) == (405, "method_not_allowed")
     assert response.headers["allow"] == allow

@@ -127,7 +127,7 @@ def test_a_context_of_another_object_is_rejected(client: Client, cluster: RestCl
 )
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("path", [K, B])
-def test_a_condition_that_the_bucket_cannot_heed_is_rejected(
+def test_a_condition_that_the_bucket_cannot_honour_is_rejected(
     client: Client, cluster: RestCluster, path: str, method: str, header: str
 ) -> None:
     """If it were ignored, the client would lose data that it meant to keep."""

@@ -43,14 +43,14 @@ def pair() -> Iterator[Pair]:
         yield Pair(near, far)
 
 
-def test_a_small_message_needs_no_turn_of_the_reactor(pair: Pair) -> None:
+def test_a_small_message_needs_no_reactor_iteration(pair: Pair) -> None:
     assert pair.writer.write(b"hello") == 0
     pair.read()
     assert (pair.got, pair.reactor.getWriters()) == (b"hello", [])
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nothing_overtakes_earlier_bytes(pair: Pair, seed: int) -> None:
+def test_writes_stay_in_order(pair: Pair, seed: int) -> None:
     rng, sent = Random(seed), b""
     for _ in range(60):
         data = rng.randbytes(rng.choice([1, 100, 300_000]))
@@ -66,7 +66,7 @@ def test_nothing_overtakes_earlier_bytes(pair: Pair, seed: int) -> None:
     assert pair.writer.is_drained
 
 
-def test_the_caller_hears_when_the_rest_is_sent(pair: Pair) -> None:
+def test_caller_is_notified_when_buffered_data_is_sent(pair: Pair) -> None:
     heard = []
     assert 0 < pair.writer.write(bytes(1 << 20), lambda: heard.append(True)) < 1 << 20
     while len(pair.got) < 1 << 20:
@@ -76,7 +76,7 @@ def test_the_caller_hears_when_the_rest_is_sent(pair: Pair) -> None:
     assert (heard, pair.writer.is_drained) == ([True], True)
 
 
-def test_a_connection_closes_after_its_rest(pair: Pair) -> None:
+def test_connection_closes_after_buffered_data_is_sent(pair: Pair) -> None:
     pair.writer.write(bytes(1 << 20))
     pair.connection.loseConnection()
     while pair.turn() is None:

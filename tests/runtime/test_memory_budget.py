@@ -57,7 +57,7 @@ def test_a_small_request_does_not_overtake_a_large_one() -> None:
     assert (len(large), len(small), budget.used) == (1, 1, 60)
 
 
-def test_a_stream_that_waits_too_long_is_refused() -> None:
+def test_a_stream_that_waits_too_long_is_rejected() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100, patience_s=10.0)
     _, [first] = start(budget, 75)
@@ -91,7 +91,7 @@ def test_a_stream_that_asks_for_too_much_gets_the_whole_part_for_streams() -> No
     assert budget.used == 0
 
 
-def test_relievers_are_called_until_there_is_enough_memory() -> None:
+def test_memory_reclaimers_run_until_enough_is_free() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
     asked: list[tuple[int, bool]] = []
@@ -184,7 +184,7 @@ def test_bytes_that_have_arrived_are_counted_without_waiting() -> None:
         max_size=60,
     )
 )
-def test_all_memory_is_given_back_in_the_end(steps: list[tuple[str, int]]) -> None:
+def test_all_memory_is_eventually_released(steps: list[tuple[str, int]]) -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100, patience_s=10.0)
     asked: list[tuple[Deferred[MemoryLease], list[Any]]] = []
@@ -223,7 +223,7 @@ def test_streams_never_get_more_than_three_quarters_of_the_budget(sizes: list[in
         assert budget.used <= 75
 
 
-def test_a_reserved_budget_uses_what_its_neighbour_can_spare() -> None:
+def test_reserved_budget_borrows_spare_memory() -> None:
     clock = Clock()
     neighbour = MemoryBudget(clock, 100)
     reserved = ReservedBudget(clock, 20, 10.0, neighbour)

@@ -15,7 +15,7 @@ from tests.support.http import Client
 from tests.support.rest import RestCluster
 
 
-def test_a_new_request_is_at_most_two_beats_old_in_a_running_process() -> None:
+def test_new_request_is_at_most_two_heartbeats_old_without_a_pause() -> None:
     clock = Clock()
     pauses = PauseDetector(clock)
     pauses.start()
@@ -25,7 +25,7 @@ def test_a_new_request_is_at_most_two_beats_old_in_a_running_process() -> None:
     assert clock.getDelayedCalls() == []
 
 
-def test_a_request_found_after_a_sleep_may_be_as_old_as_the_sleep() -> None:
+def test_request_found_after_a_pause_may_be_as_old_as_the_pause() -> None:
     """This holds if the next beat comes first, and if the request does."""
     clock = Clock()
     pauses = PauseDetector(clock)

@@ -42,7 +42,9 @@ class Timed:
         raise ValueError("failed")
 
 
-def test_a_long_turn_is_counted_and_logged_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_reactor_iteration_is_counted_and_logged_by_name(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Every long turn is counted, but the log has only the longest, and at most one line a
     minute."""
     process = Timed(monkeypatch)
@@ -60,7 +62,7 @@ def test_a_long_turn_is_counted_and_logged_by_name(monkeypatch: pytest.MonkeyPat
     assert process.lines[1:] == [f"scrub took 120 ms, {meanwhile} {more}"]
 
 
-def test_a_turn_counts_once_however_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reactor_iteration_counts_once_however_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     process = Timed(monkeypatch)
     stalls.running("outside of any turn")
     with pytest.raises(ValueError, match="failed"):

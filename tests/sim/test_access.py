@@ -93,7 +93,7 @@ def test_a_revocation_during_a_partition_is_known_as_soon_as_the_nodes_meet_agai
 
 
 @pytest.mark.parametrize("sleeps", [True, False])
-def test_a_node_that_was_away_never_serves_a_key_that_was_revoked_meanwhile(sleeps: bool) -> None:
+def test_a_node_that_was_down_never_serves_a_key_that_was_revoked_meanwhile(sleeps: bool) -> None:
     """It was frozen for so long that others hold it dead, or it was restarted."""
     cluster = KeyCluster(4)
     world = cluster.world
@@ -115,7 +115,7 @@ def test_a_node_that_was_away_never_serves_a_key_that_was_revoked_meanwhile(slee
     assert set(answers) <= ({REFUSED} if sleeps else {UNAVAILABLE, REFUSED})
 
 
-def test_a_node_with_a_wrong_clock_judges_links_and_keys_as_the_others_do() -> None:
+def test_skewed_node_validates_presigned_urls_and_keys_like_its_peers() -> None:
     cluster = KeyCluster(5)
     for step in (5 * HOUR_S, -10 * HOUR_S):  # The clock is first ahead, and then behind.
         cluster.world.hosts["n4"].wall.jump(step)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dynamo.sim.shell import Cluster
 
 
-def test_a_paused_transfer_is_named_only_while_its_node_is_up() -> None:
+def test_a_paused_transfer_is_reported_only_while_its_node_is_up() -> None:
     cluster = Cluster(4, cluster={"partitions": 16})
 
     def reasons() -> str:

@@ -49,7 +49,7 @@ def test_an_operation_can_wait_for_the_end_of_another() -> None:
     assert first.ended <= second.begun < second.ended <= third.begun
 
 
-def test_if_a_repeated_request_is_refused_its_outcome_is_unknown() -> None:
+def test_if_a_repeated_request_is_rejected_its_outcome_is_unknown() -> None:
     """The first request may have been executed."""
     answer = Response(409, {}, b"")
     assert outcome_of(answer) == "refused"

@@ -202,7 +202,7 @@ def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
     assert seed_workers.SEED_S > 60
 
 
-def test_a_failed_seed_is_printed_at_once(monkeypatch: Any, capsys: Any) -> None:
+def test_a_failed_seed_is_printed_immediately(monkeypatch: Any, capsys: Any) -> None:
     """The user does not have to wait until all seeds are done."""
     done = [outcome(7), outcome(8, broken=True)]
 

@@ -26,7 +26,7 @@ def test_a_request_reaches_a_node_that_has_just_had_a_power_cut(first: str) -> N
     assert cluster.get("k", at="n1", r=3).siblings == [body]
 
 
-def test_an_order_reaches_a_process_that_has_lost_its_connections() -> None:
+def test_command_reaches_a_process_that_lost_its_connections() -> None:
     cluster = Cluster(1, processes=2)
     cluster.run(5)
     cluster.ask("/v1/background/handoff/pause", method="POST")

@@ -292,7 +292,7 @@ def test_a_start_makes_the_chunks_of_a_killed_process_durable(
     assert drive.chunks_durable == {digest: b"data"}
 
 
-def test_calls_of_a_killed_node_do_nothing_and_get_no_answer(
+def test_calls_of_a_killed_node_do_nothing_and_get_no_response(
     clock: Clock, drive: SimulatedDrive
 ) -> None:
     disk = drive.open()

@@ -146,7 +146,7 @@ def test_a_chunk_with_a_flipped_bit_stays_corrupt_until_it_is_written_again(
     assert wait(clock, disk.chunks.read(digest)) == b"data"
 
 
-def test_a_bit_flips_only_in_a_record_or_a_copy_for_another_node(
+def test_a_bit_flips_only_in_a_record_or_a_replica_for_another_node(
     clock: Clock, drive: SimulatedDrive
 ) -> None:
     """The description names the key."""

@@ -13,7 +13,7 @@ def texts(cluster: Cluster, at: str) -> list[str]:
     return [event["text"].partition(" in ")[0].partition(" after ")[0] for event in told[::-1]]
 
 
-def test_any_node_tells_what_happened_to_all() -> None:
+def test_any_node_reports_cluster_wide_events() -> None:
     """Each node keeps hints for the dead one, and reports their delivery to the others."""
     cluster = Cluster(3, cluster={"partitions": 32, "secret": "s"})
     cluster.run(10)
@@ -34,7 +34,7 @@ def test_any_node_tells_what_happened_to_all() -> None:
     assert set(news[2:]) <= set(texts(cluster, "n3")), "a node hears again what it missed"
 
 
-def test_a_task_that_is_paused_and_resumed_is_told_everywhere() -> None:
+def test_a_task_that_is_paused_and_resumed_is_reported_everywhere() -> None:
     cluster = Cluster(3, cluster={"partitions": 32, "secret": "s"})
     cluster.ask("/v1/background/scrub/pause", at="n2", method="POST")
     cluster.run(12)

@@ -56,22 +56,22 @@ WRONG = {
 
 
 @pytest.mark.parametrize("story", RIGHT)
-def test_right_answers_have_an_order(story):
+def test_valid_histories_are_linearizable(story):
     assert find_contradiction(RIGHT[story]) is None
 
 
 @pytest.mark.parametrize("story", WRONG)
-def test_wrong_answers_have_none(story):
+def test_invalid_histories_are_not_linearizable(story):
     assert find_contradiction(WRONG[story]).is_proven
 
 
-def test_the_contradiction_names_the_first_answer_that_no_order_reaches():
+def test_counterexample_names_the_first_nonlinearizable_response():
     stale = read("a", 4, 5)
     found = find_contradiction([put("a", 0, 1), put("b", 2, 3), stale, read("b", 6, 7)])
     assert (found.call, found.state) == (stale, "b")
 
 
-def test_a_search_that_gives_up_does_not_say_that_all_is_well():
+def test_aborted_search_does_not_report_success():
     calls = [put(str(number), 0, 1) for number in range(20)]
     assert not find_contradiction([*calls, read("x", 2, 3)], steps_max=100).is_proven
 
@@ -124,5 +124,5 @@ def test_the_search_agrees_with_trying_all_orders():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_long_history_of_eight_clients_with_many_lost_answers_is_explained(seed):
+def test_long_history_with_many_lost_responses_is_linearizable(seed):
     assert find_contradiction(history(Random(seed), 300, 0.2, 8)) is None

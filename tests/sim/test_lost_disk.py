@@ -318,7 +318,7 @@ def test_a_node_with_a_restored_disk_gets_everything_that_it_lost(world: World) 
     check_whole(world, expected)
 
 
-def test_a_disk_that_was_away_for_a_while_gets_what_its_replacement_had() -> None:
+def test_returning_disk_gets_the_data_of_its_temporary_replacement() -> None:
     """For example, the node was started once while its disk was not mounted."""
     world = world_of(1, 3)
     drive = world.hosts[VICTIM].drive

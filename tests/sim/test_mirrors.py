@@ -20,14 +20,14 @@ FINDING = {
 @pytest.mark.parametrize(
     "seed", [1, 2, 4, 19, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 50))]
 )
-def test_no_content_is_lost_on_bad_days(seed):
+def test_no_content_is_lost_under_faults(seed):
     days = MirrorRun(seed)
     days.play()
     assert days.happened["changes"] >= 10
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_seed_finds_a_careless_mirror(mutant):
+def test_seed_detects_an_unsafe_mirror(mutant):
     seed, words = FINDING[mutant.name]
     with applied(mutant), pytest.raises(MirrorViolation, match=words):
         MirrorRun(seed).play()

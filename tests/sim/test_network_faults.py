@@ -36,7 +36,7 @@ def test_two_overlapping_losses_combine_and_end_separately() -> None:
     assert 60 < bench.tell("n1", "n2", times=200, within=0.01) < 140
 
 
-def test_doubling_lets_datagrams_arrive_twice() -> None:
+def test_duplication_delivers_datagrams_twice() -> None:
     bench = Bench()
     bench.inject("doubling", "n1", "n2", amount=1.0)
     assert bench.tell("n1", "n2", times=10, within=0.1) == 20
@@ -109,7 +109,7 @@ def test_a_half_open_connection_ends_when_the_remaining_side_sends_data() -> Non
     assert near.got == b""
 
 
-def test_a_partition_cuts_two_groups_off_in_both_directions() -> None:
+def test_partition_separates_two_groups_in_both_directions() -> None:
     bench = Bench(4)
     bench.inject("partition", "n1", "n2", seconds=10.0)
     assert bench.hears("n1", "n2") == (True, True)
@@ -137,7 +137,7 @@ def test_a_bridge_reaches_both_groups_of_a_partition() -> None:
     assert bench.hears("n1", "n2") == (True, True)
 
 
-def test_a_client_can_be_cut_off_from_one_node() -> None:
+def test_a_client_can_be_partitioned_from_one_node() -> None:
     bench = Bench(clients=2)
     bench.inject("client_cut", "n1", amount=0.9)
     assert bench.hears("c2", "n1") == (False, False)
@@ -161,7 +161,7 @@ def test_overlapping_partitions_end_separately() -> None:
     assert far.got == b"late"
 
 
-def test_a_connection_over_a_cut_link_is_lost_after_a_long_time() -> None:
+def test_connection_across_a_partition_eventually_times_out() -> None:
     bench = Bench(nodes=False)
     near, far = bench.connect("n1", "n2")
     bench.world.network.path(bench.ip("n1"), bench.ip("n2")).cut = True
@@ -216,7 +216,7 @@ def test_packets_that_two_faults_hold_back_arrive_after_both() -> None:
 
 
 @pytest.mark.parametrize(("kind", "closed"), [("port_closed", "n1"), ("calls_blocked", "n2")])
-def test_a_firewall_holds_up_only_the_connections_in_one_direction(kind: str, closed: str) -> None:
+def test_a_firewall_blocks_only_the_connections_in_one_direction(kind: str, closed: str) -> None:
     bench = Bench()
     inward, at_n1 = bench.connect("n2", "n1")
     outward, at_n2 = bench.connect("n1", "n2")

@@ -46,7 +46,7 @@ def test_info_lines_of_libraries_are_not_in_the_trace() -> None:
     assert heard.lines == []
 
 
-def test_an_error_in_an_event_is_a_violation_with_its_place_in_the_code() -> None:
+def test_error_in_an_event_is_a_violation_with_its_source_location() -> None:
     heard = Heard(lambda: 1 / 0)
     assert heard.violations == [("log", 1.0)]
     text = heard.tally.violations[0].text

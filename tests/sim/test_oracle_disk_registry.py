@@ -159,7 +159,7 @@ def test_an_owner_must_not_drop_a_record_while_its_bucket_exists() -> None:
 
 
 @pytest.mark.parametrize("delivered", [True, False])
-def test_a_fallback_may_drop_a_copy_only_after_its_owner_has_it(delivered: bool) -> None:
+def test_a_fallback_may_drop_a_replica_only_after_its_owner_has_it(delivered: bool) -> None:
     drives = Drives()
     drives.registry.owners = owned_by("n2")
     record = put(Record(), drives.write("w1"))
@@ -204,7 +204,7 @@ def test_a_write_that_only_a_lost_disk_had_is_excused() -> None:
 LATEST = Bucket("b").create(1, 1, BucketProperties(conflicts="latest"))
 
 
-def test_a_new_write_gets_a_later_stamp_than_its_coordinators_record() -> None:
+def test_a_new_write_gets_a_later_timestamp_than_its_coordinators_record() -> None:
     """Invariant I1 in a bucket where the latest write wins. It holds whatever the clock says."""
     drives = Drives(LATEST)
     first = drives.write("w1")
@@ -266,7 +266,7 @@ def test_a_hint_for_a_removed_node_may_go_if_the_owners_have_the_record_or_a_hin
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_a_copy_for_a_node_that_owns_the_key_no_more_may_go_if_the_owners_have_it(
+def test_hint_for_a_former_owner_may_be_dropped_if_owners_have_the_record(
     known: bool,
 ) -> None:
     """A leave was cancelled. The node that would have become an owner has passed the copy on."""
@@ -305,7 +305,7 @@ def test_the_hints_of_a_removed_disk_are_forgotten() -> None:
     assert [keeper for keeper, _ in drives.registry.noted.before(1e9)] == ["n2"]
 
 
-def test_a_fallback_may_replace_a_delivered_copy_by_a_new_one_in_one_commit() -> None:
+def test_a_fallback_may_replace_a_delivered_replica_by_a_new_one_in_one_commit() -> None:
     """No commit then shows that the old copy was dropped.
 
     The oracle can only check that its owner has it.
@@ -321,7 +321,7 @@ def test_a_fallback_may_replace_a_delivered_copy_by_a_new_one_in_one_commit() ->
         assert drives.broken() == told
 
 
-def test_a_new_copy_may_lack_the_writes_that_a_delivered_tombstone_remembered() -> None:
+def test_new_replica_may_lack_the_writes_that_a_delivered_tombstone_remembered() -> None:
     """Its context may cover the old one all the same."""
     for delivered, told in ((True, []), (False, ["I7"])):
         drives = Drives()

@@ -124,7 +124,7 @@ def test_a_file_that_was_created_again_after_a_delete_must_be_shown() -> None:
     assert judge(run, "") == ["I22", "I1", "I4"]
 
 
-def test_in_a_bucket_where_the_latest_wins_only_the_newest_version_is_shown() -> None:
+def test_lww_bucket_shows_only_the_newest_version() -> None:
     """The newest version has the highest stamp on any disk."""
     run = Run()
     run.history.at[("latest", "k")] = []
@@ -161,7 +161,7 @@ def test_without_anti_entropy_one_owner_may_have_a_purged_tombstone_again() -> N
     assert run.broken() == []
 
 
-def test_a_version_that_a_restored_disk_brought_back_is_excused_where_the_latest_wins() -> None:
+def test_version_revived_by_a_restored_disk_is_excused_in_lww_buckets() -> None:
     """Invariant I1. The tombstone was purged, so no node knew that the version was deleted."""
     run = Run()
     run.history.at[("latest", "k")] = []
@@ -213,7 +213,7 @@ def at_rest(run: Run) -> tuple[Any, Any]:
     return Rest(there, run.live, there, rings=unchanged(run)), there
 
 
-def test_a_chunk_that_no_record_names_any_more_must_be_deleted() -> None:
+def test_a_chunk_that_no_record_references_any_more_must_be_deleted() -> None:
     """Invariant I6. A chunk that was stored later may stay, because its write may have failed."""
     run = Run()
     checks, there = at_rest(run)
@@ -288,7 +288,7 @@ def test_only_the_chunks_of_a_corrupt_row_are_excused() -> None:
     assert run.registry.mirrors["n2"].pinned == set()
 
 
-def test_a_node_at_rest_has_few_pending_timers() -> None:
+def test_quiescent_node_has_few_pending_timers() -> None:
     """Invariant I18. One timer for each connection is allowed, and a few more."""
     run = Run()
     checks, there = at_rest(run)

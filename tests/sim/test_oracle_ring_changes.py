@@ -91,7 +91,7 @@ def test_two_different_layouts_of_one_version_are_a_violation() -> None:
     assert run.broken() == ["I16"]
 
 
-def test_a_second_cluster_that_founds_itself_is_a_violation() -> None:
+def test_second_cluster_bootstrap_is_a_violation() -> None:
     run = Changing()
     run.adopt(STEADY)
     run.adopt(Layout(1, 8, (N4,)), "n4")
@@ -114,7 +114,7 @@ def test_a_leaving_node_must_not_be_the_only_one_with_a_write() -> None:
         assert bool(run.registry.losses.lost_writes) == bool(removed)
 
 
-def test_a_leaving_node_may_have_copies_that_others_have_too() -> None:
+def test_a_leaving_node_may_have_replicas_that_others_have_too() -> None:
     run = Changing()
     run.adopt(STEADY)
     run.put("n1", "n2")
@@ -164,7 +164,7 @@ def test_a_former_owner_may_drop_a_record_that_is_corrupt_at_an_owner() -> None:
         assert not run.registry.mirrors["n2"].rotten
 
 
-def test_a_node_that_keeps_an_unowned_record_at_rest_is_a_violation() -> None:
+def test_a_node_that_keeps_an_unowned_record_at_quiescence_is_a_violation() -> None:
     run = Changing()
     run.adopt(AFTER, "n2", "n3", "n4")
     run.put("n1", "n2", "n3", "n4")
@@ -317,7 +317,7 @@ def test_a_strict_write_needs_w_owners_of_the_current_ring() -> None:
     ("has_reserve", "waited_s", "broken"),
     [(False, 3.0, []), (False, 2.9, ["I16"]), (True, 30.0, ["I16"])],
 )
-def test_a_step_waits_for_a_member_unless_its_disk_has_refused_the_layout_for_seconds(
+def test_step_waits_for_member_unless_its_disk_has_rejected_layout_for_seconds(
     has_reserve: bool, waited_s: float, broken: list[str]
 ) -> None:
     run = Changing()

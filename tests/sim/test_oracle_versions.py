@@ -30,7 +30,7 @@ def test_an_acknowledged_version_must_be_listed_until_it_is_deleted_by_its_id() 
     assert judge(run, a=old, b=new) == ["I3"]
 
 
-def test_a_write_has_no_more_versions_than_tries() -> None:
+def test_a_write_has_no_more_versions_than_attempts() -> None:
     """Invariants I11 and I24."""
     run = Run()
     write = run.did("w1", 0, 1)

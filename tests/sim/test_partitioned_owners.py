@@ -76,7 +76,7 @@ class Divided:
 
 
 @pytest.mark.long
-def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
+def test_reads_do_not_switch_while_a_majority_of_owners_are_partitioned() -> None:
     run = Divided()
     run.cut_off()
     run.go_on()
@@ -93,7 +93,9 @@ def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("removed", ["", "leaver", "lost"])
-def test_the_old_ring_stays_while_most_owners_do_not_know_the_new_one(removed: str) -> None:
+def test_the_old_ring_stays_while_a_majority_of_owners_do_not_know_the_new_one(
+    removed: str,
+) -> None:
     """They are cut off before they hear that the members agreed on the switch.
 
     If one of them is gone for good, an operator removes it.

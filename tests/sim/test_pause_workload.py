@@ -25,7 +25,7 @@ def drawn(seed: int) -> Script:
     return pauses.draw(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
 
 
-def test_sleeps_last_from_a_tenth_of_a_second_to_a_minute() -> None:
+def test_pauses_last_from_a_tenth_of_a_second_to_a_minute() -> None:
     faults = [fault for seed in range(200) for fault in drawn(seed).faults]
     assert {fault.kind for fault in faults} == {"pause", "hold", "disk_stalled"}
     lengths = [fault.seconds for fault in faults]
@@ -48,7 +48,7 @@ def test_clients_write_delete_and_retry_in_buckets_of_both_conflict_rules() -> N
     assert any(kind == "bucket_delete" for _, kind, _ in done)
 
 
-def test_the_sleeping_node_is_the_first_owner_of_the_written_files() -> None:
+def test_the_paused_node_is_the_primary_owner_of_the_written_files() -> None:
     ring = Ring([RingMember(name, ZONE) for name in NAMES], 64, COPIES)
     scenes = drawn(1)
     for fault, begun in ((fault, fault.at) for fault in scenes.faults):
@@ -128,7 +128,7 @@ def test_the_last_change_decides_whether_a_bucket_exists() -> None:
     assert judge(False, made, change(True, 15.0, 16.0)) == []
 
 
-def test_a_deleted_bucket_is_there_again_with_later_files() -> None:
+def test_deleted_bucket_is_recreated_by_later_writes() -> None:
     """Invariant I4."""
     assert judge(True, change(True, 5.0, 6.0), shown="w1") == []
     assert judge(True, change(True, 5.0, 6.0)) == ["I4"]

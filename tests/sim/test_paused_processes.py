@@ -36,7 +36,7 @@ def let_go(b: Bench) -> None:
     [("loseConnection", "ConnectionDone"), ("abortConnection", "ConnectionLost")],
 )
 @pytest.mark.parametrize("known", [True, False])
-def test_a_sleeping_process_later_reads_data_of_a_client_that_has_left(
+def test_a_paused_process_later_reads_data_of_a_client_that_has_left(
     way: str, end: str, known: bool
 ) -> None:
     """This includes a connection that was made during the sleep, because the kernel accepts it."""
@@ -61,7 +61,7 @@ def test_a_sleeping_process_later_reads_data_of_a_client_that_has_left(
     assert (far.got, far.ended) == (b"delete it", end)
 
 
-def test_the_kernel_of_a_sleeping_process_takes_one_window_and_then_stops_the_sender() -> None:
+def test_kernel_of_a_paused_process_takes_one_window_and_then_stops_the_sender() -> None:
     b = bench()
     near, far = b.connect("n1", "n2")
     machine(b, "n2").pause()
@@ -87,7 +87,7 @@ def test_data_beyond_the_window_is_lost_if_its_sender_aborts() -> None:
     assert (len(far.got), far.ended) == (WINDOW_BYTES, "ConnectionLost")
 
 
-def test_the_kernel_of_a_sleeping_process_accepts_connections_up_to_its_backlog() -> None:
+def test_the_kernel_of_a_paused_process_accepts_connections_up_to_its_backlog() -> None:
     b = bench()
     machine(b, "n2").pause()
     lines = Lines(b.world)
@@ -100,7 +100,7 @@ def test_the_kernel_of_a_sleeping_process_accepts_connections_up_to_its_backlog(
     assert len(lines.made) == len(b.lines["n2"].made) == 60
 
 
-def test_the_kernel_of_a_sleeping_process_keeps_datagrams_up_to_its_buffer() -> None:
+def test_the_kernel_of_a_paused_process_keeps_datagrams_up_to_its_buffer() -> None:
     b = bench()
     machine(b, "n2").pause()
     port = machine(b, "n1").udp[UDP_PORT]
@@ -114,7 +114,7 @@ def test_the_kernel_of_a_sleeping_process_keeps_datagrams_up_to_its_buffer() -> 
     assert b.tell("n1", "n2") == 1
 
 
-def test_after_a_sleep_data_is_read_before_all_timers_or_after_them() -> None:
+def test_after_a_pause_data_is_read_before_all_timers_or_after_them() -> None:
     b = bench()
     near, far = b.connect("n1", "n2")
     orders = set()
@@ -155,7 +155,7 @@ def test_a_link_that_holds_packets_back_delivers_them_in_the_end() -> None:
     assert len(lines.made) == 1
 
 
-def test_a_link_holds_back_no_more_packets_than_its_queue_has_room_for() -> None:
+def test_a_link_holds_back_no_more_packets_than_its_queue_has_space_for() -> None:
     b = bench()
     hold(b, ("n1", "n2"))
     assert b.tell("n1", "n2", times=HELD_MAX + 10, within=0.001) == 0
@@ -164,7 +164,7 @@ def test_a_link_holds_back_no_more_packets_than_its_queue_has_room_for() -> None
     assert len(b.ears["n2"].heard) == HELD_MAX
 
 
-def test_data_on_its_way_arrives_although_its_sender_lost_power() -> None:
+def test_data_in_flight_arrives_although_its_sender_lost_power() -> None:
     b = Bench(2)
     near, far = b.connect("n1", "n2")
     hold(b, ("n1", "n2"))
@@ -176,7 +176,7 @@ def test_data_on_its_way_arrives_although_its_sender_lost_power() -> None:
     assert (far.got, far.ended) == (b"my last words", "")
 
 
-def test_killing_a_sleeping_process_closes_the_connections_of_its_kernel() -> None:
+def test_killing_a_paused_process_closes_the_connections_of_its_kernel() -> None:
     b = Bench(2)
     machine(b, "n2").pause()
     lines = Lines(b.world)

@@ -54,7 +54,7 @@ def test_a_dead_node_is_reported_until_it_is_back() -> None:
     assert told(world, "n1") == {}
 
 
-def test_a_problem_that_gets_worse_is_not_called_over() -> None:
+def test_worsening_problem_is_not_reported_as_resolved() -> None:
     world = world_of()
     texts: list[str] = []
     journal = world.node("n1").kernel.env.journal
@@ -126,7 +126,7 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
         (errno.EACCES, "Make it writable for the user that runs this node"),
     ],
 )
-def test_a_node_that_cannot_use_its_folder_says_what_to_do(
+def test_a_node_that_cannot_use_its_directory_suggests_a_fix(
     code: int, advice: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail() -> None:

@@ -114,7 +114,7 @@ def test_a_paused_process_receives_its_messages_afterwards() -> None:
     assert not bench.world.hosts["n2"].machine.paused
 
 
-def test_a_member_that_is_paused_for_long_is_declared_dead_until_it_goes_on() -> None:
+def test_a_member_that_is_paused_for_long_is_declared_dead_until_it_continues() -> None:
     bench = Bench()
     bench.inject("pause", "n2", seconds=30.0)
     bench.world.run_for(25.0)
@@ -180,7 +180,7 @@ def test_a_clock_drifts_and_is_corrected_later() -> None:
     assert wall() - other() == pytest.approx(before)
 
 
-def test_a_full_disk_refuses_commits_until_it_has_room_again() -> None:
+def test_a_full_disk_rejects_commits_until_it_has_space_again() -> None:
     bench = Bench()
     bench.inject("disk_full", "n2", seconds=5.0)
     assert isinstance(failure_of(stored(bench, "n2")), StorageFull)
@@ -246,7 +246,7 @@ def test_a_bit_flips_only_in_a_record_that_another_owner_has_too() -> None:
     assert (bench.oracle.told, bench.oracle.knowing) == (["n2"], [True])
 
 
-def test_at_rest_a_record_and_a_chunk_are_corrupted_on_one_disk() -> None:
+def test_at_quiescence_a_record_and_a_chunk_are_corrupted_on_one_disk() -> None:
     """This is not a fault of the plan. Other disks have both of them, too."""
     bench = Bench()
     bench.oracle.is_settled = True

@@ -216,7 +216,7 @@ def test_a_producer_pauses_while_its_reader_is_paused() -> None:
     assert len(far.got) == source.written == 5_000_000
 
 
-def test_a_producer_pauses_while_its_link_is_cut() -> None:
+def test_producer_pauses_during_a_partition() -> None:
     b = bench()
     near, far = b.connect("n1", "n2")
     for one in b.world.network.paths([b.ip("n1")], [b.ip("n2")]):
@@ -281,7 +281,7 @@ def test_timers_and_writes_of_a_dead_process_have_no_effect() -> None:
     assert far.got == b""
 
 
-def test_an_error_in_an_event_is_logged_and_time_goes_on(
+def test_an_error_in_an_event_is_logged_and_time_continues(
     logged: Callable[[], list[str]],
 ) -> None:
     b = bench()

@@ -49,7 +49,7 @@ def test_nodes_can_join_leave_and_change_their_weight_without_a_violation() -> N
 
 
 @pytest.mark.long
-def test_a_removed_node_that_comes_back_is_refused() -> None:
+def test_a_removed_node_that_comes_back_is_rejected() -> None:
     done = changed(fault("remove", "n4", amount=0.1), fault("rejoin", "n5", at=3.0, amount=0.4))
     assert [v.text for v in done.tally.violations] == []
     assert done.faults == {"remove": 1, "rejoin": 1}

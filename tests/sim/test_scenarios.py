@@ -84,7 +84,7 @@ def ring(names: list[str]) -> Ring:
 
 
 @pytest.mark.long
-def test_a_leave_moves_no_single_copies_to_or_from_the_node_with_the_hints() -> None:
+def test_decommission_moves_no_sole_replica_to_or_from_the_hint_holder() -> None:
     """So the ring change does not wait for this node while it is partitioned."""
     for seed in range(20):
         faults = drawn("orphans", seed, links=True).faults

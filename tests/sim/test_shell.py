@@ -22,7 +22,7 @@ def test_a_file_survives_the_death_of_a_node() -> None:
     assert held == {"n1", "n2", "n3"}
 
 
-def test_writes_on_both_sides_of_a_cut_become_siblings() -> None:
+def test_writes_on_both_sides_of_a_partition_become_siblings() -> None:
     """A write with the context of the read that showed both replaces both."""
     cluster = Cluster(3)
     cluster.cut("n3")
@@ -39,7 +39,7 @@ def test_writes_on_both_sides_of_a_cut_become_siblings() -> None:
     assert cluster.get("k").siblings == []
 
 
-def test_a_frozen_node_is_named_in_the_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_error_names_the_paused_node(capsys: pytest.CaptureFixture[str]) -> None:
     """After `trace()`, the shell also prints what the nodes do."""
     cluster = Cluster(3)
     cluster.pause("n1")

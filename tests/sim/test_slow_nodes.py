@@ -22,7 +22,7 @@ def slow_nodes(cluster: Cluster, at: str = "n1") -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     "period_s", [0.4, *(pytest.param(s, marks=pytest.mark.long) for s in (0.1, 2.0, 8.0, 20.0))]
 )
-def test_a_node_that_is_paused_three_quarters_of_the_time_is_named(period_s: float) -> None:
+def test_a_node_that_is_paused_three_quarters_of_the_time_is_reported(period_s: float) -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     for _ in range(round(40 / period_s)):
         cluster.pause("n3")
@@ -34,7 +34,7 @@ def test_a_node_that_is_paused_three_quarters_of_the_time_is_named(period_s: flo
     assert cluster.world.node("n1").self_check.problems() == []
 
 
-def test_a_frozen_node_is_told_from_one_that_has_died() -> None:
+def test_paused_node_is_distinguished_from_a_dead_one() -> None:
     cluster = Cluster(5, cluster=SETTINGS)
     cluster.pause("n2")
     cluster.kill("n3")
@@ -44,7 +44,7 @@ def test_a_frozen_node_is_told_from_one_that_has_died() -> None:
     assert ("frozen" in advice["n2"], advice["n3"]) == (True, "Start n3 again.")
 
 
-def test_a_slow_disk_is_named_with_its_folder() -> None:
+def test_a_slow_disk_is_reported_with_its_directory() -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     node = cluster.world.node("n2")
     syncs = node.kernel.storage.disk.health.syncs["/data/store"] = SyncTimes(lambda: cluster.time)
@@ -61,7 +61,7 @@ def test_a_slow_disk_is_named_with_its_folder() -> None:
 
 
 @pytest.mark.long
-def test_a_healthy_busy_cluster_names_none_in_a_quarter_of_an_hour() -> None:
+def test_healthy_busy_cluster_reports_no_slow_node_in_15_minutes() -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     end = cluster.time + 15 * 60
     while cluster.time < end:

@@ -132,7 +132,7 @@ def reaped(world: World, key: str) -> list[tuple[str, bytes]]:
     return old
 
 
-def test_a_late_message_does_not_bring_back_a_purged_file() -> None:
+def test_a_late_message_does_not_resurrect_a_purged_file() -> None:
     """It was in the network until the key was deleted and its tombstone purged."""
     world = started(3, 3)
     for to, body in reaped(world, "k"):
@@ -144,7 +144,7 @@ def test_a_late_message_does_not_bring_back_a_purged_file() -> None:
     assert read(world, "n3", "k") == {b"new"}
 
 
-def test_a_late_message_from_before_a_restart_does_not_bring_back_a_purged_file() -> None:
+def test_a_late_message_from_before_a_restart_does_not_resurrect_a_purged_file() -> None:
     world = started(4, 3)
     sent: list[tuple[str, bytes]] = []
     eavesdrop(world, "n1", sent)
@@ -172,7 +172,7 @@ def test_without_fences_a_late_message_would_bring_back_a_purged_file() -> None:
     assert alive(world)
 
 
-def test_a_node_that_was_paused_does_not_bring_back_deleted_files() -> None:
+def test_a_node_that_was_paused_does_not_resurrect_deleted_files() -> None:
     """The writes of these files are still in its sockets when it goes on.
 
     So the tombstones have to wait for it.

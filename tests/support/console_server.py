@@ -21,7 +21,7 @@ import msgspec
 from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.console.api import load_files, read_files
 from dynamo.rest.openapi.document import build_document
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.fake_cluster import MadeUpCluster
 from tests.support.routes import find_apis
 
 JSON = "application/json"

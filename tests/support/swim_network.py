@@ -30,7 +30,7 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
 from dynamo.kernel.gossip.swim.messages import DATAGRAM_BYTES_MAX, KINDS, State
 from dynamo.kernel.gossip.swim.settings import LAN, GossipSettings
 from dynamo.kernel.hosts import hosts_of, member_name
-from tests.support.agenda import Agenda
+from tests.support.action_schedule import Agenda
 from tests.support.swim_node import Node, Seen, check_invariants, check_verdict
 
 INBOX_MAX = 256

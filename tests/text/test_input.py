@@ -80,13 +80,13 @@ def test_all_spellings_of_a_quantity_mean_the_same(read):
         (split_key, "secret-alone", "is not a key"),
     ],
 )
-def test_what_cannot_be_read_is_refused_with_its_cause(read, text, cause):
+def test_unparsable_input_is_rejected_with_its_cause(read, text, cause):
     with pytest.raises(ValueError, match=cause):
         read(text)
 
 
 @given(st.integers(1, 10**17))
-def test_what_the_program_prints_can_be_typed(count):
+def test_printed_values_can_be_parsed(count):
     for printed in (phrases.size(count), phrases.format_size(count)):
         assert read_size(printed) == read_rate(f"{printed}/s") == pytest.approx(count, rel=0.06)
     for printed in (phrases.span(count), phrases.format_time(count)):
@@ -95,7 +95,7 @@ def test_what_the_program_prints_can_be_typed(count):
 
 
 @given(st.text("0123456789.,_' -+eEkKMiBbsdhPT/%$²٣", max_size=12))
-def test_a_reader_returns_a_number_or_says_what_to_do(text):
+def test_parser_returns_a_number_or_suggests_a_fix(text):
     for read in SPELLINGS:
         try:
             assert isinstance(read(text), int | float)
@@ -159,7 +159,7 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
         (b"[]", "has no fields"),
     ],
 )
-def test_a_refused_body_names_the_field_or_the_line(body, says):
+def test_a_rejected_body_names_the_field_or_the_line(body, says):
     with pytest.raises(BadRequest) as refused:
         decode_body(body, Body)
     assert says in str(refused.value)
@@ -185,7 +185,7 @@ def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
         (f"hidden.{KEY_ID}", "comes first"),
     ],
 )
-def test_a_refused_credential_is_explained_and_not_repeated(text, why):
+def test_a_rejected_credential_is_explained_and_not_repeated(text, why):
     assert why in find_mistake(text)
     assert "hidden" not in find_mistake(text)
 
@@ -193,7 +193,7 @@ def test_a_refused_credential_is_explained_and_not_repeated(text, why):
 @pytest.mark.parametrize(
     "text", ["90d", "in 90 days", "2027-04-15T08:00:00Z", "2027-04-15 10:00 +02:00", "1807776000"]
 )
-def test_an_end_is_a_moment_or_counts_from_now(text):
+def test_expiry_is_absolute_or_relative(text):
     assert read_deadline(text, 1_800_000_000, is_local=False) == 1_807_776_000_000
 
 
@@ -206,6 +206,6 @@ def test_an_end_is_a_moment_or_counts_from_now(text):
         ("9999-12-31T23:00:00-12:00", "1970 to 9999"),
     ],
 )
-def test_an_end_that_is_not_clear_is_refused(text, why):
+def test_ambiguous_expiry_is_rejected(text, why):
     with pytest.raises(ValueError, match=why):
         read_deadline(text, 1_800_000_000, is_local=False)

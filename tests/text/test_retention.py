@@ -11,7 +11,7 @@ from dynamo.text.quantities import read_days
 
 
 @pytest.mark.parametrize("text", ["6m", "6 m", "6M", "'6m'", "1.5m", "1y6m", "2y5m7d3h", "1440m"])
-def test_an_ambiguous_unit_is_refused(text):
+def test_an_ambiguous_unit_is_rejected(text):
     for command in ("backup make dir --keep", "bucket set photos --keep-old"):
         result = CliRunner().invoke(root, [*command.split(), text])
         assert result.exit_code == 2

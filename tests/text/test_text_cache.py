@@ -11,7 +11,7 @@ from dynamo.features.lifecycle import rules as lifecycle
 from dynamo.text.cache import CHARS_MAX, TextCache
 
 
-def test_a_text_is_read_once_as_long_as_it_is_remembered() -> None:
+def test_cached_text_is_parsed_once() -> None:
     read: list[str] = []
 
     def make(text: str) -> int:
@@ -33,6 +33,6 @@ def test_a_text_is_read_once_as_long_as_it_is_remembered() -> None:
     [bucket_rules._read, patterns._expression, lifecycle._read],
     ids=["policies", "patterns", "expiry"],
 )
-def test_a_client_that_stores_one_long_text_after_the_other_takes_no_more_memory(read: Any) -> None:
+def test_cache_memory_stays_bounded_for_long_texts(read: Any) -> None:
     """The owner of one bucket can store thousands of policies, rules and patterns."""
     assert isinstance(read, TextCache)

@@ -54,7 +54,7 @@ def in_central_europe() -> Iterator[None]:
         ("@1796148000", "2026-12-01T18:00", 999),
     ],
 )
-def test_a_moment_is_read(text: str, utc: str, span_ms: int) -> None:
+def test_timestamp_is_parsed(text: str, utc: str, span_ms: int) -> None:
     first_ms = round(datetime.fromisoformat(f"{utc}Z").timestamp() * 1000)
     assert read_moment(text, NOW, is_local=True) == (first_ms, first_ms + span_ms)
 
@@ -71,25 +71,25 @@ def test_a_moment_is_read(text: str, utc: str, span_ms: int) -> None:
         ("2026-10-25 02:30", r"occurred twice.*02:30:00\+02:00 or .*02:30:00\+01:00"),
     ],
 )
-def test_a_text_that_is_not_one_moment_is_refused(text: str, says: str) -> None:
+def test_invalid_or_ambiguous_timestamp_is_rejected(text: str, says: str) -> None:
     with pytest.raises(ValueError, match=says):
         read_moment(text, NOW, is_local=True)
 
 
-def test_a_node_needs_the_zone() -> None:
+def test_node_requires_a_time_zone() -> None:
     with pytest.raises(ValueError, match="has no time zone"):
         read_moment("today 09:05", NOW, is_local=False)
 
 
 @given(st.integers(10**12, int(NOW * 1000)) | st.integers(1_792_886_000_000, 1_792_894_000_000))
-def test_a_printed_time_includes_its_moment(ms: int) -> None:
+def test_printed_timestamp_covers_the_original_instant(ms: int) -> None:
     for text in (timestamp(ms), moment(timestamp(ms), NOW, with_seconds=True), str(ms)):
         first_ms, last_ms = read_moment(text, NOW, is_local=True)
         assert last_ms - 1000 < first_ms <= ms <= last_ms
 
 
 @given(st.text("0123456789:-+. ,TZdecampgo", max_size=24))
-def test_any_text_is_a_moment_or_refused_in_words(text: str) -> None:
+def test_any_text_parses_or_is_rejected_with_a_message(text: str) -> None:
     try:
         first_ms, last_ms = read_moment(text, NOW, is_local=True)
         assert first_ms <= last_ms

@@ -340,7 +340,7 @@ def routes() -> set[str]:
     }
 
 
-def test_each_route_has_a_row() -> None:
+def test_access_table_covers_every_route() -> None:
     assert routes() == ROWS.keys() | IN_HANDLERS
 
 
@@ -373,7 +373,7 @@ def test_a_public_bucket_can_be_read_by_anybody() -> None:
         assert node.ask("revoked", "GET", "/v1/buckets/b/objects/k") == 403
 
 
-def test_a_grant_for_a_prefix_covers_only_files_that_begin_so() -> None:
+def test_prefix_grant_covers_only_matching_keys() -> None:
     node = Node()
     key = node.run(node.keys.make("album", None, create_buckets=False))
     node.held["album"] = key
@@ -385,7 +385,7 @@ def test_a_grant_for_a_prefix_covers_only_files_that_begin_so() -> None:
         assert node.ask("album", "GET", path) == 403
 
 
-def test_only_who_may_store_files_can_send_one_before_its_bucket_is_known() -> None:
+def test_sending_a_file_before_its_bucket_requires_write_permission() -> None:
     """Others could fill the disk with files that are refused in the end."""
     node, found = Node(), set()
 
@@ -406,7 +406,7 @@ def test_only_who_may_store_files_can_send_one_before_its_bucket_is_known() -> N
     assert not found
 
 
-def test_a_refusal_names_the_credential_that_would_do() -> None:
+def test_rejection_names_the_required_credential() -> None:
     node = Node()
     for path, text in (
         ("/v1/buckets", "You need an access key to do this."),
@@ -416,7 +416,7 @@ def test_a_refusal_names_the_credential_that_would_do() -> None:
         assert node.client.ask("GET", path).json()["detail"] == text
 
 
-def test_a_browser_is_asked_for_a_password_where_people_go() -> None:
+def test_browser_gets_a_password_prompt_on_interactive_routes() -> None:
     node = Node()
     refused = node.client.ask("GET", "/file/b/k")
     assert (refused.status, refused.headers["www-authenticate"][:5]) == (401, "Basic")
@@ -448,7 +448,7 @@ def test_a_bucket_made_again_gives_no_old_permissions() -> None:
     assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403
 
 
-def test_a_bucket_that_this_node_has_missed_gives_nothing_away() -> None:
+def test_bucket_unknown_to_this_node_leaks_nothing() -> None:
     node = Node()
     known = node.table.states.pop("b")
     node.buckets.elsewhere = {"b": known}
@@ -479,7 +479,7 @@ def test_only_existing_keys_get_permissions() -> None:
         node.keys.secret_of(node.held["revoked"].id, 0.0)
 
 
-def test_a_secret_is_rejected_if_others_could_have_read_it() -> None:
+def test_secret_sent_over_an_insecure_connection_is_rejected() -> None:
     """A signature is accepted from everywhere, because it does not contain the secret."""
     node = Node("192.0.2.7")
     assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403
@@ -492,7 +492,7 @@ def test_a_secret_is_rejected_if_others_could_have_read_it() -> None:
     assert node.client.ask("GET", target).status == 403
 
 
-def test_a_client_learns_who_it_is_and_what_it_may_do() -> None:
+def test_client_can_query_its_identity_and_permissions() -> None:
     node, nothing = Node(), Any
     keys = KeysApi(node.keys, nothing, node.clock.seconds)  # type: ignore[arg-type]
     app = AccessApi(keys, "n1:9001", "demo", lambda: ["n1:8001", "n2:8001"]).app

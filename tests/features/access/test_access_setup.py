@@ -36,7 +36,7 @@ def offer_tokens(cluster: TestCluster, folder: Path) -> list[AccessSetup]:
     return setups
 
 
-def test_a_cluster_that_asks_for_keys_from_now_on_gets_one_admin_token(tmp_path: Path) -> None:
+def test_enabling_key_auth_creates_one_admin_token(tmp_path: Path) -> None:
     """Each node offers one, and a single one is used."""
     cluster = S3Cluster(2, access="keys").cluster
     setups = offer_tokens(cluster, tmp_path)
@@ -47,7 +47,7 @@ def test_a_cluster_that_asks_for_keys_from_now_on_gets_one_admin_token(tmp_path:
     assert all(setup.keys.is_admin_token(token) for setup in setups)
 
 
-def test_a_node_that_was_cut_off_keeps_no_other_admin_token(tmp_path: Path) -> None:
+def test_a_node_that_was_partitioned_keeps_no_other_admin_token(tmp_path: Path) -> None:
     """At its next start, it would replace the token that the operators know."""
     cluster = S3Cluster(3, access="keys").cluster
     setups = offer_tokens(cluster, tmp_path)
@@ -63,7 +63,7 @@ def test_a_node_that_was_cut_off_keeps_no_other_admin_token(tmp_path: Path) -> N
     assert all(setup.keys.is_admin_token(file.read_text().strip()) for setup in setups)
 
 
-def test_a_node_takes_back_its_admin_token_if_the_cluster_has_got_another(tmp_path: Path) -> None:
+def test_node_withdraws_its_admin_token_if_another_one_wins(tmp_path: Path) -> None:
     """Two nodes gave one at the same moment, and both have shown it."""
     cluster = S3Cluster(2, access="keys").cluster
     offer_tokens(cluster, tmp_path)
@@ -118,7 +118,7 @@ def test_the_first_key_is_shown_though_the_first_attempt_to_make_it_failed(is_na
     assert [first in line for line in lines] == [True]
 
 
-def test_a_node_says_if_another_key_than_the_one_that_it_has_shown_is_the_first() -> None:
+def test_node_reports_if_its_first_key_lost_the_race() -> None:
     """Two nodes made one at the same moment."""
     with hearing_lines("first access key") as lines:
         cluster = S3Cluster(2, access="keys").cluster
@@ -147,7 +147,7 @@ def give_folder(cluster: TestCluster, name: str, folder: Path) -> Path:
     return place.where / "admin"
 
 
-def test_a_token_from_any_node_counts_at_once_and_the_first_node_never_undoes_that(
+def test_token_set_on_any_node_applies_immediately_and_is_never_reverted(
     tmp_path: Path,
 ) -> None:
     cluster = S3Cluster(2, access="keys").cluster

@@ -57,7 +57,7 @@ def test_any_name_is_stored_in_a_form_that_mirrors_of_older_releases_take() -> N
         assert len(text) > 96 or found == Author("key", key, name)
 
 
-def test_each_kind_of_write_names_its_key(users: Users) -> None:
+def test_every_write_type_records_its_access_key(users: Users) -> None:
     bucket = shared_bucket(users, has_versions=True)
     file, in_v1 = f"{bucket}/f", f"/v1/buckets{bucket}/objects/f"
     first = users.ask("main", "PUT", file, b"1", {"If-None-Match": "*"})
@@ -85,9 +85,7 @@ def test_each_kind_of_write_names_its_key(users: Users) -> None:
 
 
 @pytest.mark.parametrize("has_versions", [False, True])
-def test_the_feed_names_who_has_stored_and_who_has_deleted(
-    users: Users, has_versions: bool
-) -> None:
+def test_feed_reports_the_author_of_writes_and_deletes(users: Users, has_versions: bool) -> None:
     bucket = shared_bucket(users, has_versions=has_versions)
     position = read(users, f"{bucket}/changes")["next"]
     for user, method in (("alt", "PUT"), ("third", "DELETE")):
@@ -105,7 +103,7 @@ def test_a_client_neither_chooses_the_author_nor_gets_it_as_metadata(users: User
     assert {n: v for n, v in headers.items() if "author" in n} == {"x-amz-meta-author": "main"}
 
 
-def test_a_form_cannot_write_the_metadata_of_the_store(users: Users) -> None:
+def test_form_cannot_write_system_metadata(users: Users) -> None:
     bucket = shared_bucket(users, has_versions=False)
     fields = {"key": "f", "x-amz-meta-::author": "lifecycle", "file": "x"}
     parts = (

@@ -77,7 +77,7 @@ def test_each_form_of_a_principal_names_an_access_key(principal: str) -> None:
     assert parse_policy(text, "album").key_ids == {"DKA"}
 
 
-def test_the_opposite_elements_leave_things_out() -> None:
+def test_negated_elements_exclude_their_matches() -> None:
     everybody_else = statement(Effect="Deny", NotPrincipal={"AWS": "DKA"})
     del everybody_else["Principal"]
     assert ask(policy(everybody_else), key_id="DKA") == "silent"
@@ -126,7 +126,7 @@ def test_the_opposite_elements_leave_things_out() -> None:
         ({"Condition": []}, "Condition"),
     ],
 )
-def test_what_is_not_understood_is_rejected(change: dict[str, Any], why: str) -> None:
+def test_unsupported_policy_content_is_rejected(change: dict[str, Any], why: str) -> None:
     with pytest.raises(PolicyError, match=re.escape(why)):
         parse_policy(policy(statement(**change)), "album")
 
@@ -245,7 +245,7 @@ def test_variables_stand_for_values_of_the_request(
     assert found == (["silent"] * 2 if fitting is None else ["allow", "silent"] * 2)
 
 
-def test_variables_mean_themselves_in_the_first_version() -> None:
+def test_variables_are_literal_in_the_first_policy_version() -> None:
     text = policy(statement(Resource="arn:aws:s3:::album/${aws:username}")).replace("2012", "2008")
     assert (
         ask(text.replace("2008-10-17", "2012-10-17"), resource="album/${aws:username}") != "allow"
@@ -264,7 +264,7 @@ def test_a_condition_without_a_value_for_its_variable() -> None:
     assert verdict("StringNotEquals") == verdict("StringNotLike") == "allow"
 
 
-def test_the_case_of_a_tag_counts() -> None:
+def test_tag_matching_is_case_sensitive() -> None:
     text = policy(
         statement(Condition={"StringEquals": {"s3:ExistingObjectTag/Team": "x"}}),
     )
@@ -292,7 +292,7 @@ def test_the_case_of_a_tag_counts() -> None:
         ({"Condition": {"StringEquals": {"aws:Referer": "https://example.com"}}}, True),
     ],
 )
-def test_a_policy_is_public_if_it_gives_something_to_unnamed_clients(
+def test_policy_is_public_if_it_allows_anonymous_clients(
     change: dict[str, Any], public: bool
 ) -> None:
     assert parse_policy(policy(statement(**change)), "album").is_public is public
@@ -302,7 +302,7 @@ PATTERNS = st.text("ab*?[]", max_size=8)
 
 
 @given(pattern=PATTERNS, text=st.text("ab[]", max_size=8))
-def test_patterns_mean_what_they_say(pattern: str, text: str) -> None:
+def test_wildcard_patterns_match_correctly(pattern: str, text: str) -> None:
     parts = ({"*": ".*", "?": "."}.get(char, re.escape(char)) for char in pattern)
     assert matches_pattern(pattern, text) is bool(re.fullmatch("".join(parts), text, re.DOTALL))
 
@@ -332,7 +332,7 @@ STATEMENTS = st.builds(
     st.sampled_from(ACTIONS),
     st.sampled_from(RESOURCES),
 )
-def test_the_verdict_is_that_of_the_definition(
+def test_decision_matches_the_reference_model(
     statements: list[dict[str, Any]], key_id: str | None, action: str, resource: str
 ) -> None:
     """Any denying statement denies. Without one, any allowing statement allows."""

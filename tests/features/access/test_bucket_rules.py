@@ -69,7 +69,7 @@ def allowed(
 ALL = {OWNER, READER, WRITER, OTHER, None}
 
 
-def test_without_documents_permissions_decide() -> None:
+def test_permissions_decide_without_bucket_configuration() -> None:
     assert allowed(bucket(), "GetObject") == {OWNER, READER}
     assert allowed(bucket(), "PutObject") == {OWNER, WRITER}
     assert allowed(bucket(), "PutBucketPolicy") == {OWNER}
@@ -110,7 +110,7 @@ def test_the_acl_of_an_object_lets_others_read_it() -> None:
     assert allowed(bucket(), "PutObject", acl("public-read-write")) == {OWNER, WRITER}
 
 
-def test_the_object_of_another_user_is_closed_to_the_owner_of_the_bucket() -> None:
+def test_bucket_owner_cannot_access_an_object_of_another_user() -> None:
     assert allowed(bucket(), "GetObject", acl("private", OTHER)) == {OTHER}
     assert allowed(bucket(), "GetObject", acl("bucket-owner-read", OTHER)) == {OTHER, OWNER}
     assert allowed(bucket(), "DeleteObject") == {OWNER, WRITER}
@@ -124,14 +124,14 @@ def test_a_policy_reaches_only_objects_of_the_owner_of_the_bucket() -> None:
     assert allowed(place, "GetObject", acl("private", OTHER)) == {OTHER}
 
 
-def test_a_policy_denies_also_the_owner_but_not_to_correct_it() -> None:
+def test_deny_applies_to_the_owner_except_for_editing_the_policy() -> None:
     place = bucket("list", policy=policy("Deny", "s3:*"))
     assert allowed(place, "GetObject", acl("public-read")) == set()
     assert allowed(place, "ListBucket") == set()
     assert allowed(place, "DeleteBucketPolicy") == {OWNER}
 
 
-def test_a_public_access_block_closes_what_was_open() -> None:
+def test_public_access_block_revokes_existing_public_access() -> None:
     def block(name: str) -> str:
         return json.dumps({name: True})
 
@@ -150,13 +150,13 @@ def test_a_public_access_block_closes_what_was_open() -> None:
     "documents",
     [{"policy": "{}"}, {"public_access": "?"}, {"ownership": "Nobody"}],
 )
-def test_a_document_of_a_newer_release_opens_nothing(documents: Mapping[str, str]) -> None:
+def test_configuration_from_a_newer_release_grants_nothing(documents: Mapping[str, str]) -> None:
     place = bucket("list", **documents)
     for action in ("GetObject", "ListBucket", "PutObject"):
         assert allowed(place, action) == {OWNER}
 
 
-def test_who_owns_an_upload() -> None:
+def test_upload_ownership() -> None:
     def owner(place: Bucket, key_id: str | None) -> str | None:
         upload = Access(
             bucket=place, key_id=key_id, action="PutObject", key="a", values=lambda _: ()

@@ -23,7 +23,7 @@ RULES = (
         ("https://example.com", "GET", ("x-amz-date",), None),
     ],
 )
-def test_the_first_rule_that_fits_answers(
+def test_first_matching_rule_applies(
     origin: str, method: str, headers: tuple[str, ...], rule: int | None
 ) -> None:
     found = find_rule(RULES, origin, method, headers)

@@ -102,7 +102,7 @@ def test_a_revoked_key_can_complete_no_request(shop: Shop) -> None:
         assert shop.ask(user, "GET", "/v1/buckets/shop/objects/a") in (401, 403)
 
 
-def test_a_grant_that_was_taken_away_can_complete_no_upload(shop: Shop) -> None:
+def test_revoked_grant_cannot_complete_an_upload(shop: Shop) -> None:
     heads = "PUT /v1/buckets/shop/objects/late", "PUT /shop/late"
     ports = API_PORT, S3_PORT
     uploads = [shop.begin("owner", *each) for each in zip(heads, ports, strict=True)]
@@ -125,14 +125,14 @@ def test_an_old_admin_token_can_complete_no_request(shop: Shop) -> None:
     assert [each.send(b"{}").status for each in begun] == [403, 201]
 
 
-def test_a_bucket_that_another_client_made_meanwhile_stays_as_it_is(shop: Shop) -> None:
+def test_concurrently_created_bucket_is_not_modified(shop: Shop) -> None:
     begun = shop.begin("other", "PUT /v1/buckets/plans")
     assert shop.ask("maker", "PUT", "/v1/buckets/plans") == 201
     assert begun.send(b'{"public": "list"}').status == 403
     assert shop.ask("", "GET", "/v1/buckets/plans/objects") in (401, 403)
 
 
-def test_of_two_clients_that_make_a_bucket_at_once_only_one_sets_its_properties(shop: Shop) -> None:
+def test_only_one_concurrent_bucket_creator_sets_the_properties(shop: Shop) -> None:
     requests = [
         request_of(
             "PUT",

@@ -58,13 +58,13 @@ def test_a_dollar_may_be_escaped() -> None:
     policy.check({"key": "$a\\$"}, NOW)
 
 
-def test_each_of_several_types_must_fit() -> None:
+def test_every_listed_content_type_must_match() -> None:
     check([*CONDITIONS, TYPE], {"content-type": "image/png, image/gif"})
     with pytest.raises(AccessDenied):
         check([*CONDITIONS, TYPE], {"content-type": "image/png, text/html"})
 
 
-def test_a_policy_ends() -> None:
+def test_policy_expires() -> None:
     with pytest.raises(AccessDenied, match="expired"):
         check([*CONDITIONS, TYPE], now=NOW + 11)
 

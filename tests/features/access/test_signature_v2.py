@@ -98,7 +98,7 @@ def test_a_client_cannot_add_headers_to_a_presigned_url() -> None:
         ({"date": b"Tue, 27 Mar 2007 19:36:42 +0000", "x-amz-date": b""}, "no_date"),
     ],
 )
-def test_refused_signatures_say_why(fields: dict[str, bytes], code: str) -> None:
+def test_rejected_signatures_say_why(fields: dict[str, bytes], code: str) -> None:
     with pytest.raises(AccessDenied) as caught:
         is_valid(line(b"GET", b"/", b"x", **fields))
     assert caught.value.code == code

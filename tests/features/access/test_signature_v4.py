@@ -105,11 +105,11 @@ def test_a_plus_in_a_presigned_url_is_a_space_as_for_the_handlers() -> None:
     assert not is_valid(RequestLine(b"GET", b"/b", link.replace(b"a%2Bb", b"a+b"), host))
 
 
-def test_a_request_without_a_signature_has_none() -> None:
+def test_unsigned_request_yields_no_signature() -> None:
     assert read_signature(RequestLine(b"GET", b"/", b"prefix=a", {b"host": b"n1"}), NOW) is None
 
 
-def test_refused_signatures_say_why() -> None:
+def test_rejected_signatures_say_why() -> None:
     good = signed(b"GET", b"/", b"", b"0" * 64)
     for change, code in (
         ({b"x-amz-date": b"20130524T001501Z"}, "clock_differs"),

@@ -102,7 +102,7 @@ def test_each_file_of_a_bulk_delete_has_its_own_outcome(store: Audited) -> None:
     ]
 
 
-def test_a_delete_is_recorded_although_its_client_has_left(store: Audited) -> None:
+def test_a_delete_is_recorded_although_its_client_disconnected(store: Audited) -> None:
     body, client = bulk_delete("<Key>left</Key>"), store.connect()
     drives = [node.drive for node in store.cluster.up]
     store.app("PUT", "/box/left")
@@ -129,7 +129,7 @@ def test_a_lifecycle_rule_is_named_in_the_log_and_on_its_delete_marker(store: Au
     ]
 
 
-def test_changes_are_recorded_and_refusals_up_to_a_limit() -> None:
+def test_changes_are_recorded_and_rejections_up_to_a_limit() -> None:
     store = Audited(1)
     store.cluster.pass_time(1 - store.cluster.wall_ms() % 1000 / 1000)
     store.send_together(*[request_of("GET", "/box/f?secret=x")] * (REFUSALS_MAX + 7))
@@ -164,7 +164,7 @@ def test_the_response_names_the_nodes_whose_entries_are_missing() -> None:
     assert [each["node"] for each in store.search()["silent"]] == ["n2"]
 
 
-def test_a_file_gets_a_copy_and_all_requests_if_the_operator_wants_it(tmp_path: Path) -> None:
+def test_optional_log_file_gets_a_copy_and_all_requests(tmp_path: Path) -> None:
     store = Audited(1, log={"audit": str(tmp_path / "audit.log"), "audit_scope": "all"})
     store.app("PUT", "/box/f")
     store.cluster.pass_time(0.1)
@@ -174,7 +174,9 @@ def test_a_file_gets_a_copy_and_all_requests_if_the_operator_wants_it(tmp_path: 
         S3Cluster(1, log={"audit": str(tmp_path / "missing" / "audit.log")})
 
 
-def test_a_log_that_fails_stops_no_delete_and_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_failure_is_reported_and_does_not_block_deletes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -215,7 +217,7 @@ def test_an_entry_has_the_exact_time_the_address_and_the_status(tmp_path: Path) 
     assert json.loads(line)["time"] == found[0]
 
 
-def test_refusals_of_read_only_revoked_and_missing_keys_are_recorded() -> None:
+def test_rejections_of_read_only_revoked_and_missing_keys_are_recorded() -> None:
     store, path = Audited(1), "/v1/buckets/box/objects/k%20%C3%A9"
     reader = store.make_key("reader")
     as_reader = {"Authorization": "Bearer {id}.{secret}".format(**reader)}

@@ -22,7 +22,7 @@ def numbers(log: Segments, limit: int = 10_000, **query: Any) -> list[int]:
     return [each.number for each in log.search(AuditQuery(**query), limit)]
 
 
-def test_a_search_finds_what_a_look_at_every_entry_finds(tmp_path: Path) -> None:
+def test_search_matches_a_full_scan(tmp_path: Path) -> None:
     """The clock is put back now and then, and the process starts again."""
     rng, folder = random.Random(1), DiskFolder(tmp_path / "audit")
     files = ("b/", "b/f", "b/f2", 'b/d/"\n', "b/d/é", "b2/f")
@@ -48,7 +48,7 @@ def test_a_search_finds_what_a_look_at_every_entry_finds(tmp_path: Path) -> None
         assert [each.number for each in log.search(query, limit)] == wanted[:limit]
 
 
-def test_a_file_is_found_by_its_name_its_folders_and_the_end_of_its_bucket() -> None:
+def test_file_is_found_by_key_prefix_and_bucket_deletion() -> None:
     log = Segments(MemoryFolder(), LIMIT)
     files = ("b/d/f", "b/d/f2", "b/d2/f", "b2/d/f", "b/")
     log.append(
@@ -59,7 +59,7 @@ def test_a_file_is_found_by_its_name_its_folders_and_the_end_of_its_bucket() -> 
     assert numbers(log, file="b/") == [6, 5, 3, 2, 1]
 
 
-def test_the_log_keeps_to_its_space_and_a_flood_pushes_out_only_its_own_kind() -> None:
+def test_log_size_is_bounded_and_floods_evict_only_their_own_category() -> None:
     folder = MemoryFolder()
     log = Segments(folder, LIMIT)
     log.append([entry(1)])
@@ -87,7 +87,7 @@ def test_the_first_process_finds_the_entries_of_all_and_they_share_the_space() -
     assert LIMIT / 4 < sum(folder.sizes().values()) <= LIMIT * 0.5
 
 
-def test_a_busy_process_pushes_out_no_newer_entry_of_a_quiet_one() -> None:
+def test_busy_process_evicts_no_newer_entry_of_a_quiet_one() -> None:
     folder = MemoryFolder()
     busy, quiet = (Segments(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
     for number in range(1, 4000):
@@ -106,7 +106,7 @@ def test_the_log_stops_growing_on_a_full_disk() -> None:
     assert numbers(log, 1) == [699]
 
 
-def test_damaged_lines_and_other_files_are_passed_over() -> None:
+def test_damaged_lines_and_other_files_are_skipped() -> None:
     folder = MemoryFolder({"notes.txt": b"x"})
     Segments(folder, LIMIT).append([entry(1), entry(2)])
     folder.append("delete-0000000000000001.log", b'\0\xff\n[]\n{"time":"20')

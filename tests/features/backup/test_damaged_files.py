@@ -43,7 +43,7 @@ def test_an_unreadable_multipart_file_is_restored(old):
     assert old.s3.ask("GET", f"/{BUCKET}/a?partNumber=1").body == BODY
 
 
-def test_an_old_version_keeps_its_id_its_place_and_its_lock(old):
+def test_old_version_keeps_its_id_order_and_lock(old):
     store = VariedStore(old.send, ADMIN)
     store.do("", "PUT", "/locked", b"", {"x-amz-bucket-object-lock-enabled": "true"})
     first = old.s3.put("a", BODY, "locked").headers["x-amz-version-id"]
@@ -82,7 +82,7 @@ def test_a_file_whose_only_record_is_corrupt_is_restored(old):
     assert old.s3.get("a").body == b"small"
 
 
-def test_a_file_that_stays_unreadable_is_named_and_fails_the_restore(old, monkeypatch):
+def test_a_file_that_stays_unreadable_is_reported_and_fails_the_restore(old, monkeypatch):
     async def write_nothing(*_):
         pass
 

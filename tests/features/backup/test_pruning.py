@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.features.backup.engine import repository
-from tests.features.backup.test_make import LARGE, pass_days, pieces
+from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.support.s3 import BUCKET
 
 
@@ -110,7 +110,7 @@ def test_the_leftovers_of_a_failed_run_are_collected(old, monkeypatch, next_size
 
 
 @pytest.mark.parametrize("count", [1, 2], ids=["one", "all"])
-def test_the_blobs_of_missing_snapshots_stay_until_they_are_given_up(old, count):
+def test_blobs_of_missing_snapshots_are_kept_until_they_are_abandoned(old, count):
     for day in range(2):
         old.s3.put("dump", LARGE[day:])
         run_daily(old, 1)

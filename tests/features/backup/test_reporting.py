@@ -13,7 +13,7 @@ from dynamo.features.backup.engine.repository import open_to_write
 from dynamo.features.backup.rules.cipher import COST
 from dynamo.features.backup.status_line import describe_last_backup
 from tests.features.backup.conftest import Operator
-from tests.features.backup.test_make import LARGE, pass_days, pieces
+from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.support.cluster import API_PORT
 from tests.support.s3 import BUCKET, S3Cluster
 
@@ -71,7 +71,7 @@ def test_a_blob_that_disappears_during_the_run_fails_it(old):
     assert not old.asked["last"]
 
 
-def test_an_older_snapshot_does_not_pass_for_the_newest(old):
+def test_older_snapshot_is_not_mistaken_for_the_newest(old):
     old.run("make dir")
     old.s3.put("a")
     old.run("make dir")

@@ -10,7 +10,7 @@ from tests.support.sites import Site
 from tests.support.varied_store import VariedStore
 
 
-def test_deleted_files_come_back_and_changed_ones_stay_unless_overwritten(old):
+def test_restore_recovers_deleted_files_and_overwrites_only_on_request(old):
     for key in ("changed", "deleted", "same"):
         old.s3.put(key, b"saved")
     old.run("make dir")
@@ -60,7 +60,7 @@ def test_a_deleted_version_comes_back_under_its_id_and_a_lock_holds(old):
     assert store.do("", "GET", "/locked/a?legal-hold").text("Status") == "ON"
 
 
-def test_a_version_from_before_versioning_comes_back_behind_the_newer_ones(old, new):
+def test_null_version_is_restored_as_older_than_newer_versions(old, new):
     old.s3.put("a", b"oldest")
     old.s3.keep_versions()
     old.s3.put("a", b"current")
@@ -95,7 +95,7 @@ def test_another_bucket_of_the_name_stays_unless_it_is_empty(old, new):
     assert new.s3.contents() == old.s3.contents()
 
 
-def test_rules_wait_for_the_files_and_a_half_restored_bucket_is_no_backup(old, new):
+def test_rules_are_restored_last_and_partial_restore_is_not_backed_up(old, new):
     VariedStore(old.send, ADMIN).configure(f"/{BUCKET}", "lifecycle", "tmp/", "")
     old.s3.put("a")
     old.run("make dir")
@@ -116,7 +116,7 @@ def test_rules_wait_for_the_files_and_a_half_restored_bucket_is_no_backup(old, n
     assert new.s3.ask("GET", f"/{BUCKET}?lifecycle").status == 404
 
 
-def test_rights_follow_their_bucket_and_a_revoked_key_stays_revoked():
+def test_permissions_follow_their_bucket_and_a_revoked_key_stays_revoked():
     old = Operator(Site(None, 1, 1, **WITH_KEYS))
     store = VariedStore(old.send, ADMIN)
     for name in ("owner", "reader", "leaked", "former"):

@@ -67,7 +67,7 @@ def test_a_snapshot_from_after_a_partial_loss_names_the_one_before(old, has_vers
     assert [key for key, _ in old.s3.history("copy")] == ["kept", "lost"]
 
 
-def test_each_damaged_piece_leads_to_the_snapshot_that_has_the_file(old):
+def test_each_corrupt_blob_points_to_a_snapshot_with_the_file(old):
     old.s3.put("a", b"first")
     old.run("make dir")
     before = set(Path("dir/pieces").glob("*/*"))
@@ -92,6 +92,6 @@ def test_files_that_a_lifecycle_rule_will_delete_again_are_a_failure(old):
     assert old.counts(f"restore dir {BUCKET} --as copy") == {"restored": 1}
 
 
-def test_overwriting_refuses_an_ambiguous_time(old):
+def test_overwriting_rejects_an_ambiguous_time(old):
     old.run("make dir")
     assert "minutes or months" in old.run("restore dir --overwrite", 2, "--as-of", "6m ago").stderr

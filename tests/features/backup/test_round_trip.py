@@ -22,7 +22,7 @@ def with_keys(secret: str, token: str = ADMIN) -> dict[str, object]:
 
 
 @pytest.mark.slow
-def test_a_new_cluster_gives_each_old_key_the_same_answers(monkeypatch):
+def test_a_new_cluster_gives_each_old_key_the_same_responses(monkeypatch):
     monkeypatch.setattr(snapshots, "PAGE_VERSIONS", 8)
     monkeypatch.setattr(snapshots, "INDEX_PAGES", 2)
     old = Operator(Site(None, 1, 2, **with_keys("Old+1")))
@@ -92,7 +92,7 @@ def test_a_key_that_the_cluster_makes_during_the_run_is_saved(old, new):
     assert new.s3.get("a").body == b"secret"
 
 
-def test_a_coded_file_is_saved_while_a_holder_is_dead_and_comes_back_as_copies(new):
+def test_coded_file_is_saved_with_a_dead_holder_and_restored_as_replicas(new):
     old, content = Operator(Site(None, 1, 3)), Random(1).randbytes(2 * MIB + 5)
     old.s3.make_bucket()
     old.s3.put("large", content)
@@ -110,7 +110,7 @@ def test_a_coded_file_is_saved_while_a_holder_is_dead_and_comes_back_as_copies(n
     assert new.s3.call("GET", f"/v1/buckets/{BUCKET}/code")["code"] == "2+1"
 
 
-def test_a_very_large_file_goes_on_with_the_segment_that_is_missing(old, new, monkeypatch):
+def test_large_file_resumes_at_the_missing_segment(old, new, monkeypatch):
     for module in ("ingest", "engine.bucket_restore"):
         monkeypatch.setattr(f"dynamo.features.backup.{module}.SEGMENT_BYTES", MIB)
     content = Random(1).randbytes(2 * MIB + 5)
@@ -133,7 +133,7 @@ def test_a_very_large_file_goes_on_with_the_segment_that_is_missing(old, new, mo
 
 
 @pytest.mark.parametrize("is_passive", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_webhooks_and_mirrors_begin_when_the_files_are_back(is_passive):
+def test_webhooks_and_mirrors_start_after_the_files_are_restored(is_passive):
     old = Operator(Site())
     far, receiver = Site(old.s3, 3), Receiver(old.s3.cluster.network)
     old.s3.make_bucket()

@@ -40,7 +40,7 @@ def test_a_file_counts_for_each_range_that_may_have_one_of_its_versions():
             assert snapshots.has_file_in([key], after, until) == may_have, (key, after)
 
 
-def test_a_bundle_is_thin_below_a_quarter():
+def test_bundle_is_sparse_below_one_quarter():
     bundle = StoredPiece(b"", 100)
     used = [SavedRecord("a", versions=(SavedVersion(1, 1, "", bundled=BundlePart(bundle, 0, 13)),))]
     assert (snapshots.thin_bundles(used), snapshots.thin_bundles(used * 2)) == ({bundle}, set())
@@ -55,7 +55,7 @@ def test_siblings_are_added_only_beside_saved_ones(saved, held, missing):
     assert missing_versions(*versions) == missing
 
 
-def test_a_field_of_a_later_release_is_refused_and_not_dropped():
+def test_a_field_of_a_later_release_is_rejected_and_not_dropped():
     assert with_fields(BucketProperties(), {"n": 2}) == BucketProperties(n=2)
     with pytest.raises(BadRequest, match="Upgrade"):
         with_fields(BucketProperties(), {"colour": "red"})

@@ -79,7 +79,7 @@ def test_a_start_undoes_neither_a_rotation_nor_a_revocation() -> None:
     )
 
 
-def test_the_first_upgraded_node_is_ready_and_gives_the_right_when_all_are() -> None:
+def test_first_upgraded_node_is_ready_and_grants_after_the_full_upgrade() -> None:
     cluster = GossipCluster(serves=True)
     cluster.form("n1", "n2", speaks=(SPEAKS[0], DEDUPLICATED_RETRIES - 1))
     start(cluster, "n1")

@@ -27,7 +27,7 @@ def test_a_full_bucket_rejects_files_until_there_is_space_again() -> None:
     cluster.put("n3", "c", bytes(60))
 
 
-def test_a_file_makes_space_for_its_successor_unless_its_versions_are_kept() -> None:
+def test_overwrite_frees_quota_unless_versions_are_retained() -> None:
     cluster = TestCluster(3, max_bytes=100, conflicts="latest")
     cluster.put("n1", "k", bytes(90))
     cluster.pass_time(FRESH_S)

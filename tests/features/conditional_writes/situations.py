@@ -1,7 +1,7 @@
 """Orders of events in which one rule of conditional writes matters. Chance hardly finds them.
 
 Each situation names the answers that clients must get. Without its rule, no order of the requests
-explains the answers (`tests.mutants.of_conditions`).
+explains the answers (`tests.mutants.of_conditional_writes`).
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ def test_thousands_get_the_lock_in_order_without_exhausting_the_stack():
     assert Deferred.fromCoroutine(locks.wait_for_all()).called
 
 
-def test_who_gives_up_waiting_does_not_block_the_next():
+def test_cancelled_waiter_does_not_block_the_next():
     locks, log, gate = KeyLocks(), [], Deferred()
     hold(locks, log, "first", gate)
     hold(locks, log, "gone").addErrback(lambda failure: failure.trap(CancelledError)).cancel()
@@ -37,7 +37,7 @@ def test_who_gives_up_waiting_does_not_block_the_next():
     assert log == ["first", "last"]
 
 
-def test_a_holder_that_is_thrown_away_starts_nobody():
+def test_discarded_lock_holder_wakes_no_waiter():
     async def work():
         async with locks.of(FILE):
             await Deferred()

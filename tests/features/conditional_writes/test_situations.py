@@ -11,7 +11,7 @@ CASES = [(name, state) for name, each in SITUATIONS.items() for state in each.ve
 
 
 @pytest.mark.parametrize(("name", "versioning"), CASES)
-def test_clients_get_the_right_answers(name, versioning):
+def test_clients_get_the_right_responses(name, versioning):
     stage = SITUATIONS[name].play(versioning)
     assert stage.is_linearizable(), stage.answers()
     assert stage.answers() == SITUATIONS[name].answers

@@ -37,7 +37,7 @@ def test_a_page_may_not_load_anything_from_elsewhere() -> None:
     assert "unsafe" not in policy
 
 
-def test_a_browser_that_has_a_file_is_not_sent_it_again() -> None:
+def test_cached_file_is_not_sent_again() -> None:
     node = client()
     first = node.ask("GET", "/console/app.js")
     known = {"If-None-Match": first.headers["etag"]}
@@ -69,6 +69,6 @@ def test_other_files_are_not_served() -> None:
         assert node.ask("GET", f"/console/{path}").status == 404
 
 
-def test_other_clients_get_json_that_names_the_node() -> None:
+def test_non_browser_clients_get_json_with_the_node_name() -> None:
     told = client().ask("GET", "/").json()
     assert (told["service"], told["node"], told["cluster"]) == ("dynamo", "n1", "<demo>")

@@ -29,7 +29,7 @@ def drain(backlog: Backlog, accepts, until: float, is_down=False, room=1000) -> 
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_follower_that_goes_on_from_any_moment_misses_nothing(seed: int) -> None:
+def test_follower_resuming_at_any_point_misses_nothing(seed: int) -> None:
     rng, feed, accepted = Random(seed), [], {}
     backlog, read, sending = Backlog("0", 0), 0, []
     for now in range(300):
@@ -68,14 +68,14 @@ def test_a_follower_that_goes_on_from_any_moment_misses_nothing(seed: int) -> No
             )
 
 
-def test_a_target_that_fails_every_third_try_causes_no_pause() -> None:
+def test_a_target_that_fails_every_third_attempt_causes_no_pause() -> None:
     backlog, count = Backlog("0", 0), iter(range(10**6))
     backlog.add([change(str(n)) for n in range(300)], "1", 0)
     assert set(drain(backlog, lambda key, now: next(count) % 3, inf)) == {0.0}
     assert (len(backlog), backlog.position) == (0, "1")
 
 
-def test_files_that_are_always_refused_hold_up_nothing_and_are_kept() -> None:
+def test_files_that_are_always_rejected_block_nothing_and_are_kept() -> None:
     backlog, times = Backlog("0", 0), {}
     backlog.add([*(change(f"bad{n}") for n in range(100)), change("good")], "1", 0)
     tries = drain(backlog, lambda key, now: key == "good" and times.setdefault(key, now), 300)
@@ -86,7 +86,7 @@ def test_files_that_are_always_refused_hold_up_nothing_and_are_kept() -> None:
     assert len(backlog) == 0
 
 
-def test_a_target_that_is_down_gets_one_try_every_few_seconds() -> None:
+def test_a_target_that_is_down_gets_one_attempt_every_few_seconds() -> None:
     backlog = Backlog("0", 0)
     backlog.add([change(str(n)) for n in range(50)], "1", 0)
     tries = drain(backlog, lambda key, now: False, 1000, is_down=True)
@@ -94,7 +94,7 @@ def test_a_target_that_is_down_gets_one_try_every_few_seconds() -> None:
     assert (backlog.position, backlog.refused, backlog.set_aside) == ("0", [], [])
 
 
-def test_a_file_that_makes_a_working_target_seem_down_is_set_aside() -> None:
+def test_file_that_makes_a_healthy_target_look_down_is_deferred() -> None:
     backlog = Backlog("0", 0)
     backlog.add([change("bad"), change("good")], "1", 0)
     drain(backlog, lambda key, now: key == "good", 10, is_down=True)
@@ -112,7 +112,7 @@ def refuse_all_but(backlog: Backlog, good: str, size: int, until: float) -> dict
     return tries
 
 
-def test_thousands_of_refused_files_cause_no_pause_and_are_all_counted() -> None:
+def test_thousands_of_rejected_files_cause_no_pause_and_are_all_counted() -> None:
     backlog = Backlog("0", 0)
     backlog.add([*(change(f"bad{n}") for n in range(2200)), change("good")], "1", 0)
     assert refuse_all_but(backlog, "good", 0, 2)["good"] == [0.0]
@@ -120,7 +120,7 @@ def test_thousands_of_refused_files_cause_no_pause_and_are_all_counted() -> None
     assert len(Backlog("1", 0, backlog.set_aside, 2200).refused) == 2200
 
 
-def test_a_large_refused_file_ends_with_one_try_a_week() -> None:
+def test_large_rejected_file_backs_off_to_weekly_retries() -> None:
     backlog, day_s = Backlog("0", 0), 86400
     backlog.add([change("large")], "1", 0)
     times = refuse_all_but(backlog, "", 13 * 2**20, 30 * day_s)["large"]

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import Snapshot
-from tests.support.made_up_cluster import delivery_problems, made_up_deliveries
+from tests.support.fake_cluster import delivery_problems, made_up_deliveries
 
 NOW = 1_800_000_000
 CURRENT, REFUSING, FAILING, UNSERVED, UNKNOWN = made_up_deliveries(NOW)
@@ -17,7 +17,7 @@ def found(*deliveries):
     return find_problems(Snapshot(name="n1"), delivery_problems(deliveries, NOW))
 
 
-def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() -> None:
+def test_a_receiver_that_does_not_respond_is_one_problem_for_all_its_buckets() -> None:
     (problem,) = found(FAILING, replace(FAILING, bucket="scans", waiting=5))
     assert (problem.code, problem.severity, problem.about) == (
         "webhook_fails",
@@ -31,7 +31,7 @@ def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() ->
     )
 
 
-def test_a_mirror_that_was_added_by_its_url_is_called_by_its_host() -> None:
+def test_mirror_added_by_url_is_named_after_its_host() -> None:
     (problem,) = found(replace(REFUSING, target="b.example-9001-aa77bc", title="b.example:9001"))
     assert problem.says == "The mirror b.example:9001 rejects some files."
 

@@ -79,7 +79,7 @@ def test_a_connection_that_the_target_has_just_closed_costs_no_failure(scene: Sc
     ],
     ids=["stalls", "drips", "puts off", "endless headers", "no HTTP"],
 )
-def test_a_target_without_an_answer_is_left(scene: Scene, first, again, every_s, why) -> None:
+def test_unresponsive_target_times_out(scene: Scene, first, again, every_s, why) -> None:
     scene.answer_with(first, again, every_s)
     began = scene.time.schedule.now
     with pytest.raises(DeliveryFailed, match=why):
@@ -91,7 +91,7 @@ def test_a_target_without_an_answer_is_left(scene: Scene, first, again, every_s,
 @pytest.mark.parametrize(
     ("piece", "every_s"), [(b"x", 1), (bytes(30_000), 0.01)], ids=["slow", "fast"]
 )
-def test_an_endless_body_is_cut_and_its_status_counts(scene: Scene, piece, every_s) -> None:
+def test_endless_body_is_truncated_and_its_status_is_used(scene: Scene, piece, every_s) -> None:
     sent = scene.answer_with(OK + b"Content-Length: 5000000000\r\n\r\n", piece, every_s)
     answer = scene.ask()
     assert (answer.status, answer.is_cut) == (200, True)
@@ -128,7 +128,7 @@ def test_treq_sends_a_path_byte_for_byte(scene: Scene, monkeypatch) -> None:
 
 
 @pytest.mark.parametrize("host", ["my_receiver", "ab--c", f"[::ffff:{IP}]"])
-def test_a_host_that_treq_would_refuse_is_called(scene: Scene, host: str) -> None:
+def test_a_host_that_treq_would_reject_is_called(scene: Scene, host: str) -> None:
     scene.time.network.names[host] = IP
     scene.client = scene.http.make_client(f"http://{host}:{PORT}/")
     assert scene.ask().status == 200
@@ -147,7 +147,7 @@ def test_gzip_cookies_and_redirects_are_left_alone(scene: Scene) -> None:
     assert second.headers[b"accept-encoding"] == b"identity"
 
 
-def test_a_refusal_in_the_middle_of_an_upload_is_read(scene: Scene) -> None:
+def test_a_rejection_in_the_middle_of_an_upload_is_read(scene: Scene) -> None:
     scene.ask()
     far = scene.receiver.posted[0].transport
     far.pauseProducing()
@@ -157,7 +157,7 @@ def test_a_refusal_in_the_middle_of_an_upload_is_read(scene: Scene) -> None:
     assert scene.ask().status == 200
 
 
-def test_the_error_of_a_body_is_passed_on_and_its_time_does_not_count(scene: Scene) -> None:
+def test_body_error_propagates_and_body_time_is_not_counted(scene: Scene) -> None:
     async def pieces():
         yield b"a"
         slow = Deferred()
@@ -183,14 +183,14 @@ def test_a_request_ends_with_its_caller_or_its_node(scene: Scene, after_s, error
     assert ([each.type for each in failures], scene.receiver.open) == ([error], 0)
 
 
-def test_a_connection_with_bytes_that_nobody_asked_for_is_not_used(scene: Scene) -> None:
+def test_connection_with_unsolicited_bytes_is_not_reused(scene: Scene) -> None:
     scene.ask()
     scene.receiver.posted[0].transport.write(b"HTTP/1.1 408 X\r\n\r\n")
     scene.time.pass_time(1)
     assert (scene.ask().status, scene.receiver.connections) == (200, 2)
 
 
-def test_a_header_cannot_add_another(scene: Scene) -> None:
+def test_header_injection_is_prevented(scene: Scene) -> None:
     with pytest.raises(DeliveryFailed, match="line break"):
         scene.time.run(scene.client.request(b"PUT", b"/", {b"A": b"b\nC: d"}))
 

@@ -78,7 +78,7 @@ def test_a_proxy_cannot_lead_to_another_host(size: int) -> None:
     ],
     ids=["407", "407 for a tunnel", "403", "silent", "endless"],
 )
-def test_a_proxy_that_refuses_is_named_without_its_password(scheme, refusal, why) -> None:
+def test_proxy_rejection_is_reported_without_the_password(scheme, refusal, why) -> None:
     scene = Scene(scheme)
     scene.proxy.refusal = refusal
     with pytest.raises(DeliveryFailed, match=f"The proxy proxy:3128 {why}") as raised:
@@ -94,7 +94,7 @@ def test_a_proxy_that_refuses_is_named_without_its_password(scheme, refusal, why
         ("socks5://a:b@proxy", "must have the form"),
     ],
 )
-def test_a_wrong_proxy_is_not_passed_by(proxy: str, why: str) -> None:
+def test_invalid_proxy_is_not_bypassed(proxy: str, why: str) -> None:
     scene = Scene("http", proxy)
     with pytest.raises(DeliveryFailed, match=why):
         scene.ask(f"{IP}:{PORT}")
@@ -125,13 +125,15 @@ def test_neither_the_target_nor_the_proxy_may_be_a_port_of_the_cluster(scheme, o
         (".", "127.0.0.2", "a.example"),
     ],
 )
-def test_no_proxy_names_domains_addresses_and_networks(no_proxy, direct, proxied) -> None:
+def test_no_proxy_variable_matches_domains_addresses_and_networks(
+    no_proxy, direct, proxied
+) -> None:
     proxies = Proxies.read({"HTTP_PROXY": "proxy:3128", "NO_PROXY": no_proxy})
     assert find_proxy(proxies, parse_url(f"http://{direct}")) is None
     assert find_proxy(proxies, parse_url(f"http://{proxied}")).url.authority == "proxy:3128"
 
 
-def test_each_scheme_has_its_variable_and_small_letters_win() -> None:
+def test_each_scheme_has_its_variable_and_lowercase_wins() -> None:
     plain, secure = parse_url("http://localhost"), parse_url("https://localhost")
     environ = {"http_proxy": "", "HTTP_PROXY": "127.0.0.1:1", "HTTPS_PROXY": "127.0.0.1:2"}
     assert find_proxy(Proxies.read(environ), plain) is None

@@ -76,7 +76,7 @@ def test_a_disk_has_a_process_while_it_is_mounted(machine: Machine, host: Host) 
     assert (host.roster.wanted(), host.faults()) == ({0, 1, 2}, {1: "", 2: ""})
 
 
-def test_a_disk_that_hangs_is_named_and_takes_one_thread(
+def test_a_disk_that_hangs_is_reported_and_takes_one_thread(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     look, hanging = folders.probe_in_thread, list[str]()
@@ -92,7 +92,7 @@ def test_a_disk_that_hangs_is_named_and_takes_one_thread(
     assert host.roster.wanted() == {0, 2}
 
 
-def test_a_disk_whose_process_stands_still_is_named(host: Host) -> None:
+def test_a_disk_whose_process_stalls_is_reported(host: Host) -> None:
     host.still = (1,)
     host.run()
     assert host.faults() == {1: "does not answer", 2: ""}
@@ -127,7 +127,7 @@ def test_a_disk_that_left_despite_read_errors_is_still_emptied(host: Host) -> No
     assert host.roster.wanted() == {0, 1, 2}
 
 
-def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> None:
+def test_a_disk_that_leaves_is_listed_until_its_directory_is_empty(host: Host) -> None:
     host.set_state("leaves")
     host.run(running=(2,))
     host.run(ring=(2,), running=(2,))
@@ -138,7 +138,7 @@ def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> N
     assert folders.LABEL not in os.listdir(host.folder)
 
 
-def test_a_lost_disk_is_listed_until_the_ring_is_rid_of_it(machine: Machine, host: Host) -> None:
+def test_lost_disk_is_listed_until_removed_from_the_ring(machine: Machine, host: Host) -> None:
     away = machine.unmount("a")
     host.set_state("lost")
     host.run(running=(2,))
@@ -150,7 +150,7 @@ def test_a_lost_disk_is_listed_until_the_ring_is_rid_of_it(machine: Machine, hos
     assert Path(host.folder, "store").exists()
 
 
-def test_a_disk_that_answers_after_it_was_dropped_has_no_other_folder_emptied(
+def test_dropped_disk_that_returns_does_not_wipe_another_directory(
     machine: Machine, host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Child, "spawn", lambda child, reactor, handles: None)
@@ -177,7 +177,7 @@ def test_a_disk_that_answers_after_it_was_dropped_has_no_other_folder_emptied(
     assert host.roster.directory(1) != machine.data_dir
 
 
-def test_a_disk_of_which_only_the_ring_knows_is_named_and_gets_no_process(host: Host) -> None:
+def test_a_disk_of_which_only_the_ring_knows_is_reported_and_gets_no_process(host: Host) -> None:
     host.run(ring=(1, 2, 3))
     assert host.faults()[3] == "was not found in any folder of node.disks"
     assert host.roster.wanted() == {0, 1, 2}

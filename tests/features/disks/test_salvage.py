@@ -13,7 +13,7 @@ from dynamo.features.disks.salvage import BATCH, SalvageProgress, SalvageRequest
 from dynamo.features.multicore import directories
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.features.erasure_coding.cluster import BODY, CodedCluster, content
-from tests.kernel.replica.test_verified_chunks import spoil
+from tests.kernel.replica.test_chunk_verification import spoil
 from tests.support.cluster_node import TestNode
 
 
@@ -70,7 +70,7 @@ def test_a_fragment_brings_back_a_lost_file_but_no_deleted_one(tmp_path, index) 
     assert salvage(cluster, tmp_path).fragments == 0
 
 
-def test_a_full_copy_brings_back_a_file_that_was_coded_later(tmp_path) -> None:
+def test_full_replica_recovers_a_file_that_was_erasure_coded_later(tmp_path) -> None:
     cluster, key = CodedCluster(3, "2+1"), "k" * 900
     cluster.put("n1", key, BODY)
     copy_disk(cluster.nodes["n1"], tmp_path)
@@ -81,7 +81,7 @@ def test_a_full_copy_brings_back_a_file_that_was_coded_later(tmp_path) -> None:
     assert cluster.bodies("n1", key) == [BODY]
 
 
-def test_every_file_whose_only_record_is_on_the_disk_is_named(tmp_path) -> None:
+def test_every_file_whose_only_record_is_on_the_disk_is_reported(tmp_path) -> None:
     cluster = CodedCluster(2, "", n=1)
     keys = [key for n in range(200) if cluster.ranking(key := f"k{n}")[0] == "n2"]
     assert len(keys) > BATCH
@@ -134,6 +134,6 @@ def test_emptying_a_disk_keeps_its_unclaimed_chunks_for_a_salvage(damaged, tmp_p
 
 
 @pytest.mark.parametrize(("name", "why"), [("", "is not a disk"), ("absent", "cannot be read")])
-def test_another_folder_is_refused(tmp_path, name, why) -> None:
+def test_another_directory_is_rejected(tmp_path, name, why) -> None:
     with pytest.raises(Refused, match=why):
         salvage(CodedCluster(1, ""), tmp_path / name)

@@ -108,7 +108,7 @@ def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -
     assert states(machine)[0] == ("copy", "stays", 1)
 
 
-def test_a_change_that_shrinks_the_space_says_so(machine: Machine, small: str) -> None:
+def test_a_change_that_shrinks_the_space_reports_it(machine: Machine, small: str) -> None:
     plan = msgspec.to_builtins(change(machine, remove=small))
     said = " ".join(describe_plan({"node": "n1", "remove": small}, plan))
     assert "Usable capacity shrinks from 4 GB to 3 GB." in said
@@ -143,7 +143,7 @@ def test_a_dead_disk_is_replaced_by_a_new_member_in_its_place(machine: Machine, 
         ({"down": ["n1/2", "n3"]}, "replicas on n3 are down"),
     ],
 )
-def test_no_last_copy_is_given_up_without_a_word(
+def test_last_replica_is_never_dropped_silently(
     machine: Machine, small: str, cluster: Any, loss: str
 ) -> None:
     for asked in ({}, {"add": machine.mount("c")}):
@@ -153,15 +153,13 @@ def test_no_last_copy_is_given_up_without_a_word(
     assert loss in (change(machine, remove="n1/2", accept_loss=True, **cluster).loss or "")
 
 
-def test_a_disk_that_works_leaves_a_node_without_others_freely(
-    machine: Machine, small: str
-) -> None:
+def test_healthy_disk_can_be_removed_from_a_single_node(machine: Machine, small: str) -> None:
     assert not change(machine, remove=small, others=0).is_lost
     with pytest.raises(Refused, match="no working disk"):
         change(machine, remove=str(machine.root / "b"), others=0, force=True, accept_loss=True)
 
 
-def test_a_second_folder_on_a_disk_takes_half_of_its_size(machine: Machine, small: str) -> None:
+def test_a_second_directory_on_a_disk_takes_half_of_its_size(machine: Machine, small: str) -> None:
     (folder := Path(small, "more")).mkdir()
     with pytest.raises(Refused, match=f"same disk as {small}"):
         change(machine, add=str(folder))
@@ -169,7 +167,7 @@ def test_a_second_folder_on_a_disk_takes_half_of_its_size(machine: Machine, smal
     assert (plan.size, plan.room_after) == (GB // 2, plan.room_before)
 
 
-def test_a_disk_with_a_damaged_label_gets_it_back(machine: Machine, small: str) -> None:
+def test_corrupt_disk_label_is_restored(machine: Machine, small: str) -> None:
     label = folders.look_at(small).label
     Path(small, "chunks/label/n1%2F2,store,run,7").mkdir(parents=True)
     Path(small, folders.LABEL).write_bytes(b'{"node": "\xff')
@@ -190,7 +188,9 @@ def test_the_first_change_keeps_the_data_directory_as_a_disk(machine: Machine) -
 @pytest.mark.parametrize(
     "asked", [{}, {"add": "a"}, {"add": "/a\n"}, {"add": "/a", "size": 1}, {"remove": "/none"}]
 )
-def test_a_request_that_makes_no_sense_is_refused(machine: Machine, small: str, asked: Any) -> None:
+def test_a_request_that_makes_no_sense_is_rejected(
+    machine: Machine, small: str, asked: Any
+) -> None:
     with pytest.raises((BadRequest, Refused)):
         change(machine, **asked)
     with pytest.raises(Refused, match="Send the request to n2"):

@@ -36,7 +36,7 @@ def test_a_node_without_disks_stores_nothing_about_them(machine: Machine) -> Non
     assert not machine.data_dir.exists()
 
 
-def test_the_first_start_measures_each_disk_and_two_folders_share_one(machine: Machine) -> None:
+def test_the_first_start_measures_each_disk_and_two_directories_share_one(machine: Machine) -> None:
     machine.mount("a", 1)
     for name in "xy":
         (Path(machine.mount("b", 4)) / name).mkdir()
@@ -46,7 +46,9 @@ def test_the_first_start_measures_each_disk_and_two_folders_share_one(machine: M
 
 
 @pytest.mark.parametrize("wrong", ["is missing", "is not empty", "system's disk", "not mounted"])
-def test_the_first_start_labels_nothing_if_a_folder_is_wrong(machine: Machine, wrong: str) -> None:
+def test_the_first_start_labels_nothing_if_a_directory_is_wrong(
+    machine: Machine, wrong: str
+) -> None:
     good, folder = machine.mount("a"), machine.root / "b"
     if wrong != "is missing":
         folder.mkdir()
@@ -59,7 +61,7 @@ def test_the_first_start_labels_nothing_if_a_folder_is_wrong(machine: Machine, w
     assert os.listdir(good) == []
 
 
-def test_an_unmounted_disk_is_missed_and_its_mount_point_stays_empty(machine: Machine) -> None:
+def test_unmounted_disk_is_reported_missing_and_mount_point_stays_empty(machine: Machine) -> None:
     folder, _ = machine.mount("a"), machine.mount("b")
     before = machine.start("a", "b").listed
     assert before is not None
@@ -79,14 +81,16 @@ def test_disks_may_swap_their_mount_points(machine: Machine) -> None:
     assert summary(machine.start("a", "b")) == {1: ("b", 1, ""), 2: ("a", 2, "")}
 
 
-def test_a_disk_of_another_node_is_named(machine: Machine) -> None:
+def test_a_disk_of_another_node_is_reported(machine: Machine) -> None:
     folder = machine.mount("a")
     machine.start("a")
     folders.write_label(folder, Label("n2", "other", 1, GB, 1))
     assert "a disk of n2" in summary(machine.start("a"))[1][2]
 
 
-def test_a_later_start_adds_only_a_mounted_folder_that_was_never_a_disk(machine: Machine) -> None:
+def test_a_later_start_adds_only_a_mounted_directory_that_was_never_a_disk(
+    machine: Machine,
+) -> None:
     old, _ = machine.mount("a"), machine.mount("b")
     listed = machine.start("a", "b").listed
     assert listed is not None
@@ -120,7 +124,7 @@ def test_a_lost_list_does_not_make_the_data_directory_a_disk(machine: Machine) -
 
 
 @pytest.mark.parametrize("loss", ["list", "damage", "directory"])
-def test_a_lost_list_is_made_again_from_the_labels(machine: Machine, loss: str) -> None:
+def test_lost_disk_list_is_rebuilt_from_the_labels(machine: Machine, loss: str) -> None:
     machine.mount("a", 1), machine.mount("b", 2)
     before = machine.start("a", "b").listed
     if loss == "directory":
@@ -135,7 +139,7 @@ def test_a_lost_list_is_made_again_from_the_labels(machine: Machine, loss: str) 
     assert machine.start("b", "a", seeds=("10.0.0.2:7001",)).listed == before
 
 
-def test_a_lost_list_takes_no_disk_that_was_given_up_for_its_successor(machine: Machine) -> None:
+def test_rebuilt_list_does_not_confuse_retired_disk_and_replacement(machine: Machine) -> None:
     a, _, old = machine.mount("a"), machine.mount("b"), machine.mount("old")
     machine.start("a", "b")
     folders.write_label(old, Label("n1", "given up", 1, GB, 1))
@@ -149,13 +153,13 @@ def test_a_lost_list_takes_no_disk_that_was_given_up_for_its_successor(machine: 
 
 
 @pytest.mark.parametrize("given", [["a", "a"], ["~/a"], [""], [3], {"a": 1}, 7])
-def test_a_wrong_setting_is_refused(given: object) -> None:
+def test_a_wrong_setting_is_rejected(given: object) -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
     with pytest.raises(ConfigError, match=r"node\.disks"):
         build({"node": {"disks": given}, "listen": listen})
 
 
-def test_one_variable_holds_all_folders() -> None:
+def test_one_variable_holds_all_directories() -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
     config = build({"node": {"disks": "/mnt/my disk, /mnt/b"}, "listen": listen})
     assert config.node.disks == (Path("/mnt/my disk"), Path("/mnt/b"))

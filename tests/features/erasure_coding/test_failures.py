@@ -42,7 +42,7 @@ def is_checking(cluster: CodedCluster) -> bool:
 
 
 @pytest.mark.parametrize("lost", [0, 4])
-def test_rot_that_only_a_rebuild_finds_does_not_stop_it(lost: int) -> None:
+def test_corruption_found_during_a_rebuild_does_not_stop_it(lost: int) -> None:
     """Four fragments are damaged in all, but no stripe lacks more than two chunks."""
     cluster = stored()
     before = disks(cluster)
@@ -53,7 +53,7 @@ def test_rot_that_only_a_rebuild_finds_does_not_stop_it(lost: int) -> None:
     assert disks(cluster) == before
 
 
-def test_a_stripe_that_is_lost_is_named_and_the_others_are_still_repaired() -> None:
+def test_a_stripe_that_is_lost_is_reported_and_the_others_are_still_repaired() -> None:
     cluster = stored()
     first = cluster.holders()[0]
     later = cluster.fragments(first)[0].own_chunks[1]
@@ -104,7 +104,7 @@ def test_a_holder_that_hangs_does_not_stop_a_rebuild() -> None:
 
 
 @pytest.mark.parametrize("lost", [0, 5])
-def test_a_member_that_computes_wrongly_spoils_no_fragment(
+def test_miscomputing_member_corrupts_no_fragment(
     monkeypatch: pytest.MonkeyPatch, lost: int
 ) -> None:
     cluster, usual = stored(), stripes._compute_for_peer
@@ -121,7 +121,9 @@ def test_a_member_that_computes_wrongly_spoils_no_fragment(
 
 
 @pytest.mark.parametrize(("k", "index", "indexes"), [(0, 0, ()), (2, 4, (0, 1)), (2, 0, (1, 1))])
-def test_chunks_that_are_no_stripe_are_refused(k: int, index: int, indexes: tuple[int]) -> None:
+def test_chunks_that_do_not_form_a_stripe_are_rejected(
+    k: int, index: int, indexes: tuple[int]
+) -> None:
     cluster = CodedCluster(3)
     op = ComputeChunk(k, index, tuple([Source(each, bytes(32), "n1") for each in indexes]))
     with pytest.raises(BadRequest):
@@ -174,7 +176,7 @@ def test_a_coded_file_reaches_the_next_bucket_of_its_name_although_a_fragment_is
     assert cluster.bodies(deleter.name, "k") == [BODY]
 
 
-def test_a_file_is_cut_although_a_longer_version_has_its_last_chunk_uncut() -> None:
+def test_tail_is_split_although_a_longer_version_shares_the_chunk_unsplit() -> None:
     cluster, short = CodedCluster(), content(450)
     cluster.store(body=short[:400] + content(2400, "long") + short[400:])
     cluster.put("n1", "k", short)
@@ -184,7 +186,7 @@ def test_a_file_is_cut_although_a_longer_version_has_its_last_chunk_uncut() -> N
     assert cluster.read_without(cluster.holders()[:2]) == [short]
 
 
-def test_the_fragments_of_a_wider_code_are_shown_until_they_are_freed() -> None:
+def test_the_fragments_of_a_wider_scheme_are_shown_until_they_are_freed() -> None:
     cluster = stored()
     cluster.set_code("off")
     codes = cluster.nodes["n1"].erasure_coding
@@ -193,7 +195,7 @@ def test_the_fragments_of_a_wider_code_are_shown_until_they_are_freed() -> None:
     assert sum(len(reply.fragments) for reply in replies.values()) == 6
 
 
-def test_off_brings_back_no_deleted_file_and_the_space_waits_for_a_member_that_is_down() -> None:
+def test_disabling_coding_revives_no_file_and_gc_waits_for_down_member() -> None:
     cluster = stored(7)
     down = cluster.ranking("k")[6]
     cluster.cut(down)
@@ -207,7 +209,7 @@ def test_off_brings_back_no_deleted_file_and_the_space_waits_for_a_member_that_i
     assert (cluster.stored_bytes(), problems(cluster)) == (0, set())
 
 
-def test_a_disk_is_lost_while_the_code_changes_and_changes_back() -> None:
+def test_a_disk_is_lost_while_the_scheme_changes_and_changes_back() -> None:
     cluster = stored()
     before = disks(cluster)
     cluster.set_code("3+2")

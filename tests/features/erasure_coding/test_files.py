@@ -117,7 +117,7 @@ def test_a_long_file_is_built_in_slices_and_counted_in_small_jobs(
     assert cluster.stored_bytes() == 0
 
 
-def test_files_from_before_the_code_are_coded_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_preexisting_files_are_erasure_coded_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The agenda and the pages of a walk are too small for all of them."""
     monkeypatch.setattr(scanner, "QUEUE_MAX", 2)
     monkeypatch.setattr(scanner, "PAGE_ROWS", 2)
@@ -146,7 +146,7 @@ def test_replaced_and_deleted_files_free_their_space() -> None:
     assert (cluster.placed(), cluster.stored_bytes()) == ({}, 0)
 
 
-def test_holders_remind_a_first_owner_that_has_restarted() -> None:
+def test_holders_remind_a_primary_owner_that_has_restarted() -> None:
     cluster = CodedCluster()
     cluster.store()
     cluster.delete("n1", "k")
@@ -160,7 +160,7 @@ def test_holders_remind_a_first_owner_that_has_restarted() -> None:
     assert cluster.stored_bytes() == 0
 
 
-def test_tasks_do_not_rest_long_if_a_restarted_node_may_not_step_them_at_first() -> None:
+def test_tasks_have_a_short_idle_interval_after_a_restart() -> None:
     cluster = CodedCluster(3)
     assert (
         max(task.idle_s for task in cluster.restart("n1").erasure_coding.tasks)
@@ -196,7 +196,7 @@ def test_two_empty_disks_get_their_fragments_back() -> None:
     assert not problems(cluster)
 
 
-def test_an_empty_disk_gets_only_its_own_bytes() -> None:
+def test_empty_disk_receives_only_its_own_fragments() -> None:
     """The other holders compute them, so its link is not the limit."""
     cluster = CodedCluster()
     cluster.store()
@@ -215,7 +215,7 @@ def test_an_empty_disk_gets_only_its_own_bytes() -> None:
     )
 
 
-def test_a_file_with_too_few_fragments_is_named_and_never_misread() -> None:
+def test_a_file_with_too_few_fragments_is_reported_and_never_misread() -> None:
     cluster = CodedCluster()
     cluster.store()
     cluster.replace_disks(
@@ -228,7 +228,7 @@ def test_a_file_with_too_few_fragments_is_named_and_never_misread() -> None:
 
 
 @pytest.mark.parametrize("index", [1, 5])
-def test_the_scrub_has_a_damaged_chunk_computed_again(index: int) -> None:
+def test_scrub_triggers_reconstruction_of_a_corrupt_chunk(index: int) -> None:
     cluster = CodedCluster()
     cluster.store()
     name = cluster.holders()[index]
@@ -259,7 +259,7 @@ def test_a_corrupt_row_is_made_again_and_a_recount_keeps_the_chunks() -> None:
     assert cluster.stored_bytes() == 0
 
 
-def test_the_code_follows_the_ring_and_off_brings_replicas_back() -> None:
+def test_scheme_follows_the_ring_and_disabling_restores_replicas() -> None:
     cluster = CodedCluster(members=4)
     cluster.store()
     assert {k for found in cluster.placed().values() for k, _ in found} == {2}
@@ -300,7 +300,7 @@ def test_a_file_without_a_spare_fragment_gets_one_although_a_holder_is_down() ->
     assert [k for name in others for k, _ in cluster.placed()[name]].count(3) == 4
 
 
-def test_a_full_disk_leaves_the_replicas_says_why_and_fills_no_other() -> None:
+def test_full_disk_keeps_replicas_is_reported_and_fills_no_other() -> None:
     cluster = CodedCluster()
     with cluster.filled(cluster.ranking("k")[5]):
         cluster.store()
@@ -330,7 +330,7 @@ def test_files_that_fail_do_not_stop_the_rebuilding_of_others(
     assert len(cluster.fragments("n2")) == 8
 
 
-def test_nothing_is_freed_for_a_fragment_that_has_rotted() -> None:
+def test_nothing_is_freed_for_a_corrupt_fragment() -> None:
     cluster = CodedCluster()
     cluster.store()
     name = cluster.holders()[5]
@@ -366,7 +366,7 @@ def test_a_verification_that_takes_several_requests_ends(monkeypatch) -> None:
     assert cluster.marks() == [True] * 3
 
 
-def test_builds_are_no_uploads_of_clients() -> None:
+def test_fragment_builds_do_not_count_as_client_uploads() -> None:
     cluster, noted = CodedCluster(), list[str]()
     cluster.put("n1", "k", BODY)
     cluster.pass_time(1)
@@ -394,7 +394,7 @@ def test_a_copy_of_a_coded_file_gets_replicas_although_a_holder_is_down() -> Non
     assert cluster.bodies(entry, "copy") == [BODY]
 
 
-def test_a_download_goes_on_while_its_file_is_coded_and_deleted() -> None:
+def test_a_download_continues_while_its_file_is_coded_and_deleted() -> None:
     cluster = CodedCluster()
     for step in (cluster.work, lambda: (cluster.delete("n1", "k"), cluster.work())):
         if not cluster.marks():

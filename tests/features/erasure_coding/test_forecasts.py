@@ -53,7 +53,7 @@ def names(ring: Ring, *without: str) -> set[str]:
         ("a", "off", False, "1 replica, and is lost with its node"),
     ],
 )
-def test_a_code_says_what_it_survives(
+def test_scheme_reports_its_fault_tolerance(
     zones: str, code: str, is_less_safe: bool, words: str
 ) -> None:
     plan = plan_of(zones, code)
@@ -62,7 +62,7 @@ def test_a_code_says_what_it_survives(
 
 
 @pytest.mark.parametrize("zones", ["aabbcc", "aaaabcd", "abcdefg", "aaabbb", "aabcd", "aaabbbccc"])
-def test_the_zones_that_a_file_survives_are_those_of_its_real_holders(zones: str) -> None:
+def test_zone_tolerance_reflects_actual_holders(zones: str) -> None:
     plan = plan_of(zones)
     zone = {member.name: member.zone for member in plan.ring.members}
     held = [Counter(map(zone.get, plan.ring.owners(at, plan.terms.holders))) for at in range(32)]
@@ -76,7 +76,7 @@ def test_the_zones_that_a_file_survives_are_those_of_its_real_holders(zones: str
     assert not survives(told + 1)
 
 
-def test_fragments_of_different_codes_do_not_add_up() -> None:
+def test_fragments_of_different_schemes_do_not_add_up() -> None:
     def spare(*fragments: tuple[int, int]) -> int:
         held = {f"n{at}": each for at, each in enumerate(fragments)}
         return count_spare(group_shards((name, *each) for name, each in held.items()), held)
@@ -86,7 +86,7 @@ def test_fragments_of_different_codes_do_not_add_up() -> None:
     assert spare((4, 0), (1, 0), (1, 0), (1, 0)) == 2
 
 
-def test_a_leave_that_shrinks_the_code_moves_all_and_may_not_fit() -> None:
+def test_decommission_that_narrows_scheme_moves_all_data_and_may_not_fit() -> None:
     plan, after = plan_of("aaaa"), ring_of("aaa")
     for free, fit in ((51 * GB, True), (49 * GB, False)):
         disks = {name: Free(name, free) for name in names(plan.ring)}
@@ -115,7 +115,9 @@ def test_replicas_come_back_only_if_they_fit() -> None:
         (["n5", "n6"], -1, "Without n5 and n6, too few fragments are left"),
     ],
 )
-def test_to_give_up_a_member_says_what_is_left(down: list[str], spare: int, words: str) -> None:
+def test_member_removal_forecast_reports_remaining_redundancy(
+    down: list[str], spare: int, words: str
+) -> None:
     plan = plan_of("aaaaaa")
     forecast, whole = (
         CodedFilesForecast({plan: GB}, verified={plan.bucket_id: spare}),
@@ -125,7 +127,7 @@ def test_to_give_up_a_member_says_what_is_left(down: list[str], spare: int, word
     assert words in (moves.warnings or moves.notes)[-1]
 
 
-def test_the_space_of_disks_is_for_files_such_as_the_present_ones() -> None:
+def test_capacity_forecast_assumes_the_current_file_mix() -> None:
     plan = plan_of("aaaaaa")
     uses = {name: Use(name, 100 * GB + RESERVED_BYTES, 0) for name in names(plan.ring)}
     copied = largest_share(plan.ring)

@@ -31,7 +31,7 @@ def stored(size: int = 6, members: int = 0) -> CodedCluster:
     return cluster
 
 
-def test_copies_stay_until_the_last_holder_has_confirmed() -> None:
+def test_replicas_stay_until_the_last_holder_has_confirmed() -> None:
     cluster = CodedCluster()
     for link in cluster.around(cluster.ranking("k")[5]):
         link.refuse = lambda op: Overloaded("disk") if isinstance(op, KeepFragments) else None
@@ -39,7 +39,7 @@ def test_copies_stay_until_the_last_holder_has_confirmed() -> None:
     assert cluster.marks() == [False] * 3
 
 
-def test_the_copy_of_an_owner_is_not_its_fragment() -> None:
+def test_owner_replica_does_not_count_as_its_fragment() -> None:
     assert spare(stored()) == 2
 
 
@@ -54,14 +54,14 @@ def test_a_fragment_that_is_still_being_made_frees_nothing() -> None:
     assert cluster.marks() == [False] * 3
 
 
-def test_holders_with_another_code_do_not_confirm() -> None:
+def test_holders_with_another_scheme_do_not_confirm() -> None:
     cluster = stored()
     cluster.set_code("2+2", at=cluster.ranking("k")[:1])
     cluster.work("rebalance")
     assert spare(cluster) == 2
 
 
-def test_an_old_confirmation_frees_nothing_after_the_code_has_changed_back() -> None:
+def test_stale_ack_frees_no_replica_after_scheme_reverts() -> None:
     cluster, gate, usual = stored(), Deferred[None](), HolderClient.ask
     slow, *others = cluster.ranking("k")
     rebalance = cluster.nodes[slow].erasure_coding.rebalance
@@ -93,7 +93,7 @@ def test_fragments_stay_while_any_owner_has_the_replaced_version() -> None:
     assert spare(cluster) == 2
 
 
-def test_fragments_stay_for_a_change_of_tags_that_is_on_its_way() -> None:
+def test_fragments_are_kept_for_an_in_flight_tag_update() -> None:
     cluster = stored()
     first, *_, entry = cluster.ranking("k")
 
@@ -136,7 +136,7 @@ def test_a_late_purge_spares_equal_content_that_was_stored_again() -> None:
     assert (cluster.marks(), spare(cluster)) == ([True] * 3, 2)
 
 
-def test_a_member_leaves_only_after_its_fragments() -> None:
+def test_member_leaves_only_after_transferring_its_fragments() -> None:
     cluster = stored()
     leaving, *staying = cluster.names
     cluster.change(*staying)
@@ -161,7 +161,7 @@ def test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_delet
     assert not cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
 
 
-def test_nothing_is_freed_for_a_member_that_only_joins() -> None:
+def test_nothing_is_freed_while_the_holder_is_still_joining() -> None:
     cluster = stored(7, members=6)
     cluster.change(*cluster.names[1:])
     cluster.work("rebalance")
@@ -169,7 +169,7 @@ def test_nothing_is_freed_for_a_member_that_only_joins() -> None:
     assert spare(cluster, cluster.names[:6]) == 2
 
 
-def test_a_file_is_coded_although_a_holder_was_down_between_two_looks() -> None:
+def test_file_is_coded_although_a_holder_was_down_between_checks() -> None:
     cluster = CodedCluster()
     first, *_, away = cluster.ranking("k")
     cluster.work("coding")

@@ -31,13 +31,13 @@ def test_each_file_of_8_mib_and_more_takes_less_than_1_58_times_its_size(
             assert memory(sizes + list_of_parts) < 1.58 * sum(sizes), (whole, rest)
 
 
-def test_the_rule_never_changes() -> None:
+def test_tail_split_rule_is_stable() -> None:
     cases = (4, 3, [100]), (4, 6, [100]), (4, 7, [100]), (4, 3, [100] * 3), (4, 2, [100] * 3)
     assert [longest_chunk(*case) for case in cases] == [25, 25, 100, 100, 75]
     assert longest_chunk(1, 2, [7]) == 7
 
 
-def test_the_pieces_give_each_range_of_each_chunk() -> None:
+def test_tail_chunks_serve_every_range_of_every_chunk() -> None:
     rng, cuts = Random(1), 0
     for _ in range(300):
         k = rng.randint(2, 16)

@@ -115,7 +115,7 @@ def test_changes_during_the_first_pass_are_not_missed():
     assert sorted(reader.files) == ["a", "d", "f"]
 
 
-def test_a_pass_keeps_step_with_the_member_that_has_most_files():
+def test_full_scan_is_paced_by_the_member_with_the_most_files():
     cluster = TestCluster(5, n=1)
     busy = [key for key in (f"a{n:04}" for n in range(900)) if cluster.ranking(key)[0] == "n1"]
     last = next(key for key in (f"z{n}" for n in range(99)) if cluster.ranking(key)[0] == "n2")
@@ -151,7 +151,7 @@ def test_a_prefix_selects_files_and_belongs_to_the_position():
         reader.page()
 
 
-def test_a_reader_that_waits_is_woken_by_any_owner_and_asks_seldom():
+def test_long_poll_is_woken_by_any_owner_and_rarely_queries():
     cluster = TestCluster(5)
     *owners, outsider, _ = cluster.ranking("k")
     reader = Reader(cluster, at=outsider)
@@ -175,7 +175,7 @@ def test_a_wait_ends_on_time_and_when_the_node_stops():
 
 
 @RULES
-def test_a_member_that_catches_up_causes_no_repeats(conflicts):
+def test_catching_up_member_causes_no_duplicates(conflicts):
     cluster = TestCluster(3, conflicts=conflicts)
     reader = Reader(cluster)
     cluster.put_without("n3", "n1", "k")
@@ -185,7 +185,7 @@ def test_a_member_that_catches_up_causes_no_repeats(conflicts):
     assert reader.news("n3") == []
 
 
-def test_a_reader_that_has_read_only_repeats_is_woken_at_once():
+def test_reader_that_saw_only_duplicates_is_woken_immediately():
     cluster = TestCluster(3)
     reader = Reader(cluster)
     for missing, at in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
@@ -200,7 +200,7 @@ def test_a_reader_that_has_read_only_repeats_is_woken_at_once():
     assert [change.key for change in cluster.wait(waiting, 3 * SETTLE_S).changes] == ["new"]
 
 
-def test_a_lost_disk_causes_no_repeats():
+def test_lost_disk_causes_no_duplicates():
     cluster = TestCluster(3)
     cluster.put("n1", "old")
     reader = Reader(cluster)
@@ -238,7 +238,7 @@ def test_what_one_owner_has_is_written_back_before_it_is_reported(conflicts):
     assert cluster.bodies("n2", "k", r=3) == [b"x" * 100_000]
 
 
-def test_a_write_whose_node_died_before_it_told_anybody_is_reported():
+def test_unreplicated_write_of_a_crashed_node_is_reported():
     cluster = TestCluster(3)
     reader = Reader(cluster)
     stamp = (cluster.wall_ms() + 1) << LOGICAL_BITS
@@ -263,7 +263,7 @@ def test_a_delete_is_reported_although_a_member_never_saw_the_file():
     assert reader.news() == [("k", "deleted")]
 
 
-def test_a_write_that_is_under_way_when_a_reader_begins_is_reported():
+def test_a_write_that_is_in_flight_when_a_reader_begins_is_reported():
     cluster = TestCluster(3)
     put_on_one(cluster, "n1", "k")
     reader = Reader(cluster)
@@ -283,7 +283,7 @@ def test_a_state_that_arrives_between_the_two_rounds_is_reported():
     assert [change.key for change in cluster.wait(reading).changes] == ["k", "young"]
 
 
-def test_owners_that_have_lost_their_disks_bring_no_old_state_back():
+def test_wiped_owners_do_not_resurrect_an_old_state():
     cluster = TestCluster(3)
     reader = Reader(cluster, at="n2")
     cluster.put("n1", "k", b"old")
@@ -299,7 +299,7 @@ def test_owners_that_have_lost_their_disks_bring_no_old_state_back():
         reader.page()
 
 
-def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():
+def test_a_log_waits_at_a_file_while_a_majority_of_its_owners_are_down():
     cluster = TestCluster(5)
     first, *others = cluster.ranking("k")[:3]
     reader = Reader(cluster, at=first)
@@ -317,7 +317,7 @@ def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():
 
 
 @pytest.mark.parametrize("limit", [3, 1000])
-def test_a_file_that_waits_does_not_hold_up_the_later_changes_of_its_log(limit):
+def test_a_file_that_waits_does_not_block_the_later_changes_of_its_log(limit):
     cluster = TestCluster(5)
     reader = Reader(cluster)
     cluster.cut("n4")
@@ -342,7 +342,7 @@ def test_a_file_that_waits_does_not_hold_up_the_later_changes_of_its_log(limit):
     assert len(decode_position(reader.position, Scope()).read) == 5
 
 
-def test_a_reader_is_told_which_owner_is_down_and_which_refills():
+def test_reader_learns_which_owners_are_down_or_recovering():
     cluster = TestCluster(3)
     reader = Reader(cluster)
     cluster.wipe("n2")
@@ -352,7 +352,7 @@ def test_a_reader_is_told_which_owner_is_down_and_which_refills():
         reader.news()
 
 
-def test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed():
+def test_partitioned_node_does_not_report_no_changes():
     cluster = TestCluster(3)
     reader = Reader(cluster)
     cluster.cut("n1")
@@ -379,12 +379,12 @@ def set_clock(cluster, name, ahead_s):
     )
 
 
-def test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag():
+def test_reread_page_has_higher_sequencers_despite_lagging_clocks():
     cluster = TestCluster(3)
     read_again_after_a_change(cluster, lambda: [set_clock(cluster, n, -50) for n in cluster.names])
 
 
-def test_a_clock_that_is_ahead_does_not_lift_the_orders():
+def test_fast_clock_does_not_inflate_sequencers():
     cluster = TestCluster(3)
     set_clock(cluster, "n1", 3000)
     read_again_after_a_change(cluster, lambda: [cluster.restart(n) for n in cluster.names])
@@ -431,7 +431,7 @@ def test_tags_and_old_versions_are_reported_only_on_request():
         assert [(c.version_id, c.is_minor) for c in exact.page()] == [(new, True)]
 
 
-def test_a_damaged_log_is_replaced_by_a_pass():
+def test_corrupt_log_falls_back_to_a_full_scan():
     cluster = TestCluster(1)
     reader, node = Reader(cluster), cluster.nodes["n1"]
     for key in "abc":
@@ -450,7 +450,7 @@ def test_a_damaged_log_is_replaced_by_a_pass():
             node.engine.commit([lambda txn, row=row, data=before: txn.put("feeds", row, data)])
 
 
-def test_a_position_lasts_for_a_week_and_then_all_is_freed():
+def test_position_expires_after_a_week_and_logs_are_freed():
     cluster = TestCluster(3)
     cluster.put("n1", "k")
     patient, late = Reader(cluster), Reader(cluster)
@@ -473,7 +473,7 @@ def test_a_position_lasts_for_a_week_and_then_all_is_freed():
     assert rows_of(cluster.nodes["n1"]) == []
 
 
-def test_a_position_ends_with_its_bucket():
+def test_position_is_invalid_after_bucket_deletion():
     cluster = TestCluster(3)
     reader, coordinator = Reader(cluster), cluster.nodes["n1"].coordinator
     cluster.run(coordinator.delete_bucket("b", purge=True))
@@ -491,7 +491,7 @@ def test_a_feed_begins_only_when_all_nodes_know_feeds():
         Reader(cluster)
 
 
-def test_the_route_shows_changes_as_json_and_refuses_nonsense():
+def test_the_route_shows_changes_as_json_and_rejects_invalid_input():
     cluster = S3Cluster()
     cluster.make_bucket()
 
@@ -529,7 +529,7 @@ def test_the_route_shows_changes_as_json_and_refuses_nonsense():
 
 
 @RULES
-def test_a_reader_that_is_away_while_all_disks_are_replaced_gets_only_what_has_changed(conflicts):
+def test_reader_gets_only_changes_after_all_disks_were_replaced(conflicts):
     cluster = TestCluster(3, conflicts=conflicts)
     for key in ("old", "gone"):
         cluster.put("n1", key)

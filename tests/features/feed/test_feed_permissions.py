@@ -30,7 +30,7 @@ def set_policy(users, bucket, *, allowed, denied="s3:PutBucketPolicy"):
     assert answer.status == 204, answer
 
 
-def test_a_reader_that_loses_its_right_while_it_waits_learns_no_name(users):
+def test_reader_losing_permission_during_a_poll_learns_no_key(users):
     bucket = users.make_bucket()
     path, cluster = f"/v1/buckets{bucket}/changes", users.s3.cluster
     assert [users.ask(who, "GET", path, port=API_PORT).status for who in ("alt", "")] == [403, 403]
@@ -52,7 +52,7 @@ def test_a_client_that_may_not_read_files_cannot_have_them_copied(users):
 
 
 @pytest.mark.parametrize("change", [{"body": b""}, {"is_deleted": True}])
-def test_an_offer_ends_no_version_that_its_sender_may_not_delete(users, change):
+def test_offer_deletes_no_version_without_sender_permission(users, change):
     bucket = users.make_bucket()
     users.ask("main", "PUT", f"{bucket}/a", b"before")
     users.ask("main", "PUT", f"{bucket}?versioning", VERSIONING)

@@ -27,7 +27,7 @@ def with_old(cluster: TestCluster, *names: str) -> None:
             node.view.protocol.older = dict.fromkeys(names, FORWARDED_WRITES)
 
 
-def test_both_meanings_of_a_tag_are_told_apart() -> None:
+def test_both_meanings_of_a_tag_are_distinguished() -> None:
     for op in (
         Coordinate(b"bucket", b"k", None, None, 3, 2, False, False, 1.0),
         peer_messages.Reserve(b"bucket", b"k", b"", None),
@@ -38,7 +38,7 @@ def test_both_meanings_of_a_tag_are_told_apart() -> None:
 
 
 @pytest.mark.parametrize("second_is_old", [True, False])
-def test_a_write_goes_to_the_next_owner_if_an_old_one_is_silent(second_is_old: bool) -> None:
+def test_a_write_goes_to_the_next_owner_if_an_old_one_is_unresponsive(second_is_old: bool) -> None:
     cluster = TestCluster(5)
     first, second, *_, entry = cluster.ranking("k")
     with_old(cluster, first, *([second] if second_is_old else []))
@@ -49,7 +49,7 @@ def test_a_write_goes_to_the_next_owner_if_an_old_one_is_silent(second_is_old: b
     assert cluster.bodies(entry, "k") == [b"two"]
 
 
-def test_a_node_that_stood_still_refuses_a_write_that_was_handed_to_it_before() -> None:
+def test_a_node_that_stalled_rejects_a_write_that_was_handed_to_it_before() -> None:
     cluster = TestCluster(3)
     node = cluster.nodes["n1"]
     bucket_id, stamp = node.buckets.get("b").bucket_id, node.hybrid.tick(cluster.wall_ms())
@@ -62,7 +62,7 @@ def test_a_node_that_stood_still_refuses_a_write_that_was_handed_to_it_before() 
     assert cluster.bodies("n2", "k") == [b"newer"]
 
 
-def test_what_an_old_member_would_drop_waits_for_its_upgrade_and_then_keeps_it_out() -> None:
+def test_data_an_old_member_would_drop_awaits_upgrade_and_bars_downgrade() -> None:
     cluster = TestCluster(3)
     n1, public = cluster.nodes["n1"], BucketProperties(public="read")
     with_old(cluster, "n3")
@@ -80,7 +80,7 @@ def test_what_an_old_member_would_drop_waits_for_its_upgrade_and_then_keeps_it_o
     )
 
 
-def test_unsigned_tokens_are_given_until_the_upgrade_ends_and_taken_for_ever() -> None:
+def test_unsigned_tokens_are_issued_until_upgrade_ends_and_stay_valid() -> None:
     cluster = TestCluster(3)
     n1, place = cluster.nodes["n1"], (b"12345678", "k")
     tokens = n1.coordinator.tokens
@@ -97,7 +97,7 @@ def test_unsigned_tokens_are_given_until_the_upgrade_ends_and_taken_for_ever() -
         tokens.decode(TOKEN, b"12345678", "other")
 
 
-def test_a_kernel_without_this_feature_refuses_the_first_release() -> None:
+def test_a_kernel_without_this_feature_rejects_the_first_release() -> None:
     with patch("dynamo.node.features.FirstRelease", None):
         n1 = TestCluster(1).nodes["n1"]
     first = replace(n1.identity.info(), speaks=(FORWARDED_WRITES, FORWARDED_WRITES), version="")

@@ -115,7 +115,7 @@ def test_another_owner_takes_over_if_the_first_one_is_down() -> None:
     assert world.bucket.content("k", at=other) is None
 
 
-def test_a_version_stays_if_its_file_is_restored_while_the_node_sleeps() -> None:
+def test_a_version_is_kept_if_its_file_is_restored_while_the_node_is_paused() -> None:
     """The node has read that the version is due, and has not yet deleted it."""
     world = Expiring(rule(noncurrent_days=100))
     cluster, bucket = world.cluster, world.bucket
@@ -134,7 +134,7 @@ def test_a_version_stays_if_its_file_is_restored_while_the_node_sleeps() -> None
     assert bucket.content("k", at="n2") == b"x"
 
 
-def test_a_file_stays_if_its_rule_is_deleted_while_the_node_sleeps() -> None:
+def test_a_file_is_kept_if_its_rule_is_deleted_while_the_node_is_paused() -> None:
     """The node has read that the file is due, and has not yet hidden it."""
     world = Expiring(rule(days=1))
     cluster = world.cluster
@@ -152,7 +152,7 @@ def test_a_file_stays_if_its_rule_is_deleted_while_the_node_sleeps() -> None:
     assert world.bucket.content("k", at="n2") == b"x"
 
 
-def test_the_other_versions_stay_if_the_rule_is_deleted_while_the_first_one_goes() -> None:
+def test_deleting_a_rule_during_expiry_spares_the_remaining_versions() -> None:
     world = Expiring(rule(noncurrent_days=1))
     for _ in range(5):
         world.bucket.put("k", b"x")
@@ -161,7 +161,7 @@ def test_the_other_versions_stay_if_the_rule_is_deleted_while_the_first_one_goes
     assert world.versions() == ["k"] * 4
 
 
-def test_an_upload_stays_if_its_rule_was_deleted_while_the_node_slept() -> None:
+def test_an_upload_is_kept_if_its_rule_was_deleted_while_the_node_was_paused() -> None:
     world = Expiring(rule(abort_days=1))
     cluster = world.cluster
     name = marker("k", make_upload_id(cluster.wall_ms(), "0" * 32))
@@ -177,7 +177,7 @@ def test_an_upload_stays_if_its_rule_was_deleted_while_the_node_slept() -> None:
     assert cluster.live(other, name)
 
 
-def test_an_upload_stays_if_its_rule_is_deleted_during_a_look_through_the_bucket() -> None:
+def test_upload_survives_if_its_rule_is_deleted_during_the_scan() -> None:
     world = Expiring(rule(abort_days=1))
     cluster, coordinator = world.cluster, world.cluster.nodes["n1"].coordinator
     for number in range(300):
@@ -203,7 +203,7 @@ def test_an_expired_version_is_hidden_once_although_two_nodes_act() -> None:
     assert world.versions() == ["k!", "k"]
 
 
-def test_old_versions_and_the_last_delete_marker_go() -> None:
+def test_old_versions_and_the_last_delete_marker_expire() -> None:
     world = Expiring(rule(noncurrent_days=1), rule(removes_markers=True))
     for _ in range(3):
         world.bucket.put("k", b"x")
@@ -215,7 +215,7 @@ def test_old_versions_and_the_last_delete_marker_go() -> None:
     assert world.versions() == []
 
 
-def test_every_bucket_gets_its_turn() -> None:
+def test_no_bucket_is_starved() -> None:
     """There may be so many buckets that the first is due again before the last was looked at."""
     world = Expiring(rule(days=1), versioning="")
     coordinator = world.cluster.nodes["n1"].coordinator
@@ -247,7 +247,7 @@ class Racing:
         return getattr(self._real, name)
 
 
-def test_a_file_that_is_written_while_it_expires_stays() -> None:
+def test_a_file_that_is_written_while_it_expires_is_kept() -> None:
     """This holds for each state of versioning, and in buckets with siblings."""
     for conflicts, versioning in itertools.product(
         ("latest", "siblings"), ("", "Enabled", "Suspended")
@@ -262,7 +262,7 @@ def test_a_file_that_is_written_while_it_expires_stays() -> None:
 
 
 @pytest.mark.parametrize("is_null", [False, True])
-def test_a_version_that_is_locked_while_it_expires_stays(is_null: bool) -> None:
+def test_a_version_that_is_locked_while_it_expires_is_kept(is_null: bool) -> None:
     """This holds for versions from before versioning was enabled, too."""
     world = Expiring(rule(noncurrent_days=1), versioning="" if is_null else "Enabled")
     cluster, bucket = world.cluster, world.bucket
@@ -282,7 +282,7 @@ def test_a_version_that_is_locked_while_it_expires_stays(is_null: bool) -> None:
         assert bucket.content("k", old, at=at) == b"old"
 
 
-def test_suspended_versioning_puts_the_marker_in_the_place_of_the_version_null() -> None:
+def test_delete_marker_replaces_null_version_if_versioning_is_suspended() -> None:
     for conflicts in ("latest", "siblings"):
         world = Expiring(rule(days=1), versioning="Suspended", conflicts=conflicts)
         assert world.bucket.put("k", b"x") == NULL
@@ -295,7 +295,7 @@ def test_suspended_versioning_puts_the_marker_in_the_place_of_the_version_null()
         assert found == [("k", NULL, True), ("old", NULL, True), ("old", kept, False)], conflicts
 
 
-def test_abandoned_uploads_go_with_their_parts() -> None:
+def test_abandoned_uploads_are_deleted_with_their_parts() -> None:
     """They do after some time even without a rule."""
     for rules, days in (((rule("k", abort_days=1),), 2), ((), ABANDONED_DAYS + 1)):
         world = Expiring(*rules)
@@ -313,7 +313,7 @@ def test_abandoned_uploads_go_with_their_parts() -> None:
 
 
 @pytest.mark.parametrize("has_rules", [False, True])
-def test_an_abandoned_upload_goes_though_its_records_are_corrupt_everywhere(
+def test_abandoned_upload_is_deleted_although_all_replicas_are_corrupt(
     has_rules: bool,
 ) -> None:
     """No client can find it any more."""
@@ -334,7 +334,7 @@ def test_an_abandoned_upload_goes_though_its_records_are_corrupt_everywhere(
     assert all(node.owned(name).is_tombstone() for node in nodes for name in names)
 
 
-def test_a_file_stays_if_its_delete_marker_goes_while_its_versions_expire() -> None:
+def test_file_is_kept_if_its_delete_marker_is_deleted_while_its_versions_expire() -> None:
     """The newest version that is left becomes the present one."""
     world = Expiring(rule(noncurrent_days=1))
     for i in range(60):
@@ -365,7 +365,7 @@ def test_a_file_that_is_corrupt_everywhere_does_not_keep_the_others_from_expirin
     assert [name for name in names if world.bucket.content(name) is not None] == []
 
 
-def test_a_version_that_nobody_can_read_does_not_keep_the_others_from_expiring() -> None:
+def test_an_unreadable_version_does_not_keep_the_others_from_expiring() -> None:
     world = Expiring(rule(noncurrent_days=1, removes_markers=True))
     ids = {key: [world.bucket.put(key, b"x") for _ in range(3)] for key in ("kept", "gone")}
     world.bucket.delete("gone")

@@ -70,7 +70,7 @@ def test_a_current_version_expires_after_some_days() -> None:
     assert review([rule(days=1), rule(days=9)], 1000, version(0)) == (["hide"], False)
 
 
-def test_old_versions_expire_some_days_after_they_were_replaced() -> None:
+def test_noncurrent_versions_expire_after_the_configured_days() -> None:
     rules = [rule(noncurrent_days=2)]
     versions = version(5000), version(3000), version(100)
     assert review(rules, 6999, *versions)[0] == [None, None, "delete"]
@@ -88,7 +88,7 @@ def test_a_stored_rule_that_names_no_days_deletes_no_old_versions() -> None:
     assert review([rule(noncurrent_kept=3)], 10**6, *versions)[0] == [None] * 5
 
 
-def test_a_delete_marker_goes_when_it_hides_nothing_any_more() -> None:
+def test_delete_marker_without_versions_is_removed() -> None:
     marker = version(100, is_marker=True)
     assert review([rule(removes_markers=True)], 101, marker) == ([None], True)
     assert review([rule(removes_markers=True)], 101, marker, version(50)) == ([None, None], False)
@@ -98,7 +98,7 @@ def test_a_delete_marker_goes_when_it_hides_nothing_any_more() -> None:
 
 
 @pytest.mark.parametrize(("versioning", "done"), [("Enabled", "hide"), ("Suspended", None)])
-def test_a_delete_marker_never_replaces_a_version_that_nobody_can_read(
+def test_a_delete_marker_never_replaces_an_unreadable_version(
     versioning: Any, done: str | None
 ) -> None:
     """While versioning is suspended, a new marker takes the place of the version `null`."""
@@ -106,7 +106,7 @@ def test_a_delete_marker_never_replaces_a_version_that_nobody_can_read(
     assert review([rule(days=1)], 9 * DAY, *versions, versioning=versioning)[0] == [None, done]
 
 
-def test_locked_versions_stay() -> None:
+def test_locked_versions_are_kept() -> None:
     held = version(0, legal_hold="ON")
     assert review([rule(noncurrent_days=1)], 10**6, version(5), held)[0] == [None, None]
     assert review([rule(days=1)], 10**6, held) == (["hide"], False)
@@ -136,7 +136,7 @@ def test_a_disabled_rule_does_nothing() -> None:
     assert not is_given_up([off], "k", 0, 10 * DAY, DAY)
 
 
-def test_an_upload_is_given_up_some_days_after_it_began() -> None:
+def test_incomplete_upload_is_aborted_after_the_configured_days() -> None:
     rules = [rule(abort_days=2, filter=Filter(prefix="k"))]
     assert [is_given_up(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
     assert not is_given_up(rules, "x", 500, 10 * DAY, DAY)
@@ -189,7 +189,7 @@ def test_stored_rules_are_read_back(rules: list[LifecycleRule]) -> None:
     st.integers(1, 5),
     st.integers(0, 4),
 )
-def test_a_second_review_after_the_deletes_finds_nothing_new(
+def test_rule_evaluation_is_idempotent(
     history: list[tuple[int, bool]], now: int, days: int, kept: int
 ) -> None:
     """Several nodes may apply the rules, one after another."""

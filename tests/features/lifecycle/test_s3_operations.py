@@ -56,7 +56,7 @@ DAYS = "<Expiration><Days>1</Days></Expiration>"
         ),
     ],
 )
-def test_a_wrong_lifecycle_rule_is_refused(
+def test_a_wrong_lifecycle_rule_is_rejected(
     store: Store, rules: list[str], error: tuple[int, str]
 ) -> None:
     bucket = "/lifecycle"
@@ -93,7 +93,7 @@ def test_a_rule_may_limit_only_the_number_of_old_versions(store: Store) -> None:
     assert store.ask("GET", f"{bucket}?versions").texts("Version/VersionId") == before[:4]
 
 
-def test_copies_and_joined_objects_tell_when_they_expire(store: Store) -> None:
+def test_copied_and_multipart_objects_report_their_expiration(store: Store) -> None:
     bucket = store.bucket(b"")
     store.ask("PUT", f"{bucket}?lifecycle", lifecycle(RULE + DAYS))
     store.put(f"{bucket}/k")
@@ -108,7 +108,7 @@ def test_copies_and_joined_objects_tell_when_they_expire(store: Store) -> None:
         assert 'rule-id="r%201"' in answer.headers["x-amz-expiration"]
 
 
-def test_an_upload_tells_when_it_will_be_given_up(store: Store) -> None:
+def test_multipart_upload_reports_its_abort_date(store: Store) -> None:
     bucket, days = store.bucket(b""), "<DaysAfterInitiation>1</DaysAfterInitiation>"
     rule = f"{RULE}<AbortIncompleteMultipartUpload>{days}</AbortIncompleteMultipartUpload>"
     assert store.ask("PUT", f"{bucket}?lifecycle", lifecycle(rule)).status == 200

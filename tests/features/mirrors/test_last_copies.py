@@ -61,11 +61,11 @@ PUT_BACK = OverwriteGuard(spots=(BlindSpot(20, 40),), foreign_after_ms=50, delet
         ({"drops_labels": True}, THEIRS, written(80), ("go", "")),
     ],
 )
-def test_the_ruling_on_a_copy(changes, copy, here, expected):
+def test_last_copy_decision_table(changes, copy, here, expected):
     assert attrs.evolve(PUT_BACK, **changes).rule("key", copy, here) == expected
 
 
-def test_a_receiver_replaces_nothing_unasked_that_the_sender_would_have_spared():
+def test_receiver_protects_every_copy_the_sender_would_protect():
     unasked = 0
     for seed in range(3000):
         rng = Random(seed)
@@ -92,7 +92,7 @@ def test_many_restarts_do_not_push_out_a_long_blind_spot():
     assert (len(spots), long in spots) == (SPOTS_MAX, True)
 
 
-def test_a_spot_ends_only_as_far_as_an_audit_has_found_nothing():
+def test_blind_spot_shrinks_only_by_the_range_audited_clean():
     findings = AuditFindings(spots=(BlindSpot(20, 40),))
     for last, risks in (("f", set()), ("m", {"lost"}), ("t", set()), (None, set())):
         findings.pass_page(last, risks)

@@ -100,7 +100,7 @@ def test_a_copy_that_was_changed_under_its_label_is_not_equal(other_sites):
     assert here.verify(mirror) == {"file": "different"}
 
 
-def test_markers_that_hide_nothing_need_not_be_kept_there(other_sites, habit):
+def test_delete_markers_without_versions_may_be_absent_on_the_target(other_sites, habit):
     here, there = other_sites
 
     @habit
@@ -138,7 +138,7 @@ def refusing(habit):
 
 
 @pytest.mark.long
-def test_more_refused_files_than_are_counted_hold_up_nothing(other_sites, refusing, monkeypatch):
+def test_rejected_files_beyond_the_tracking_limit_block_nothing(other_sites, refusing, monkeypatch):
     monkeypatch.setattr(service, "PAGE_MAX", 4)
     monkeypatch.setattr(worker, "RETRY_LIST_PAGES", 3)
     (here, there), (refused, _) = other_sites, refusing
@@ -158,7 +158,7 @@ def test_more_refused_files_than_are_counted_hold_up_nothing(other_sites, refusi
 
 
 @pytest.mark.long
-def test_a_large_refused_file_is_sent_ever_more_rarely(other_sites, refusing):
+def test_large_rejected_file_is_retried_with_backoff(other_sites, refusing):
     (here, there), (refused, tries) = other_sites, refusing
     refused.add("large")
     here.put("large", body_of(1_000_000))
@@ -170,7 +170,7 @@ def test_a_large_refused_file_is_sent_ever_more_rarely(other_sites, refusing):
     settle(here, seconds=5)
 
 
-def test_a_file_for_which_the_store_has_no_room_is_refused_and_others_pass(sites):
+def test_a_file_for_which_the_store_has_no_space_is_rejected_and_others_pass(sites):
     here, there = sites
     there.call("PUT", "/v1/buckets/box", {"conflicts": "latest", "max_bytes": 1000}, 201)
     here.put("large", body_of(1_100_000))
@@ -185,7 +185,7 @@ def test_a_file_for_which_the_store_has_no_room_is_refused_and_others_pass(sites
     )
 
 
-def test_mirrors_that_wait_for_turns_log_nothing_when_they_are_collected(monkeypatch):
+def test_queued_mirrors_log_nothing_when_garbage_collected(monkeypatch):
     monkeypatch.setattr(replicator, "RESOURCE", "unknown")
     here, there = make_sites(1, 1)
     for prefix in "abcdef":

@@ -43,7 +43,7 @@ def state_of(site):
     return state
 
 
-def test_a_site_that_was_put_back_stops_and_can_fetch_what_it_has_lost(sites):
+def test_rolled_back_site_stops_and_can_fetch_its_lost_files(sites):
     here, there = sites
     mirror = lose_tuesday(here, there)
     here.put("same", b"wednesday")
@@ -76,7 +76,7 @@ def test_a_site_that_was_put_back_stops_and_can_fetch_what_it_has_lost(sites):
     assert here.verify(mirror, depth="content") == {}
 
 
-def test_an_operator_can_give_up_what_was_lost_but_not_what_is_lost_later(sites):
+def test_accepting_a_loss_does_not_cover_later_losses(sites):
     here, there = sites
     here.resume(lose_tuesday(here, there), "overwrite")
     settle(here)
@@ -91,7 +91,7 @@ def test_an_operator_can_give_up_what_was_lost_but_not_what_is_lost_later(sites)
     assert (there.get("same").body, state_of(here)["held_keys"]) == (b"thursday", ["same"])
 
 
-def test_lost_versions_stay_there_and_come_back_in_their_places(sites):
+def test_lost_versions_stay_on_the_target_and_are_fetched_in_order(sites):
     here, there = sites
     here.keep_versions()
     here.put("file", b"monday")
@@ -116,7 +116,7 @@ def test_lost_versions_stay_there_and_come_back_in_their_places(sites):
         ]
 
 
-def test_what_others_have_stored_there_holds_back_only_that_file(sites):
+def test_foreign_write_on_the_target_blocks_only_that_file(sites):
     here, there = sites
     for key in ("theirs", "ours"):
         here.put(key, b"old")
@@ -133,7 +133,7 @@ def test_what_others_have_stored_there_holds_back_only_that_file(sites):
     assert there.contents() == here.contents()
 
 
-def test_a_site_that_was_built_again_spares_its_old_copies_and_fetches_them(sites):
+def test_rebuilt_site_preserves_and_fetches_its_old_copies(sites):
     here, there = sites
     for key in ("index", "photo"):
         here.put(key, b"old")
@@ -180,7 +180,7 @@ def test_a_fetch_that_is_interrupted_brings_no_deleted_file_back(sites, monkeypa
     assert (len(here.history()), here.verify(mirror)) == (3, {})
 
 
-def test_two_buckets_fill_one_and_restart_without_a_false_alarm(sites):
+def test_two_buckets_share_a_target_and_restart_without_false_alarm(sites):
     here, there = sites
     here.make_bucket("second")
     here.mirror_to(there)
@@ -265,7 +265,7 @@ def test_of_rules_with_one_destination_the_highest_priority_decides_on_deletes()
     assert list(there.contents()) == ["keep/a"]
 
 
-def test_a_rule_deletes_versions_only_if_it_says_so_and_may_disable_what_is_not_offered():
+def test_rule_deletes_versions_only_on_request_and_may_disable_options():
     (here,) = make_sites(1)
     here.call("PUT", "/v1/remotes/far", {"url": "http://10.0.0.99:9001"})
     markers = switch("DeleteMarkerReplication", "Enabled")

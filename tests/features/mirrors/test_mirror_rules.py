@@ -53,7 +53,7 @@ def seen(held):
 
 
 @pytest.mark.parametrize("links", ["ab ba", "ab bc ca", "ab ba bc cb", "ab ac ba bc ca cb"])
-def test_sites_end_with_the_newest_state_whatever_is_late_or_repeated(links):
+def test_sites_converge_despite_late_or_duplicate_offers(links):
     for seed in range(150):
         rng, pairs = Random(seed), links.split()
         sites, made = dict.fromkeys(link[0] for link in pairs), []
@@ -84,7 +84,7 @@ def test_sites_end_with_the_newest_state_whatever_is_late_or_repeated(links):
         assert {seen(held) for held in sites.values()} == {seen(replace(newest, notes=notes))}, seed
 
 
-def test_a_sender_can_take_back_what_it_has_sent_but_only_by_naming_it():
+def test_sender_can_retract_a_version_only_explicitly():
     newer = Offer(key="file", version_id="null", stamp=9, etag="bb")
     older = replace(newer, stamp=5, etag="aa")
     held = take(None, newer, "a", 20)
@@ -118,7 +118,7 @@ def test_a_sender_can_take_back_what_it_has_sent_but_only_by_naming_it():
         {"is_deleted": True},
     ],
 )
-def test_an_offer_that_no_cluster_would_make_is_refused(wrong):
+def test_invalid_offer_is_rejected(wrong):
     good = Offer(key="file", version_id="null", stamp=1, size=1, body=b"x", meta={"a": "b\nc"})
     check_offer(good, 1000)
     with pytest.raises(CallersFault):
@@ -153,5 +153,5 @@ def test_one_plan_gives_any_history_the_current_version_and_spares_foreign_ones(
             assert [label for label in after if label != FOREIGN] == here, seed
 
 
-def test_versions_that_have_expired_there_are_not_sent_again():
+def test_versions_expired_on_the_target_are_not_resent():
     assert plan_versions([*"abcd"], [*"bc"], copies_deletes=True) == (["d"], [])

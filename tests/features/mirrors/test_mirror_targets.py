@@ -63,7 +63,7 @@ def test_a_name_that_the_store_would_change_harms_no_other_copy(sites, habit, od
 
 
 @pytest.mark.parametrize("odd", ["./a", "a" * 256], ids=["dot", "long"])
-def test_a_name_that_the_store_refuses_is_forgotten_with_its_file(sites, habit, odd):
+def test_a_name_that_the_store_rejects_is_forgotten_with_its_file(sites, habit, odd):
     here, there = sites
 
     @habit
@@ -126,7 +126,7 @@ def test_versions_that_the_store_lists_wrongly_are_added_once(sites, habit, key,
     assert there.get(key).body == b"2"
 
 
-def test_a_folder_arrives_and_goes_in_a_store_that_answers_for_all_folders(sites, habit):
+def test_folder_object_is_mirrored_to_a_provider_with_implicit_folders(sites, habit):
     here, there = sites
 
     @habit

@@ -50,7 +50,7 @@ def put_in_parts(site, key, sizes, **headers):
 
 
 @pytest.mark.long
-def test_old_and_new_files_arrive_with_all_that_they_have(differing):
+def test_existing_and_new_files_are_mirrored_with_all_metadata(differing):
     here, there = make_sites(1, 1)
     here.put("old", b"was there", content_type="text/plain", x_amz_tagging="k=a%20b")
     here.put("a b/ü+%?#&.txt", b"", x_amz_meta_who="me", cache_control="no-store")
@@ -69,7 +69,7 @@ def test_old_and_new_files_arrive_with_all_that_they_have(differing):
     assert here.verify(mirror) == {}
 
 
-def test_versions_and_markers_arrive_in_order_and_go_when_they_are_deleted(differing):
+def test_versions_and_markers_replicate_in_order_including_deletes(differing):
     here, there = make_sites(1, 1)
     here.put("file", b"before versioning")
     here.keep_versions()
@@ -87,7 +87,7 @@ def test_versions_and_markers_arrive_in_order_and_go_when_they_are_deleted(diffe
     assert here.verify(mirror) == {}
 
 
-def test_a_mirror_heeds_its_prefix_and_can_keep_deleted_files(differing):
+def test_a_mirror_honours_its_prefix_and_can_keep_deleted_files(differing):
     here, there = make_sites(1, 1)
     mirror = here.mirror_to(there, bucket="other", prefix="in/", deletes=False)
     for key in ("in/1", "out/1"):
@@ -99,7 +99,7 @@ def test_a_mirror_heeds_its_prefix_and_can_keep_deleted_files(differing):
     assert here.verify(mirror, repair=True) == {}
 
 
-def test_a_verification_finds_what_others_did_there_and_mends_it(differing, monkeypatch):
+def test_verification_detects_and_repairs_changes_on_the_target(differing, monkeypatch):
     for module in ("s3_client.listing", "paired_listing"):
         monkeypatch.setattr(f"dynamo.features.mirrors.{module}.PAGE", 2)
     here, there = make_sites(1, 1)
@@ -188,7 +188,7 @@ def test_a_bucket_that_keeps_versions_keeps_those_that_the_original_has_lost():
 
 
 @pytest.mark.long
-def test_the_bandwidth_is_limited_and_an_interrupted_file_goes_on(differing, monkeypatch):
+def test_the_bandwidth_is_limited_and_an_interrupted_file_continues(differing, monkeypatch):
     here, there = make_sites(1, 1)
     body = put_in_parts(here, "large", [8 * MIB, 8 * MIB])
     begun, put_part, clock = [], RemoteBucket.put_part, here.cluster.clock
@@ -207,7 +207,7 @@ def test_the_bandwidth_is_limited_and_an_interrupted_file_goes_on(differing, mon
     assert 7.8 < begun[1][1] - begun[0][1] < 8.5
 
 
-def test_a_large_file_holds_up_no_change_of_a_small_one():
+def test_a_large_file_blocks_no_change_of_a_small_one():
     here, there = make_sites(1, 1)
     here.mirror_to(there, limit=100_000)
     settle(here)
@@ -263,7 +263,7 @@ def test_all_files_are_copied_again_if_the_other_cluster_is_lost(differing):
     assert there.history() == [("old", "null")]
 
 
-def test_a_write_does_not_come_back(monkeypatch):
+def test_mirrored_write_does_not_loop_back(monkeypatch):
     here, there = sites = make_sites(1, 1)
     here.mirror_to(there)
     there.mirror_to(here)
@@ -302,7 +302,7 @@ CIRCLES = {
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 42))]
 )
-def test_clusters_that_all_write_and_delete_end_equal_and_fall_silent(seed):
+def test_active_active_clusters_converge_and_go_idle(seed):
     rng, links = Random(seed), list(CIRCLES.values())[seed % 3]
     sites = make_sites(*[1] * len({link[0] for link in links}))
     if seed % 2:
@@ -320,7 +320,7 @@ def test_clusters_that_all_write_and_delete_end_equal_and_fall_silent(seed):
 
 
 @pytest.mark.long
-def test_a_mirror_goes_on_while_nodes_of_both_clusters_die():
+def test_a_mirror_continues_while_nodes_of_both_clusters_die():
     rng, (here, there) = Random(1), make_sites(3, 3)
     here.mirror_to(there)
     for step in range(60):
@@ -344,7 +344,7 @@ def md5_of(body):
     return b64encode(md5(body).digest()).decode()
 
 
-def test_a_late_copy_does_not_bring_back_a_file_that_was_deleted_long_ago():
+def test_a_late_copy_does_not_resurrect_a_file_that_was_deleted_long_ago():
     (site,) = make_sites(1)
     assert offer(site, stamp=5, etag="aa").verdict == "stored"
     assert offer(site, stamp=5, etag="aa", is_deleted=True).verdict == "stored"
@@ -353,7 +353,7 @@ def test_a_late_copy_does_not_bring_back_a_file_that_was_deleted_long_ago():
     assert site.history() == []
 
 
-def test_an_offer_ends_no_lock():
+def test_offer_cannot_remove_an_object_lock():
     here, there = make_sites(1, 1)
     here.ask("DELETE", "/box")
     here.ask("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"})

@@ -30,7 +30,7 @@ def test_a_temporary_key_is_read_as_stores_hand_it_out(text):
 
 
 @pytest.mark.parametrize("text", ["{", '{"AccessKeyId": "a", "SecretAccessKey": 1}'])
-def test_json_without_a_key_is_refused(text):
+def test_json_without_a_key_is_rejected(text):
     with pytest.raises(ValueError, match="give JSON with AccessKeyId"):
         read_store_key(text)
 
@@ -52,7 +52,7 @@ def test_the_region_is_read_from_the_host_unless_one_is_given(host, region):
 
 
 @given(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0"), max_size=80))
-def test_any_header_has_a_plain_spelling_and_metadata_is_read_back(text):
+def test_any_header_has_an_ascii_encoding_and_metadata_round_trips(text):
     value = text.encode()
     for name in (b"content-disposition", b"x-amz-meta-a"):
         plain = encode_ascii(name, value)

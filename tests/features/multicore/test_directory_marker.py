@@ -46,7 +46,7 @@ def processes(tmp_path: Path) -> list[Config]:
 
 
 @pytest.mark.parametrize("index", [0, 1])
-def test_only_the_operator_can_give_up_the_files_of_a_process(
+def test_only_the_operator_can_abandon_the_files_of_a_process(
     processes: list[Config], index: int
 ) -> None:
     config = processes[index]

@@ -78,7 +78,7 @@ def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("client", ["quick", "with pauses", "with TLS"])
-def test_the_answer_arrives_whole_and_in_order(ends: Any, client: str, seed: int) -> None:
+def test_the_response_arrives_whole_and_in_order(ends: Any, client: str, seed: int) -> None:
     """Of a quick client's answer, only the last byte goes through the other process."""
     download, rng = Download(*ends, is_secure=client == "with TLS"), Random(seed)
     while not download.handler.called or download.messages:
@@ -94,7 +94,7 @@ def test_the_answer_arrives_whole_and_in_order(ends: Any, client: str, seed: int
     assert (download.reactor.getWriters(), download.reactor.getDelayedCalls()) == ([], [])
 
 
-def test_the_other_process_finds_out_that_the_client_has_gone(ends: Any) -> None:
+def test_forwarding_process_detects_client_disconnect(ends: Any) -> None:
     """A broken socket always seems to have room."""
     download = Download(*ends, is_secure=False)
     download.relay()
@@ -118,7 +118,7 @@ def test_a_request_that_is_withdrawn_during_a_wait_leaves_nothing_behind(ends: A
 
 
 @pytest.mark.parametrize("size", [10, 30_000], ids=["with room", "more than the kernel takes"])
-def test_hurried_answers_leave_early_and_stay_in_order(ends: Any, size: int) -> None:
+def test_expedited_responses_are_sent_early_and_in_order(ends: Any, size: int) -> None:
     reactor, got = MemoryReactorClock(), []
     budget = MemoryBudget(reactor)
     owner, other = (

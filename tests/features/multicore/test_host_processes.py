@@ -62,7 +62,7 @@ def kill(cluster: GossipCluster, host: str) -> None:
     cluster.pass_time(6)
 
 
-def test_hosts_found_a_cluster_together_and_one_joins_in_one_change() -> None:
+def test_hosts_bootstrap_together_and_a_host_joins_in_one_change() -> None:
     cluster = formed(n1=3, n2=2)
     assert cluster.nodes["n1"].view.layout.version == 1
     start(cluster, "n3", 3)
@@ -70,7 +70,7 @@ def test_hosts_found_a_cluster_together_and_one_joins_in_one_change() -> None:
     assert cluster.nodes["n1"].view.layout.version == 4
 
 
-def test_the_processes_of_a_host_do_not_take_each_other_for_the_cluster() -> None:
+def test_processes_of_a_host_do_not_form_their_own_cluster() -> None:
     cluster = GossipCluster(1)
     first, second = start(cluster, "n2", 2)
     cluster.pass_time(2 * GATHER_S)
@@ -78,7 +78,7 @@ def test_the_processes_of_a_host_do_not_take_each_other_for_the_cluster() -> Non
     assert second.view.why_not_joined().startswith("This process waits until n2 has found")
 
 
-def test_a_process_that_does_not_come_delays_its_host_only_for_a_while() -> None:
+def test_missing_process_delays_its_host_only_temporarily() -> None:
     cluster = formed(n1=1)
     first, _ = start(cluster, "n2", 3, running=2)
     settle(cluster, *names(n1=1, n2=2), seconds=GATHER_S + 10)
@@ -91,7 +91,7 @@ def test_a_process_that_does_not_come_delays_its_host_only_for_a_while() -> None
     assert first.view.why_fewer_processes() == ""
 
 
-def test_processes_above_the_count_leave_and_can_come_again_with_empty_disks() -> None:
+def test_surplus_processes_leave_and_can_rejoin_with_empty_disks() -> None:
     cluster = formed(n1=3, n2=1)
     _, *surplus = start(cluster, "n1", 1, running=3)
     settle(cluster, "n1", "n2")
@@ -102,7 +102,7 @@ def test_processes_above_the_count_leave_and_can_come_again_with_empty_disks() -
     settle(cluster, *names(n1=3, n2=1))
 
 
-def test_a_process_above_the_count_that_no_ring_has_ends() -> None:
+def test_surplus_process_outside_every_ring_exits() -> None:
     cluster = formed(n1=1)
     surplus = cluster.start("n1/2", "n1")
     cluster.pass_time(GATHER_S + 1)
@@ -117,7 +117,7 @@ def test_a_new_zone_and_weight_are_one_change_for_all_processes() -> None:
     assert [(m.zone, m.weight) for m in first.view.layout.members[1:]] == [("b", 2.0)] * 2
 
 
-def test_any_process_lets_its_host_leave_or_stay() -> None:
+def test_any_process_can_start_or_cancel_host_decommission() -> None:
     cluster = formed(n1=1, n2=2, n3=3)
     cluster.nodes["n1"].syncs = False
     begun = ask(cluster, changes(cluster.nodes["n3/2"]).leave())
@@ -130,7 +130,7 @@ def test_any_process_lets_its_host_leave_or_stay() -> None:
     assert all(cluster.nodes[name].layout_store.out for name in names(n3=3))
 
 
-def test_two_small_hosts_go_on_without_a_large_one() -> None:
+def test_two_small_hosts_continue_without_a_large_one() -> None:
     cluster = formed(n1=1, n2=1, n3=5)
     kill(cluster, "n3")
     n1 = cluster.nodes["n1"]
@@ -188,7 +188,7 @@ def test_further_processes_stay_unseen_until_all_members_run_this_release() -> N
     settle(cluster, *names(n1=1, n2=2))
 
 
-def test_an_earlier_release_is_refused_only_while_a_host_has_several_members() -> None:
+def test_an_earlier_release_is_rejected_only_while_a_host_has_several_members() -> None:
     cluster = formed(n1=2, n2=1)
     older = cluster.start("n3", "n1", speaks=OLDER)
     cluster.pass_time(10)
@@ -205,7 +205,7 @@ def test_an_earlier_release_is_refused_only_while_a_host_has_several_members() -
     assert n2.view.protocol.oldest == FORWARDED_WRITES
 
 
-def test_sizes_wait_for_release_0_3_0_to_go_and_then_keep_it_out() -> None:
+def test_disk_sizes_wait_until_release_0_3_0_is_gone_and_then_bar_it() -> None:
     cluster, before = formed(n1=1), (FORWARDED_WRITES, HOSTS_AND_FEEDS)
     first = cluster.nodes["n1"]
     cluster.start("n2", "n1", speaks=before)

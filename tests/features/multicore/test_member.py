@@ -27,7 +27,7 @@ from tests.support.disk import now
 
 
 @pytest.mark.parametrize(("in_ring", "has_fragment"), [("n1", False), ("n2", False), ("n1", True)])
-def test_a_process_that_has_left_the_ring_says_so_at_its_next_start(
+def test_a_process_that_has_left_the_ring_reports_it_at_its_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_ring: str, has_fragment: bool
 ) -> None:
     host, reactor = config_of(tmp_path / "n1", "n1"), Mock(seconds=lambda: 0.0)

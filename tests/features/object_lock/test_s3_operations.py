@@ -50,7 +50,7 @@ def test_a_lock_keeps_versions_from_being_deleted(store: Store) -> None:
     assert store.ask("DELETE", f"{bucket}/k").status == 204
 
 
-def test_of_allowing_locks_and_suspending_versioning_at_once_one_is_rejected(store: Store) -> None:
+def test_concurrent_lock_enable_and_versioning_suspend_rejects_one(store: Store) -> None:
     bucket = store.bucket()
     suspended = store.s3.begin_sending(request_of("PUT", f"{bucket}?versioning", SUSPENDED))
     allowed = store.ask("PUT", f"{bucket}?object-lock", lock_of("<Days>1</Days>"), at="n2")
@@ -73,7 +73,7 @@ def test_a_bucket_with_locks_keeps_its_versions_although_somebody_suspended_that
     assert store.ask("GET", f"{bucket}?versioning").text("Status") == "Enabled"
 
 
-def test_a_lock_that_was_acknowledged_holds_although_a_delete_was_under_way(store: Store) -> None:
+def test_a_lock_that_was_acknowledged_holds_although_a_delete_was_in_flight(store: Store) -> None:
     """The delete has checked the version before it was locked, and deletes it afterwards.
 
     The lock may also be refused, because the version or its chunks are gone.

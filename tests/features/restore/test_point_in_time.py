@@ -64,7 +64,7 @@ def is_noted(request, monkeypatch):
     return request.param == "noted"
 
 
-def test_a_file_whose_version_has_expired_is_not_taken_for_a_new_one(is_noted):
+def test_a_file_whose_version_has_expired_is_not_mistaken_for_a_new_one(is_noted):
     box = Box(**SHORT_DAYS)
     box.set(old_versions={"days": 1})
     box.write(ledger=b"old", twice=b"old", traceless=b"old", same=b"old")
@@ -89,7 +89,7 @@ def test_a_file_whose_version_has_expired_is_not_taken_for_a_new_one(is_noted):
     assert b"did not exist" not in box.ask("POST", "/restore", one).body
 
 
-def test_a_version_that_a_client_has_removed_is_missed():
+def test_version_removed_by_a_client_is_reported_as_not_kept():
     box = Box()
     assert box.ask("PUT", "", {"conflicts": "latest", "quorum": "strict"}).status == 200
     box.write(first=b"1", middle=b"1", later=b"1", marker=b"1")
@@ -120,7 +120,7 @@ def test_what_was_replaced_while_versioning_was_paused_is_not_kept(is_noted):
     assert box.files() == {"f": b"2"}
 
 
-def test_a_deleted_file_of_which_nothing_is_kept_is_told_from_one_that_never_was():
+def test_purged_file_is_distinguished_from_one_that_never_existed():
     box = Box()
     box.write(gone=b"1")
     box.write(gone=None, never=None)
@@ -128,7 +128,7 @@ def test_a_deleted_file_of_which_nothing_is_kept_is_told_from_one_that_never_was
     assert tell(box) == {"gone": "not_kept", "never": "unchanged"}
 
 
-def test_a_time_without_a_fraction_includes_its_second_and_nonsense_is_rejected():
+def test_whole_second_time_is_inclusive_and_invalid_time_is_rejected():
     box = Box()
     for body in (b"early", b"good", b"bad"):
         box.write(f=body)
@@ -141,7 +141,7 @@ def test_a_time_without_a_fraction_includes_its_second_and_nonsense_is_rejected(
     assert box.files() == {"f": b"good"}
 
 
-def test_all_that_belongs_to_a_file_comes_back():
+def test_restore_recovers_all_file_metadata():
     box = Box()
     allow_locks(box)
     extras = {
@@ -174,7 +174,7 @@ def test_all_that_belongs_to_a_file_comes_back():
     assert set(tell(box, as_of=then).values()) == {"unchanged"}
 
 
-def test_a_restore_says_what_it_could_not_bring_back():
+def test_restore_reports_unrecoverable_items():
     box = Box(**WITH_KEYS)
     key = box.s3.make_key("writer")
     for right in ("read", "write"):
@@ -207,7 +207,7 @@ def test_a_file_that_changes_during_a_restore_stays(monkeypatch):
     assert (box.files()["z"], len(box.versions("y"))) == (b"new", 3)
 
 
-def test_a_damaged_version_does_not_take_the_place_of_a_sound_one():
+def test_corrupt_version_does_not_replace_an_intact_one():
     box = Box()
     box.write(f=Random(1).randbytes(2 * MIB))
     then = box.now()
@@ -241,7 +241,7 @@ def test_a_restored_file_takes_the_space_that_it_had(size):
     assert count(box) == (1, size // 2)
 
 
-def test_the_count_is_that_of_the_files_whatever_happens_to_their_versions():
+def test_file_count_stays_accurate_under_any_version_change():
     box, rng = Box(), Random(2)
     for _ in range(80):
         key, choice = f"k{rng.randrange(4)}", rng.random()

@@ -73,7 +73,7 @@ class Box:
         return outcomes
 
 
-def test_a_deleted_folder_is_listed_and_comes_back_part_by_part(monkeypatch):
+def test_deleted_prefix_is_listed_and_restored_in_batches(monkeypatch):
     monkeypatch.setattr(service, "CHANGED_MAX", 2)
     monkeypatch.setattr(contents, "PAGE", 2)
     box, large = Box(3), bytes(range(256)) * 1000
@@ -93,7 +93,7 @@ def test_a_deleted_folder_is_listed_and_comes_back_part_by_part(monkeypatch):
     assert set(box.restore(prefix="a/").values()) == {"unchanged"}
 
 
-def test_a_folder_goes_back_to_a_moment_and_forth_again():
+def test_prefix_is_restored_to_a_point_in_time_and_back():
     box = Box()
     box.write(changed=b"1", gone=b"1", same=b"1", earlier=b"1")
     box.write(earlier=None)
@@ -128,7 +128,7 @@ def test_a_version_is_opened_and_restored_with_its_headers_and_tags():
     assert box.s3.ask("GET", "/box/f?tagging").texts("TagSet/Tag/Value") == ["b"]
 
 
-def test_a_restore_that_cannot_be_done_says_why_and_changes_nothing():
+def test_a_restore_that_cannot_be_done_reports_why_and_changes_nothing():
     box = Box()
     box.write(f=b"1")
     box.write(f=None)
@@ -166,7 +166,7 @@ def test_a_restored_file_is_encrypted_if_it_was_or_if_the_bucket_is(was_encrypte
         assert (got.body == body, got.headers["x-amz-server-side-encryption"]) == (True, "AES256")
 
 
-def test_a_file_under_a_customer_key_comes_back_without_the_key():
+def test_file_with_a_customer_key_is_restored_without_the_key():
     box, key = Box(), b"k" * 32
     sent = {"algorithm": b"AES256", "key": key, "key_md5": hashlib.md5(key).digest()}
     headers = {

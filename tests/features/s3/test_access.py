@@ -43,7 +43,7 @@ def test_an_answered_request_is_freed_without_the_garbage_collector(users: Users
     assert path not in left
 
 
-def test_a_bucket_belongs_to_its_maker(users: Users) -> None:
+def test_bucket_belongs_to_its_creator(users: Users) -> None:
     bucket = users.make_bucket()
     assert users.ask("main", "PUT", bucket).status == 200, "made again, in us-east-1"
     assert users.ask("alt", "PUT", bucket).error == (409, "BucketAlreadyExists")
@@ -135,7 +135,7 @@ def test_write_in_an_acl_spares_the_files_of_others(users: Users, owner: str, us
 
 
 @pytest.mark.parametrize("own_condition", [{}, {"If-Match": "*"}])
-def test_a_guest_spares_a_file_that_came_after_the_look(users, monkeypatch, own_condition):
+def test_guest_spares_a_file_created_after_the_permission_check(users, monkeypatch, own_condition):
     async def find_nothing(bucket, key):
         return []
 
@@ -151,7 +151,7 @@ def test_a_guest_spares_a_file_that_came_after_the_look(users, monkeypatch, own_
         assert users.ask("main", "GET", f"{bucket}/k").body == b"old", (method, path)
 
 
-def test_of_guests_who_store_one_name_at_once_one_wins(users: Users) -> None:
+def test_one_of_several_concurrent_guest_writes_wins(users: Users) -> None:
     path = users.make_bucket(x_amz_acl="public-read-write") + "/k"
     keys = [users.keys[name] for name in ("alt", "third")]
     headers = [{"Authorization": f"Bearer {key['id']}.{key['secret']}"} for key in keys]
@@ -192,7 +192,7 @@ def test_a_slow_upload_does_not_replace_what_another_stored_meanwhile(
     assert len(users.ask("main", "GET", path).body) == (3 if is_taken else 100_000)
 
 
-def test_an_upload_in_parts_does_not_replace_what_another_stored_meanwhile(users: Users) -> None:
+def test_a_multipart_upload_does_not_replace_what_another_stored_meanwhile(users: Users) -> None:
     path = users.make_bucket(x_amz_acl="public-read-write") + "/k"
     upload = f"{path}?uploadId=" + users.ask("alt", "POST", f"{path}?uploads").text("UploadId")
     etag = users.ask("alt", "PUT", f"{upload}&partNumber=1", b"new").headers["etag"]
@@ -311,7 +311,7 @@ def test_a_policy_cannot_allow_something_to_all_but_one(users: Users) -> None:
 
 @pytest.mark.parametrize("query", ["", "?acl", "?tagging", "?attributes", "?versionId=null"])
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE"])
-def test_a_refusal_does_not_tell_if_there_is_an_object(
+def test_access_denied_does_not_reveal_object_existence(
     users: Users, method: str, query: str
 ) -> None:
     bucket = users.make_bucket()
@@ -332,7 +332,7 @@ def test_the_source_of_a_copy_is_in_a_bucket(users: Users) -> None:
     assert users.ask("main", "PUT", place, headers=source).error == (400, "InvalidArgument")
 
 
-def test_the_object_of_another_user_is_closed_on_all_ports(users: Users) -> None:
+def test_object_of_another_user_is_denied_on_all_ports(users: Users) -> None:
     bucket = users.make_bucket(x_amz_acl="public-read-write")
     path, file = f"{bucket}/k", f"/v1/buckets{bucket}/objects/k"
     users.ask("alt", "PUT", path, b"1")
@@ -372,7 +372,7 @@ def test_a_key_with_a_grant_for_a_prefix_finds_its_unfinished_uploads(users: Use
     assert users.ask("alt", "GET", f"{bucket}?uploads&prefix=alt/").texts("Upload/Key") == ["alt/k"]
 
 
-def test_a_policy_opens_a_prefix_and_closes_it_on_all_ports(users: Users) -> None:
+def test_policy_allows_and_denies_a_prefix_on_all_ports(users: Users) -> None:
     bucket = users.make_bucket()
     name = bucket[1:]
     users.ask("main", "PUT", f"{bucket}/open/a", b"1")
@@ -396,7 +396,7 @@ def test_a_policy_opens_a_prefix_and_closes_it_on_all_ports(users: Users) -> Non
     assert users.ask("main", "GET", file, port=API_PORT).status == 200
 
 
-def test_a_policy_that_closes_objects_also_closes_their_checksums(users: Users) -> None:
+def test_policy_that_denies_objects_also_denies_their_checksums(users: Users) -> None:
     bucket = users.make_bucket()
     users.ask("main", "PUT", f"{bucket}/k", b"1")
     rule = {"Effect": "Deny", "Principal": "*", "Resource": f"arn:aws:s3:::{bucket[1:]}/*"}
@@ -409,7 +409,7 @@ def test_a_policy_that_closes_objects_also_closes_their_checksums(users: Users) 
         assert answer.error == (403, "AccessDenied")
 
 
-def test_a_policy_closes_uploads_with_a_tag(users: Users) -> None:
+def test_policy_denies_uploads_by_tag(users: Users) -> None:
     """Thousands of tags are not compared with the policy, because they are refused anyway."""
     bucket = users.make_bucket()
     rule = {"Effect": "Deny", "Principal": "*", "Resource": f"arn:aws:s3:::{bucket[1:]}/*"}
@@ -470,13 +470,13 @@ def test_a_policy_that_is_not_understood_is_rejected(users: Users) -> None:
         assert answer.error == (400, "MalformedPolicy")
 
 
-def test_a_refusal_can_name_what_no_response_can_contain(users: Users) -> None:
+def test_error_message_replaces_unencodable_characters(users: Users) -> None:
     policy = rb'{"\ud800": "half of a character"}'
     answer = users.ask("main", "PUT", f"{users.make_bucket()}?policy", policy)
     assert (answer.error, (answer.text("Message") or "")[-2:]) == ((400, "MalformedPolicy"), "?.")
 
 
-def test_a_public_access_block_rejects_to_open_the_bucket(users: Users) -> None:
+def test_public_access_block_rejects_making_the_bucket_public(users: Users) -> None:
     bucket = users.make_bucket()
     assert users.ask("main", "GET", f"{bucket}?publicAccessBlock").status == 404
     options = "".join(f"<{name}>true</{name}>" for name in ("BlockPublicAcls", "BlockPublicPolicy"))
@@ -515,7 +515,7 @@ def test_ownership_controls_switch_acls_off(users: Users) -> None:
         assert users.ask("main", "PUT", f"{bucket}/k", headers={name: value}).status == 200
 
 
-def test_pages_of_other_sites_need_a_rule(users: Users) -> None:
+def test_cross_origin_requests_need_a_cors_rule(users: Users) -> None:
     bucket = users.make_bucket(x_amz_acl="public-read")
     page = {"Origin": "https://a.example.com", "Access-Control-Request-Method": "PUT"}
     assert users.ask("", "OPTIONS", f"{bucket}/k", headers=page).error == (403, "AccessForbidden")
@@ -546,7 +546,7 @@ def test_a_browser_cannot_ask_for_thousands_of_headers(users: Users) -> None:
         assert users.ask("", "OPTIONS", bucket, headers=headers).status == status
 
 
-def test_an_open_node_does_nothing_for_pages_of_other_sites() -> None:
+def test_open_node_rejects_cross_origin_requests() -> None:
     """A page could otherwise reach a node that only the machine of its reader can reach."""
     node = S3Cluster(2)
     node.make_bucket()
@@ -626,7 +626,7 @@ def test_a_form_does_only_what_its_policy_allows(users: Users) -> None:
     assert form.send().error == (403, "AccessDenied")
 
 
-def test_a_field_has_the_name_of_the_file_a_few_times_only(users: Users) -> None:
+def test_filename_substitutions_in_a_field_are_limited(users: Users) -> None:
     """A form of 2 MB could otherwise take hundreds of megabytes of memory."""
     bucket = users.make_bucket(x_amz_acl="public-read-write")
     for count, error in ((10, (204, "")), (11, (400, "InvalidArgument"))):
@@ -660,7 +660,7 @@ def test_a_form_chooses_its_response(users: Users) -> None:
     )
 
 
-def test_an_old_presigned_url_cannot_be_turned_into_one_for_another_operation(users: Users) -> None:
+def test_v2_presigned_url_cannot_be_reused_for_another_operation(users: Users) -> None:
     """boto3 makes such links. Their signature covers only some parameters."""
     bucket, key = users.make_bucket(), users.keys["main"]
     ends = int(users.s3.cluster.wall() + 60)
@@ -674,7 +674,7 @@ def test_an_old_presigned_url_cannot_be_turned_into_one_for_another_operation(us
     assert b"?retention needs signature version 4" in uncovered.body
 
 
-def test_an_old_signature_counts_only_on_the_s3_port(users: Users) -> None:
+def test_v2_signature_is_valid_only_on_the_s3_port(users: Users) -> None:
     """It does not cover the port, and there the path names a key in the bucket `file`."""
     bucket, key = users.make_bucket(), users.keys["main"]
     assert users.ask("main", "PUT", f"{bucket}/k", b"1").status == 200

@@ -44,7 +44,7 @@ def node() -> Node:
     return Node()
 
 
-def test_a_new_bucket_has_all_that_its_client_asks_for(node: Node) -> None:
+def test_new_bucket_has_all_requested_settings(node: Node) -> None:
     path = node.make(TAGGED, {**ENFORCED, **LOCKED})
     assert node.ask("GET", f"{path}?tagging").text("TagSet/Tag/Key") == "team"
     ownership = node.ask("GET", f"{path}?ownershipControls").text("Rule/ObjectOwnership")
@@ -56,7 +56,7 @@ def test_a_new_bucket_has_all_that_its_client_asks_for(node: Node) -> None:
     assert node.ask("HEAD", "/other").status == 404
 
 
-def test_one_full_disk_keeps_nobody_from_changing_buckets() -> None:
+def test_one_full_disk_does_not_block_bucket_changes() -> None:
     s3 = S3Cluster(3)
     s3.cluster.nodes["n3"].engine.bytes_max = 0
     for at in ("n1", "n3"):
@@ -81,7 +81,7 @@ def test_an_s3_client_at_the_other_port_is_told_where_s3_is(s3: S3Cluster) -> No
     assert s3.ask("GET", "/photos", port=API_PORT).headers["content-type"] == "application/json"
 
 
-def test_a_bucket_that_exists_must_have_what_its_client_asks_for(node: Node) -> None:
+def test_existing_bucket_must_match_the_requested_settings(node: Node) -> None:
     plain, full = node.make(), node.make(TAGGED, {**ENFORCED, **LOCKED})
     for content, headers in ((TAGGED, {}), (b"", ENFORCED), (b"", LOCKED)):
         refused = node.create(plain, content, headers)
@@ -114,7 +114,7 @@ def test_buckets_are_listed_in_pages(node: Node) -> None:
         ("notification", "NotificationConfiguration", ""),
     ],
 )
-def test_a_missing_feature_is_off_and_stays_off(
+def test_unsupported_feature_is_disabled_and_cannot_be_enabled(
     node: Node, setting: str, root: str, content: str
 ) -> None:
     path = f"{node.make()}?{setting}"

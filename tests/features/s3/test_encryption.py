@@ -87,7 +87,7 @@ def without(name: str, **more: str) -> dict[str, str]:
     ],
     ids=str,
 )
-def test_malformed_demands_for_encryption_store_nothing(
+def test_malformed_encryption_headers_store_nothing(
     s3: S3Cluster, headers: dict[str, str], error: str
 ) -> None:
     assert s3.ask("PUT", f"/{BUCKET}/malformed", SMALL, headers).code == error
@@ -111,7 +111,7 @@ def complete(upload: PartsUpload, headers: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("headers", [MINE, CLUSTERS], ids=["customer", "cluster"])
-def test_an_upload_in_parts_is_encrypted(s3: S3Cluster, headers: dict[str, str]) -> None:
+def test_a_multipart_upload_is_encrypted(s3: S3Cluster, headers: dict[str, str]) -> None:
     upload = s3.begin("in parts", **headers)
     reads = headers if headers is MINE else {}
     if headers is MINE:

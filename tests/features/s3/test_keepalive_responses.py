@@ -85,7 +85,7 @@ def s3() -> S3Cluster:
     return s3
 
 
-def test_a_client_that_leaves_is_no_error(s3: S3Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_disconnect_logs_no_error(s3: S3Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The fixture `logged_errors` would find one in the log."""
     s3.put("k")
     calls, copy = Calls(monkeypatch), {"x-amz-copy-source": f"{BUCKET}/k"}
@@ -139,7 +139,7 @@ class Race:
 
 
 @pytest.mark.parametrize(("how", "status"), [(Race.while_storing, 404), (Race.while_aborting, 204)])
-def test_no_part_stays_behind_an_upload_that_ends(
+def test_finished_upload_leaves_no_orphaned_part(
     s3: S3Cluster, monkeypatch: pytest.MonkeyPatch, how: Callable[[Race], bytes], status: int
 ) -> None:
     race = Race(s3, monkeypatch)
@@ -149,7 +149,7 @@ def test_no_part_stays_behind_an_upload_that_ends(
 
 
 @pytest.mark.parametrize("how", [Race.while_storing, Race.while_aborting])
-def test_no_part_stays_behind_a_client_that_leaves(
+def test_client_disconnect_leaves_no_orphaned_part(
     s3: S3Cluster, monkeypatch: pytest.MonkeyPatch, how: Callable[[Race], bytes]
 ) -> None:
     """Nobody else would find the part of an upload that was aborted meanwhile."""

@@ -110,7 +110,7 @@ def test_pages_have_everything_once_and_in_order(
 
 
 @pytest.mark.parametrize("after", ["", "\n", "a", "a0", "boo/", "boo/bar", "zzz", "\U0010ffff"])
-def test_listings_begin_behind_any_text(s3: S3Cluster, after: str) -> None:
+def test_listing_can_start_after_any_string(s3: S3Cluster, after: str) -> None:
     first = s3.ask("GET", f"{BOX}?{query(marker=after, encoding_type='url')}")
     second = s3.ask("GET", f"{BOX}?{query(start_after=after, list_type=2, encoding_type='url')}")
     assert names(first, "Contents/Key") == expected("", "", after)
@@ -119,7 +119,7 @@ def test_listings_begin_behind_any_text(s3: S3Cluster, after: str) -> None:
     assert unquote(second.text("StartAfter") or "") == after
 
 
-def test_a_marker_inside_a_group_stands_for_the_group(s3: S3Cluster) -> None:
+def test_marker_inside_a_common_prefix_counts_as_that_prefix(s3: S3Cluster) -> None:
     listed = s3.ask("GET", f"{BOX}?{query(marker='boo/bar', delimiter='/', encoding_type='url')}")
     assert names(listed, "CommonPrefixes/Prefix") == ["cquux/", "ü/"]
 
@@ -156,7 +156,7 @@ def test_owners_are_shown_on_demand(s3: S3Cluster) -> None:
 
 
 @pytest.mark.parametrize("token", ["!", "AAAA%FF", "w7w"])
-def test_a_false_token_is_rejected(s3: S3Cluster, token: str) -> None:
+def test_invalid_continuation_token_is_rejected(s3: S3Cluster, token: str) -> None:
     answer = s3.ask("GET", f"{BOX}?list-type=2&continuation-token={token}")
     assert answer.error == (400, "InvalidArgument")
 

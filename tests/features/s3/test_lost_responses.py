@@ -68,7 +68,7 @@ def test_deleting_a_bucket_succeeds_again(s3: S3Cluster) -> None:
     assert Invocation(s3, "DELETE", "/absent").send(1).error == (404, "NoSuchBucket")
 
 
-def test_beginning_an_upload_again_names_the_same_one(s3: S3Cluster) -> None:
+def test_retried_upload_creation_returns_the_same_upload_id(s3: S3Cluster) -> None:
     s3.begin("begun")
     beginning = Invocation(s3, "POST", f"/{BUCKET}/begun?uploads")
     one, again = beginning.send(1), beginning.send(2)
@@ -129,7 +129,7 @@ def test_a_late_part_does_not_replace_a_newer_one(s3: S3Cluster) -> None:
     assert s3.get("parts").body == b"newer"
 
 
-def test_a_repeated_tagging_stays_with_the_version_that_it_was_for(s3: S3Cluster) -> None:
+def test_a_retried_tagging_stays_with_the_version_that_it_was_for(s3: S3Cluster) -> None:
     s3.make_bucket("kept")
     s3.ask("PUT", "/kept?versioning", VERSIONED)
     s3.put("k", b"old", "kept")
@@ -141,7 +141,7 @@ def test_a_repeated_tagging_stays_with_the_version_that_it_was_for(s3: S3Cluster
         assert s3.ask("GET", "/kept/k?tagging").texts("TagSet/Tag/Value") == ["for the new"]
 
 
-def test_a_repeated_delete_of_one_version_spares_a_newer_file(s3: S3Cluster) -> None:
+def test_a_retried_delete_of_one_version_spares_a_newer_file(s3: S3Cluster) -> None:
     """Programs that empty a bucket delete each version that is listed. It is `null` here."""
     s3.put("null", b"old")
     deletion = Invocation(s3, "DELETE", f"/{BUCKET}/null?versionId=null")
@@ -151,7 +151,7 @@ def test_a_repeated_delete_of_one_version_spares_a_newer_file(s3: S3Cluster) -> 
     assert s3.get("null").body == b"new"
 
 
-def test_a_late_request_does_not_give_a_grant_back_or_take_a_newer_one() -> None:
+def test_late_request_neither_restores_nor_revokes_a_grant() -> None:
     s3 = S3Cluster(**WITH_KEYS)
     owner = {"Authorization": f"Bearer {ADMIN}", "Content-Type": "application/json"}
     key = s3.make_key("friend")["id"]

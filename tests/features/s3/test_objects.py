@@ -113,7 +113,9 @@ def test_headers_and_metadata_are_kept_as_they_were_sent(s3: S3Cluster) -> None:
         ("aws-chunked", None),
     ],
 )
-def test_an_encoding_loses_only_aws_chunked(s3: S3Cluster, sent: str, kept: str | None) -> None:
+def test_only_aws_chunked_is_stripped_from_content_encoding(
+    s3: S3Cluster, sent: str, kept: str | None
+) -> None:
     s3.put("encoded", b"abc", content_encoding=sent, x_amz_content_sha256="UNSIGNED-PAYLOAD")
     answer = s3.get("encoded")
     assert (answer.body, answer.headers.get("content-encoding")) == (b"abc", kept)
@@ -126,7 +128,7 @@ def test_a_cache_learns_how_long_its_copy_stays_fresh(s3: S3Cluster) -> None:
     assert "x-amz-meta-a" not in answer.headers
 
 
-def test_an_upload_that_stalls_gets_the_error_that_clients_repeat(s3: S3Cluster) -> None:
+def test_stalled_upload_gets_a_retryable_error(s3: S3Cluster) -> None:
     stalled = request_of("PUT", f"/{BUCKET}/stalled", b"x" * 100_000)[:-1]
     assert s3.send(stalled).error == (400, "RequestTimeout")
     assert s3.get("stalled").status == 404
@@ -210,7 +212,7 @@ def test_reads_and_copies_obey_their_conditions(
     assert copied.status == (412 if status == 304 else status)
 
 
-def test_headers_of_the_response_can_be_chosen(s3: S3Cluster) -> None:
+def test_response_headers_can_be_overridden(s3: S3Cluster) -> None:
     s3.put("chosen", BODY, Cache_Control="kept", Content_Encoding="gzip")
     asked = {
         "cache-control": "no-cache",
@@ -298,7 +300,7 @@ def test_an_object_can_be_copied_to_itself_with_other_metadata(s3: S3Cluster) ->
 # Attributes.
 
 
-def test_attributes_of_an_object_in_parts_come_in_pages(s3: S3Cluster) -> None:
+def test_attributes_of_a_multipart_object_come_in_pages(s3: S3Cluster) -> None:
     upload = s3.begin("described", x_amz_checksum_algorithm="SHA256")
     bodies = {1: b"a" * 5 * MIB, 2: b"b" * 5 * MIB, 3: b"c"}
     for number, body in bodies.items():
@@ -329,7 +331,7 @@ def test_attributes_of_an_object_in_parts_come_in_pages(s3: S3Cluster) -> None:
         ("absent", "ETag", (404, "NoSuchKey")),
     ],
 )
-def test_a_wrong_question_about_attributes_is_rejected(
+def test_invalid_attributes_request_is_rejected(
     s3: S3Cluster, key: str, wanted: str | None, error: tuple[int, str]
 ) -> None:
     s3.put("plain", BODY)
@@ -337,7 +339,7 @@ def test_a_wrong_question_about_attributes_is_rejected(
     assert s3.ask("GET", f"/{BUCKET}/{key}?attributes", headers=headers).error == error
 
 
-def test_an_object_without_parts_has_one(s3: S3Cluster) -> None:
+def test_non_multipart_object_has_one_part(s3: S3Cluster) -> None:
     s3.put("whole", BODY)
     assert s3.ask("GET", f"/{BUCKET}/whole?partNumber=1").body == BODY
     assert s3.ask("GET", f"/{BUCKET}/whole?partNumber=2").error == (416, "InvalidPartNumber")
@@ -387,7 +389,7 @@ def test_a_wrong_bulk_delete_is_rejected(
     assert delete_many(s3, body, **headers).error == (400, error)
 
 
-def test_a_bulk_delete_tells_what_is_wrong_with_each_object(s3: S3Cluster) -> None:
+def test_a_bulk_delete_reports_what_is_wrong_with_each_object(s3: S3Cluster) -> None:
     listed = f"<Object><Key>{'k' * 1025}</Key></Object>"
     listed += "<Object><Key>k</Key><VersionId>0</VersionId></Object><Object><Key>k</Key></Object>"
     answer = delete_many(s3, f"<Delete>{listed}</Delete>")

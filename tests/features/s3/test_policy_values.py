@@ -50,7 +50,7 @@ def upload_a_part(users, user, path, headers):
     ("user", "effect", "operator"),
     [("alt", "Allow", "StringEquals"), ("main", "Deny", "StringNotEquals")],
 )
-def test_parts_are_judged_with_the_headers_that_their_upload_began_with(
+def test_parts_are_authorized_with_the_upload_creation_headers(
     users, key, header, value, user, effect, operator
 ):
     bucket = users.make_bucket()
@@ -65,7 +65,7 @@ def test_parts_are_judged_with_the_headers_that_their_upload_began_with(
     assert users.ask(user, "GET", path).body == b"part"
 
 
-def test_a_policy_demands_a_condition_only_of_what_makes_an_object(users):
+def test_policy_requires_a_condition_only_for_object_creation(users):
     bucket, absent = users.make_bucket(), {"If-None-Match": "*"}
     conditions = (
         {"Null": {"s3:if-none-match": False}},

@@ -18,7 +18,7 @@ def store() -> Store:
     return Store()
 
 
-def test_versioning_is_told_and_changed(store: Store) -> None:
+def test_versioning_status_can_be_read_and_changed(store: Store) -> None:
     path = store.bucket(b"")
     assert store.ask("GET", f"{path}?versioning").text("Status") is None
     for body, status in ((ENABLED, "Enabled"), (SUSPENDED, "Suspended")):
@@ -35,7 +35,7 @@ def test_versioning_is_told_and_changed(store: Store) -> None:
         assert store.ask("PUT", f"{path}?versioning", body).error == error
 
 
-def test_a_deleted_object_tells_of_its_delete_marker(store: Store) -> None:
+def test_a_deleted_object_reports_its_delete_marker(store: Store) -> None:
     path = f"{store.bucket()}/k"
     first = store.put(path, b"1")
     marker = store.ask("DELETE", path)
@@ -104,7 +104,7 @@ def test_a_wrong_version_is_rejected(store: Store) -> None:
     assert store.ask("PUT", f"{path}?versionId=null", b"x").error == (501, "NotImplemented")
 
 
-def test_attributes_tell_of_which_version_they_are(store: Store) -> None:
+def test_attributes_include_the_version_id(store: Store) -> None:
     path = f"{store.bucket()}/k"
     first, second = store.put(path, b"1"), store.put(path, b"22")
     asked = {"x-amz-object-attributes": "ObjectSize"}
@@ -139,7 +139,7 @@ def test_a_repeated_complete_names_the_version_that_it_made(store: Store) -> Non
     assert store.ask("GET", path).body == b"newer"
 
 
-def test_pages_of_versions_continue_each_other(store: Store) -> None:
+def test_version_listing_pages_are_contiguous(store: Store) -> None:
     bucket = store.bucket()
     made = [(key, store.put(f"{bucket}/{key}")) for key in ("a", "a", "b/1", "b/2", "c")]
     shown, groups, after = list[tuple[str, str]](), list[str](), ""
@@ -206,7 +206,7 @@ def test_a_bucket_keeps_its_tags_until_they_are_deleted(store: Store) -> None:
 
 
 @pytest.mark.parametrize("versioning", [ENABLED, b""])
-def test_a_version_that_nobody_can_read_can_be_deleted(versioning: bytes) -> None:
+def test_an_unreadable_version_can_be_deleted(versioning: bytes) -> None:
     """Otherwise its bucket could never be emptied."""
     store = Store()
     path, cluster = store.bucket(versioning), store.s3.cluster
@@ -235,7 +235,7 @@ def test_tags_can_change_although_nobody_can_read_an_older_version() -> None:
     assert (changed.status, changed.headers["x-amz-version-id"]) == (200, new)
 
 
-def test_a_version_that_nobody_can_read_stays_if_it_may_be_locked() -> None:
+def test_an_unreadable_version_stays_if_it_may_be_locked() -> None:
     store = Store()
     path = store.bucket(b"", x_amz_bucket_object_lock_enabled="true")
     cluster, version_id = store.s3.cluster, store.put(f"{path}/k")

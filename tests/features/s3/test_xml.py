@@ -32,13 +32,13 @@ def test_names_may_have_many_equals_signs() -> None:
 
 
 @pytest.mark.parametrize("address", [b"", b' xmlns:s="http://example.com"'])
-def test_the_address_of_a_namespace_does_not_matter(address: bytes) -> None:
+def test_namespace_uri_is_ignored(address: bytes) -> None:
     """A parser that reads it copies it into each name, so a long one would take minutes."""
     root = parse(b"<s:Tagging%b><s:TagSet/></s:Tagging>" % address, "Tagging")
     assert [each.tag for each in root] == ["TagSet"]
 
 
-def test_a_mark_of_the_byte_order_does_no_harm() -> None:
+def test_byte_order_mark_is_accepted() -> None:
     assert parse("\ufeff<Delete><Quiet>ü</Quiet></Delete>".encode(), "Delete")[0].text == "ü"
 
 

@@ -126,13 +126,13 @@ def test_a_corrupt_bucket_state_is_rewritten(store):
     assert store.scrub() == (0, {})
 
 
-def test_unknown_names_are_refused(store):
+def test_unknown_names_are_rejected(store):
     assert store.dynamo("scrub", "n9").exit_code == 3
     assert store.dynamo("scrub", "--bucket", "nothing").exit_code == 3
     assert store.dynamo("scrub", "--bucket", "").exit_code == 2
 
 
-def test_a_hurried_background_scrub_begins_a_new_pass(store):
+def test_an_expedited_background_scrub_begins_a_new_pass(store):
     task = store.world.node("n2").background.scrub
     for passes in (1, 2):
         store.rot("n2")
@@ -142,7 +142,7 @@ def test_a_hurried_background_scrub_begins_a_new_pass(store):
         assert (task.passes, task.corruption_repair.repaired) == (passes, passes * 32)
 
 
-def test_the_last_copy_is_removed_only_with_consent(store):
+def test_the_last_replica_is_removed_only_with_consent(store):
     assert store.dynamo("bucket", "make", "single", "--n", "1").exit_code == 0
     with store:
         store.stop("n3")

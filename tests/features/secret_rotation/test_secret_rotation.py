@@ -93,7 +93,7 @@ def test_no_request_fails_and_contexts_stay_valid(cluster: Rotating) -> None:
         ),
     ],
 )
-def test_the_change_ends_when_a_killed_node_is_back(
+def test_rotation_completes_when_a_killed_node_returns(
     cluster: Rotating, name: str, step: int
 ) -> None:
     cluster.begin()

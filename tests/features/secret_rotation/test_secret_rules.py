@@ -35,13 +35,13 @@ def test_members_accept_each_other_whenever_they_hear_of_a_step_or_restart(seed:
         assert {member.secrets for member in members} == {(new,)}
 
 
-def test_a_secret_that_an_operator_gives_comes_before_a_half_finished_change() -> None:
+def test_operator_secret_overrides_an_unfinished_rotation() -> None:
     left_out = RotatedSecrets(("old", "new"), ("old",))
     assert left_out.apply(["new"]) == ("new",)
     assert RotatedSecrets(("new",), ("old",)).apply(["old", "next"]) == ("new", "next")
 
 
-def test_a_node_has_not_ended_a_change_until_the_file_cluster_has_the_new_secret(
+def test_rotation_is_incomplete_until_cluster_file_has_the_new_secret(
     tmp_path: Path,
 ) -> None:
     folder, using = SecretFolder(tmp_path), RotatedSecrets(("new", "old"), ("old",))

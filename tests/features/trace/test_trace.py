@@ -29,7 +29,7 @@ def trace(store: S3Cluster, query: str) -> list[Any]:
 
 
 @pytest.mark.parametrize(("slow", "place"), [("n3", "node n3"), ("n1", "disk")])
-def test_a_request_that_began_before_the_trace_tells_whom_it_waits_for(
+def test_request_started_before_the_trace_shows_what_it_waits_for(
     store: S3Cluster, slow: str, place: str
 ) -> None:
     drive, path = store.cluster.nodes[slow].drive, f"/v1/buckets/box/objects/{slow}"
@@ -56,7 +56,7 @@ def test_a_slow_client_is_not_blamed_on_the_cluster(store: S3Cluster) -> None:
     assert (left["status"], "secret" in json.dumps(left)) == (0, False)
 
 
-def test_quick_requests_are_kept_only_while_somebody_looks(store: S3Cluster) -> None:
+def test_fast_requests_are_recorded_only_during_a_trace(store: S3Cluster) -> None:
     store.put("quick/before")
     assert trace(store, "file=box/quick/") == []
     store.put("quick/a")

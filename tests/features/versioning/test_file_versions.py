@@ -90,7 +90,7 @@ def test_concurrent_writes_through_different_nodes_are_all_kept() -> None:
     assert len(bucket.page().versions) == 12
 
 
-def test_a_file_from_before_becomes_the_version_null() -> None:
+def test_preexisting_file_becomes_the_null_version() -> None:
     """Suspended versioning writes that version too, and replaces no other."""
     bucket = VersionedBucket(versioning="")
     bucket.put("k", b"old")
@@ -129,7 +129,7 @@ def begin_try(bucket: VersionedBucket, at: str, *, first: bool = False) -> Defer
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["the second is late", "the first is late"])
-def test_a_repeated_write_makes_one_version(late: bool) -> None:
+def test_a_retried_write_makes_one_version(late: bool) -> None:
     """The client got no answer, and sends the request again to another node."""
     bucket, tries = VersionedBucket(), []
     for at, first in (("n1", not late), ("n3", late)):
@@ -174,7 +174,7 @@ def delete_for_good(bucket: VersionedBucket, version_id: str, how: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["replaced", "removed"])
-def test_a_repeated_write_does_not_bring_back_a_version_that_was_deleted(how: str) -> None:
+def test_a_retried_write_does_not_resurrect_a_version_that_was_deleted(how: str) -> None:
     bucket = VersionedBucket()
     done = bucket.cluster.wait(begin_try(bucket, "n1", first=True))
     delete_for_good(bucket, done.version_id, how)
@@ -183,7 +183,7 @@ def test_a_repeated_write_does_not_bring_back_a_version_that_was_deleted(how: st
     assert bucket.page().versions == ()
 
 
-def test_attempts_that_do_not_know_of_each_other_keep_the_versions_that_they_named() -> None:
+def test_concurrent_attempts_keep_the_versions_they_returned() -> None:
     """They run at the same moment, or a node falls asleep in the middle of one."""
     bucket = VersionedBucket()
     tries = [begin_try(bucket, at) for at in ("n1", "n3")]
@@ -207,7 +207,7 @@ def test_attributes_are_stored_whichever_node_takes_them(size: int, at: str) -> 
 
 @pytest.mark.parametrize("seconds", [0, 1200])
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_disk_that_stood_still_does_not_change_the_version_of_a_retry(
+def test_a_disk_that_stalled_does_not_change_the_version_of_a_retry(
     is_deleted: bool, seconds: int
 ) -> None:
     """The client left the first try while its commit was under way, and knows the second one. It
@@ -367,7 +367,7 @@ def test_an_upload_that_began_before_versioning_was_enabled_replaces_nothing() -
 
 
 @pytest.mark.parametrize("first", [False, True])
-def test_a_repeated_change_of_tags_does_not_undo_a_newer_one(first: bool) -> None:
+def test_a_retried_change_of_tags_does_not_undo_a_newer_one(first: bool) -> None:
     """A late first try does not either."""
     bucket, attempt = VersionedBucket(), Attempt(b"0123456789abcdef", first=first)
     bucket.put("k", b"x")
@@ -394,7 +394,7 @@ def test_a_change_of_tags_keeps_concurrent_versions() -> None:
     assert len(cluster.live("n1", "k")) == 2
 
 
-def test_a_new_version_can_follow_one_that_nobody_can_read() -> None:
+def test_new_version_can_follow_an_unreadable_one() -> None:
     cluster = TestCluster(4, conflicts="latest", documents=make_documents({VERSIONING: "Enabled"}))
     lost = cluster.put("n1", "k").version_id
     cluster.pass_time(1)
@@ -418,7 +418,7 @@ def test_a_new_version_can_follow_one_that_nobody_can_read() -> None:
 
 
 @pytest.mark.parametrize("limit", [1, 2, 9])
-def test_a_version_that_nobody_can_read_does_not_end_a_listing_in_pages(limit: int) -> None:
+def test_an_unreadable_version_does_not_end_a_listing_in_pages(limit: int) -> None:
     cluster = TestCluster(4, conflicts="latest")
     cluster.put("n1", "k", b"before")
     bucket = VersionedBucket(cluster)
@@ -476,7 +476,7 @@ def test_a_read_of_the_newest_version_needs_no_older_one(history: list[str], sho
     assert (*pages, *page.versions) == listed
 
 
-def test_a_file_whose_newest_version_nobody_can_read_is_not_shown_as_empty() -> None:
+def test_file_with_an_unreadable_newest_version_is_not_shown_as_empty() -> None:
     """This holds also if others of its versions were deleted, or cannot be read either."""
     bucket = VersionedBucket()
     ids = [bucket.put("k", b"%d" % i) for i in range(3)]

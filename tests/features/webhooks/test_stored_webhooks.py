@@ -92,7 +92,7 @@ def configured() -> Store:
         ("new", {"timeout": 0}, "timeout"),
     ],
 )
-def test_a_webhook_that_cannot_work_is_refused(
+def test_a_webhook_that_cannot_work_is_rejected(
     configured: Store, name: str, wanted: Any, says: str
 ) -> None:
     assert says in configured.api("PUT", f"/v1/webhooks/{name}", {"url": URL, **wanted})["detail"]

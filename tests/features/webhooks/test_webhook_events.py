@@ -100,7 +100,7 @@ def test_no_change_of_the_ring_reports_an_unchanged_file(name: str) -> None:
     assert set(store.settle(15)) == {(PUT, "after"), (PUT, "before")}
 
 
-def test_the_delete_of_what_is_not_there_is_no_event() -> None:
+def test_deleting_a_missing_file_emits_no_event() -> None:
     store = Hooked(3)
     store.notify(rule())
     store.ask("DELETE", f"/{BUCKET}/never")
@@ -138,7 +138,7 @@ def test_a_filter_is_read_as_aws_and_as_minio_read_it(prefix: str, key: str) -> 
     assert store.ask("GET", PATH).texts(".//Value") == [prefix]
 
 
-def test_a_wildcard_is_refused_and_unknown_events_beside_known_ones_are_not() -> None:
+def test_a_wildcard_is_rejected_and_unknown_events_beside_known_ones_are_not() -> None:
     store = Hooked()
     refused = store.ask("PUT", PATH, notification(rule(more=filters(suffix="*.jpg"))))
     assert (refused.status, b"never match" in refused.body) == (400, True)
@@ -205,7 +205,7 @@ def test_an_upload_is_reported_once_although_its_file_is_copied_onto_itself() ->
 
 
 @pytest.mark.parametrize("seconds", [2, 9])
-def test_a_receiver_that_does_one_request_at_a_time_gets_each_event_once(seconds: int) -> None:
+def test_serial_receiver_gets_each_event_once(seconds: int) -> None:
     store = Hooked()
     store.notify(rule())
     work_in_turn(store, seconds)
@@ -226,7 +226,7 @@ def test_a_receiver_that_serves_one_connection_until_it_ends_gets_each_event_onc
 
 
 @pytest.mark.long
-def test_the_senders_of_several_buckets_leave_a_slow_receiver_room() -> None:
+def test_senders_of_several_buckets_do_not_overload_a_slow_receiver() -> None:
     store = Hooked(3)
     work_in_turn(store, 1)
     for bucket in (f"bucket-{number}" for number in range(6)):
@@ -260,7 +260,7 @@ def test_a_receiver_that_is_slower_than_the_time_out_gets_one_request_at_a_time(
     assert "raise the webhook's `timeout`" in store.status()["last_error"]
 
 
-def test_a_file_at_which_the_receiver_stalls_holds_up_no_other() -> None:
+def test_a_file_at_which_the_receiver_stalls_blocks_no_other() -> None:
     store = Hooked()
     store.notify(rule())
     store.receiver.answer = lambda posted: None if b"poison" in posted.body else 200

@@ -67,7 +67,7 @@ def filters(**values: str) -> str:
     return f"<Filter><S3Key>{''.join(rules)}</S3Key></Filter>"
 
 
-def test_a_change_after_the_answer_arrives_as_an_event_of_s3() -> None:
+def test_a_change_after_the_response_arrives_as_an_event_of_s3() -> None:
     store = Hooked(token="t0ken", secret="s3cret")
     store.put("before")
     store.notify(rule(more="<Id>100%</Id>"))
@@ -96,7 +96,7 @@ def test_a_change_after_the_answer_arrives_as_an_event_of_s3() -> None:
     assert b'dynamo_delivered_changes_total{kind="webhook",target="hook"} 1' in metrics
 
 
-def test_each_kind_of_change_has_its_name_and_rules_choose_among_them() -> None:
+def test_each_change_type_has_an_event_name_that_rules_filter() -> None:
     store = Hooked()
     store.notify(rule())
     store.put("plain")
@@ -128,7 +128,7 @@ def test_each_kind_of_change_has_its_name_and_rules_choose_among_them() -> None:
     assert store.ask("GET", PATH).body == shown.body
 
 
-def test_rules_that_would_not_work_are_refused() -> None:
+def test_rules_that_would_not_work_are_rejected() -> None:
     store = Hooked()
     for rules in (
         [rule("other")],
@@ -145,7 +145,7 @@ def test_rules_that_would_not_work_are_refused() -> None:
     assert store.api("/v1/deliveries") == {"deliveries": []}
 
 
-def test_the_progress_is_no_file_and_costs_nothing_at_rest() -> None:
+def test_progress_is_not_visible_as_a_file_and_costs_nothing_when_idle() -> None:
     store = Hooked()
     store.notify(rule())
     store.put("a")
@@ -167,7 +167,7 @@ def test_the_progress_is_no_file_and_costs_nothing_at_rest() -> None:
     assert store.api("/v1/deliveries") == {"deliveries": []}
 
 
-def test_a_webhook_that_is_taken_out_gets_no_more_and_begins_anew() -> None:
+def test_removed_webhook_gets_no_events_and_restarts_when_added_again() -> None:
     store = Hooked()
     store.notify(rule())
     store.receiver.answer = lambda posted: 503
@@ -199,7 +199,7 @@ def test_a_receiver_that_fails_is_shown_and_gets_all_later(status: int | None) -
     assert (store.status()["state"], store.problems()) == ("current", [])
 
 
-def test_a_file_that_is_always_refused_is_named_and_holds_up_nothing() -> None:
+def test_a_file_that_is_always_rejected_is_reported_and_blocks_nothing() -> None:
     store = Hooked()
     store.notify(rule())
     store.receiver.answer = lambda posted: 400 if b"poison" in posted.body else 200
@@ -234,7 +234,7 @@ def test_a_webhook_at_a_port_of_a_member_is_not_called(port: int) -> None:
 @pytest.mark.parametrize(
     ("port", "path"), [(API_PORT, "/v1/background/scrub/pause"), (7000, "/peer/ops")]
 )
-def test_a_member_refuses_a_webhook_at_a_port_that_the_sender_does_not_know(
+def test_a_member_rejects_a_webhook_at_a_port_that_the_sender_does_not_know(
     monkeypatch, port: int, path: str
 ) -> None:
     """The sender knows no `listen.admin` of others, no second address, and no proxy."""
@@ -264,7 +264,7 @@ def test_a_target_that_fails_its_check_is_shown_although_nothing_waits(monkeypat
     assert store.status()["state"] == "current"
 
 
-def test_a_webhook_is_not_blamed_if_most_nodes_are_down() -> None:
+def test_a_webhook_is_not_blamed_if_a_majority_of_nodes_are_down() -> None:
     store = Hooked(3)
     store.notify(rule())
     store.settle()
@@ -344,7 +344,7 @@ def there(files: dict[str, str]) -> dict[str, str]:
     return {key: etag for key, etag in files.items() if etag}
 
 
-def test_a_bucket_that_rests_for_longer_than_positions_last_has_no_gap() -> None:
+def test_bucket_idle_beyond_position_expiry_has_no_gap() -> None:
     store = Hooked(keep_s=40)
     store.notify(rule())
     store.put("old")
@@ -354,7 +354,7 @@ def test_a_bucket_that_rests_for_longer_than_positions_last_has_no_gap() -> None
     assert (store.settle(), store.status()["gap_ms"]) == ([(PUT, "new")], 0)
 
 
-def test_a_webhook_that_was_away_for_too_long_gets_what_has_changed_and_a_warning() -> None:
+def test_webhook_that_was_down_for_too_long_gets_what_has_changed_and_a_warning() -> None:
     store = Hooked(keep_s=40)
     store.put("before")
     store.cluster.pass_time(1)

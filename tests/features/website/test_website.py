@@ -110,7 +110,7 @@ def test_clients_of_s3_still_get_s3_at_the_host_of_the_site(site: Site) -> None:
     assert site.s3.ask("GET", "/site/docs/").error == (403, "AccessDenied")
 
 
-def test_rules_and_objects_send_visitors_elsewhere(s3: S3Cluster) -> None:
+def test_rules_and_objects_redirect_visitors(s3: S3Cluster) -> None:
     rules = (
         rule("<KeyPrefixEquals>old/</KeyPrefixEquals>", "<ReplaceKeyPrefixWith/>"),
         rule(

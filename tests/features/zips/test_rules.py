@@ -31,7 +31,7 @@ def make_zip(files: dict[str, bytes], start: int = 0) -> bytes:
     return bytes(data + directory + end_of_directory(len(files), start + len(data), len(directory)))
 
 
-def test_files_and_folders_come_out_as_they_went_in() -> None:
+def test_files_and_directories_round_trip() -> None:
     files = {
         "ü/": b"",
         "ü/empty": b"",
@@ -44,14 +44,14 @@ def test_files_and_folders_come_out_as_they_went_in() -> None:
         assert {each.extract_version for each in opened.infolist()} == {20}
 
 
-def test_no_beginning_of_a_zip_file_is_one_even_if_it_holds_another() -> None:
+def test_truncated_zip_is_invalid_even_with_a_nested_zip() -> None:
     whole = make_zip({"letter.docx": make_zip({"inner": b"text"}), "z": b"last"})
     assert [n for n in range(len(whole) + 1) if zipfile.is_zipfile(io.BytesIO(whole[:n]))] == [
         len(whole)
     ]
 
 
-def test_files_may_lie_behind_4_gib(tmp_path: Path) -> None:
+def test_file_offsets_may_exceed_4_gib(tmp_path: Path) -> None:
     with (tmp_path / "sparse.zip").open("w+b") as file:
         file.seek(2**32 - 20)
         file.write(make_zip({"before": b"one", "behind": b"two"}, start=2**32 - 20))
@@ -73,7 +73,7 @@ def test_a_zip64_entry_just_below_4_gib_is_padded_beyond_it() -> None:
     assert zlib.decompressobj(-15).decompress(packed) == piece
 
 
-def test_the_end_counts_more_than_65535_entries() -> None:
+def test_end_record_supports_more_than_65535_entries() -> None:
     end = end_of_directory(70_000, 0, 100)
     assert end.startswith(b"PK\6\6")
     assert int.from_bytes(end[32:40], "little") == 70_000
@@ -85,7 +85,7 @@ def test_a_plain_name_stays(name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_paths_stay_inside_the_folder_and_apart(seed: int) -> None:
+def test_paths_are_unique_and_stay_inside_the_directory(seed: int) -> None:
     dice, paths = random.Random(seed), ZipPaths()
     keys = sorted({"/".join(dice.choices(PARTS, k=dice.randint(1, 3))) for _ in range(300)})
     made = [paths.path_of(key, is_empty=dice.random() < 0.5) for key in keys]

@@ -120,7 +120,7 @@ def test_hostile_names_are_unpacked_inside_the_folder(users: Users, tmp_path: Pa
     assert sorted(path.read_text() for path in inside if path.is_file()) == sorted(keys)
 
 
-def test_concurrent_versions_all_come(users: Users) -> None:
+def test_all_siblings_are_included(users: Users) -> None:
     users.ask("main", "PUT", "/v1/buckets/carts", port=API_PORT)
     path = "/v1/buckets/carts/objects/cart.txt"
     context = users.ask("main", "GET", path, port=API_PORT).headers["x-dynamo-context"]
@@ -140,7 +140,7 @@ def allow_alt(folder: Folder, *more: dict[str, object]) -> None:
     assert put.status == 204, put
 
 
-def test_only_what_the_client_may_read_comes_and_the_rest_is_named(users: Users) -> None:
+def test_only_permitted_files_are_included_and_the_rest_listed(users: Users) -> None:
     folder = Folder(users, {"open": b"x"})
     folder.put("tagged", b"hidden", {"x-amz-tagging": "level=secret"})
     folder.put("own key", b"hidden", customer_key(1))
@@ -184,7 +184,7 @@ def test_a_file_that_is_replaced_while_the_client_waits_comes_as_it_is_now(
     assert got[f"{folder.name}/b"] == b"new"
 
 
-def test_a_failure_in_the_middle_breaks_the_download_off(users: Users, monkeypatch) -> None:
+def test_mid_stream_failure_aborts_the_download(users: Users, monkeypatch) -> None:
     folder = Folder(users, {"a": LARGE, "b": b"x"})
     client = folder.begin()
 
@@ -200,9 +200,7 @@ def test_a_failure_in_the_middle_breaks_the_download_off(users: Users, monkeypat
 
 
 @pytest.mark.parametrize("lost", ["key", "bucket"])
-def test_no_further_file_comes_after_the_end_of_the_key_or_the_bucket(
-    users: Users, lost: str
-) -> None:
+def test_zip_stops_after_key_revocation_or_bucket_deletion(users: Users, lost: str) -> None:
     users.keys["alt"] = users.s3.make_key(f"loses its {lost}")
     folder = Folder(users, {"a": LARGE[:60_000], "b": LARGE[:60_000], "c": b"the last file"})
     allow_alt(folder)

@@ -145,7 +145,7 @@ def live_through_a_death_and_a_return() -> None:
     cluster.ask("n4", fields(b"/delete/bucket/", name="b"))
 
 
-def test_the_forms_work_through_a_death_and_a_return_without_any_feature() -> None:
+def test_form_api_survives_node_failure_and_recovery_without_features() -> None:
     root = Path(__file__).parents[3]
     done = subprocess.run(
         [sys.executable, "-m", __name__], cwd=root, capture_output=True, text=True, check=False

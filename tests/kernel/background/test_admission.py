@@ -237,7 +237,7 @@ def test_tasks_do_not_pause_while_they_may_use_all_time() -> None:
     assert admission.pause(10.0, 100.0) == PAUSE_MAX_S
 
 
-def test_the_smaller_of_this_nodes_share_and_a_peers_counts() -> None:
+def test_lower_of_local_and_peer_share_applies() -> None:
     """A peer's value below the floor counts as the floor. A value of 1 or more, or NaN, changes
     nothing."""
     admission = AdmissionControl(TARGET)
@@ -274,7 +274,7 @@ def test_the_limit_stays_between_its_minimum_and_the_target(steps: list[Told]) -
         assert LIMIT_MIN_S <= admission.limit <= TARGET
 
 
-def test_background_work_must_not_triple_the_usual_latency() -> None:
+def test_background_work_must_not_triple_the_baseline_latency() -> None:
     """30 ms are within the target of 50 ms. But clients that usually wait 10 ms would notice
     them."""
     stranger = AdmissionControl(TARGET)
@@ -290,7 +290,7 @@ def test_background_work_must_not_triple_the_usual_latency() -> None:
     )
 
 
-def test_background_work_may_raise_the_usual_latency_a_little() -> None:
+def test_background_work_may_raise_the_baseline_latency_a_little() -> None:
     """The share stays at 1 if answers become a fifth slower."""
     admission = used_to(FAST)
     for second in range(30, 60):
@@ -298,7 +298,7 @@ def test_background_work_may_raise_the_usual_latency_a_little() -> None:
         assert traffic(admission, second, second + 1, FAST * 1.2) == 1.0
 
 
-def test_slower_answers_without_background_work_become_usual() -> None:
+def test_latency_without_background_work_becomes_the_baseline() -> None:
     """Clients may cause a higher load themselves. Background work must not be slowed down for
     that."""
     admission = used_to(FAST)
@@ -320,7 +320,7 @@ def test_a_second_in_which_peers_were_served_is_not_quiet() -> None:
     assert admission.share_for_peers(90) == FLOOR
 
 
-def test_latencies_during_a_long_step_do_not_become_usual() -> None:
+def test_latency_during_a_long_step_does_not_enter_the_baseline() -> None:
     """A step is reported only when it ends. What was learnt in the meantime is discarded then."""
     admission = used_to(FAST)
     for second in range(30, 90, 5):
@@ -331,7 +331,7 @@ def test_latencies_during_a_long_step_do_not_become_usual() -> None:
         traffic(admission, second + 6, second + 7, 0.03)
 
 
-def test_the_usual_latency_is_learnt_again_if_no_second_is_quiet() -> None:
+def test_the_baseline_latency_is_learnt_again_if_no_second_is_quiet() -> None:
     """This happens after ten minutes at the lowest share. A join may take a day, and the load may
     change in that time."""
     admission = used_to(FAST)
@@ -346,21 +346,21 @@ def test_the_usual_latency_is_learnt_again_if_no_second_is_quiet() -> None:
     assert admission.share(60 + RELEARN_S) > FLOOR
 
 
-def test_few_requests_do_not_define_a_usual_latency() -> None:
+def test_few_requests_do_not_define_a_baseline_latency() -> None:
     """Their 99th percentile would mean little, so only the target counts."""
     admission = AdmissionControl(TARGET)
     traffic(admission, 0, 30, FAST, each=BASELINE_REQUESTS_MIN // 10 - 1)
     assert admission.limit == TARGET
 
 
-def test_the_usual_latency_is_forgotten_if_the_clock_is_set_back() -> None:
+def test_the_baseline_latency_is_forgotten_if_the_clock_is_set_back() -> None:
     """Otherwise it would rest on seconds that are in the future now."""
     admission = used_to(FAST)
     traffic(admission, 0, 2, FAST)
     assert admission.limit == TARGET, "two seconds have too few requests"
 
 
-def test_latency_caused_by_background_work_never_becomes_usual() -> None:
+def test_latency_from_background_work_never_enters_the_baseline() -> None:
     """Otherwise the limit would rise by half again and again."""
     admission = used_to(FAST)
     limit = admission.limit

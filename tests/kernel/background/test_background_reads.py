@@ -65,7 +65,7 @@ def test_the_disk_reads_the_body_until_another_node_has_answered() -> None:
     assert ended[0] > began
 
 
-def test_if_no_other_node_has_to_answer_the_body_is_read_at_once() -> None:
+def test_if_no_other_node_has_to_answer_the_body_is_read_immediately() -> None:
     cluster, name = written()
     ended, began = watched(cluster, name), cluster.clock.seconds()
     assert cluster.live(name, "k", r=1)[0].body == BODY
@@ -124,14 +124,14 @@ def test_instead_of_a_corrupt_body_that_of_another_node_is_shown() -> None:
     assert repaired == [b"k"]
 
 
-def test_a_copy_that_lacks_writes_does_not_count_alone_although_its_body_comes_late() -> None:
+def test_stale_replica_with_a_late_body_is_not_sufficient_alone() -> None:
     cluster, owner = lagging_owner()
     assert cluster.bodies(owner, "k") == [b"new"]
     read_from_disk(cluster)
     assert cluster.bodies(owner, "k") == [b"new"]
 
 
-def test_the_nodes_that_keep_what_this_copy_lacks_are_asked_at_once() -> None:
+def test_hint_holders_for_a_stale_replica_are_queried_immediately() -> None:
     """They are not on the preference list, so otherwise nobody asks them before the first
     answer."""
     cluster = TestCluster(7)
@@ -235,7 +235,7 @@ def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
 
 
 @pytest.mark.parametrize("missing", ["records", "bodies"])
-def test_a_slow_disk_is_noticed_by_the_reads_that_are_begun(missing: str) -> None:
+def test_background_reads_detect_a_slow_disk(missing: str) -> None:
     """Afterwards other threads read from it. The answer of another node may come long before the
     body."""
     disk = Disk()
@@ -250,7 +250,7 @@ def test_a_slow_disk_is_noticed_by_the_reads_that_are_begun(missing: str) -> Non
     assert reads.preloader.is_needed
 
 
-def test_nothing_is_begun_if_an_ordinary_read_is_as_good() -> None:
+def test_no_background_read_starts_without_benefit() -> None:
     disk = Disk()
     disk.put(b"long", draft("1", BODY))
     disk.put(b"short", draft("2", b"body"))

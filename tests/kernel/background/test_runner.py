@@ -75,7 +75,7 @@ def test_a_task_takes_one_step_at_a_time() -> None:
     assert bench.steps == [0.0]
 
 
-def test_a_task_that_is_woken_during_a_step_takes_another_at_once() -> None:
+def test_a_task_that_is_woken_during_a_step_takes_another_immediately() -> None:
     """This holds even if the first step found nothing to do."""
     bench = Bench()
     bench.until(0.0)
@@ -88,7 +88,7 @@ def test_a_task_that_is_woken_during_a_step_takes_another_at_once() -> None:
     assert len(bench.steps) == 2
 
 
-def test_waking_an_idle_task_starts_a_step_at_once() -> None:
+def test_waking_an_idle_task_starts_a_step_immediately() -> None:
     bench = Bench()
     bench.until(0.0)
     bench.answer(False)
@@ -395,7 +395,7 @@ waits = st.lists(st.none() | st.floats(0.001, 10), min_size=1, max_size=30)
 
 @given(waits, st.floats(1, 60), st.floats(0.05, 2.0), st.integers(0, 3))
 @settings(max_examples=examples(40), deadline=None)
-def test_a_restoring_task_ends_under_any_load(
+def test_redundancy_restoring_task_finishes_under_any_load(
     waits: list[float | None], work: float, each: float, others: int
 ) -> None:
     """Clients here and at its sources may wait for any time, and other tasks may be busy."""
@@ -443,7 +443,7 @@ def test_restoring_tasks_divide_the_guaranteed_share_evenly() -> None:
     assert (busy.worked["handoff"] - before["handoff"]) / 100 <= 0.05
 
 
-def test_a_hurried_task_makes_no_pauses_until_its_work_is_done() -> None:
+def test_an_expedited_task_makes_no_pauses_until_its_work_is_done() -> None:
     """If it is pausing when it is hurried, the pause ends."""
     more = [True]
     bench = Bench(admission=Granted(0.05), is_restoring=lambda: more[0], idle_s=1.0)
@@ -467,7 +467,7 @@ def test_a_hurried_task_makes_no_pauses_until_its_work_is_done() -> None:
     assert not bench.runner.status("work").hurried
 
 
-def test_resuming_a_hurried_task_makes_it_pause_again() -> None:
+def test_resuming_an_expedited_task_makes_it_pause_again() -> None:
     """Hurrying a paused task resumes it."""
     bench = Bench(admission=Granted(0.05), is_restoring=lambda: True)
     bench.until(0.0)
@@ -527,7 +527,7 @@ def test_resuming_a_task_during_its_step_starts_no_second_one() -> None:
     assert bench.steps == [0.0, 101.0]
 
 
-def test_a_paused_task_is_not_tried_again_after_a_failure() -> None:
+def test_a_paused_task_is_not_retried_after_a_failure() -> None:
     """After the stop, resuming it has no effect."""
     bench = Bench(idle_s=1.0)
     bench.until(0.0)
@@ -577,7 +577,7 @@ def test_the_throttle_status_shows_the_share_and_the_clients_wait() -> None:
     assert runner.throttle_status() == ThrottleStatus(1.0, 0.05, 0.05)
 
 
-def test_a_task_whose_progress_function_fails_goes_on(logged_errors: Errors) -> None:
+def test_a_task_whose_progress_function_fails_continues(logged_errors: Errors) -> None:
     """The failure is logged, and the task is tried again later."""
     broken = [False]
 
@@ -638,7 +638,7 @@ def test_idle_tasks_wake_the_node_together() -> None:
     assert [at for at in steps if at >= 1] == [1, 1, 2, 2, 2, 3, 3, 4, 4, 4]
 
 
-def test_a_task_is_woken_only_by_what_it_names() -> None:
+def test_task_is_woken_only_by_its_declared_triggers() -> None:
     appeared: list[str] = []
     bench = Bench(wakes_on=("member_up",), member_appeared=appeared.append)
     bench.until(0.0)
@@ -652,7 +652,7 @@ def test_a_task_is_woken_only_by_what_it_names() -> None:
     assert (bench.steps, appeared) == ([0.0, 1.0], ["n2"])
 
 
-def test_only_the_care_of_the_disk_goes_on_while_the_node_is_no_member() -> None:
+def test_only_disk_maintenance_runs_while_the_node_is_not_a_member() -> None:
     clock, node = Clock(), ScriptedNode()
     node.joined = False
     busy = Works(clock, make_runner(clock, node=node))

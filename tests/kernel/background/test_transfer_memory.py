@@ -63,7 +63,7 @@ def test_repair_holds_only_the_chunks_for_which_it_has_memory(damage: Damage) ->
     assert cluster.nodes[name].view.transfers.used == 0
 
 
-def test_handoff_that_found_no_memory_for_long_goes_on_later() -> None:
+def test_handoff_resumes_after_a_long_memory_shortage() -> None:
     cluster = TestCluster(3, partitions=8)
     cluster.put_without("n3", "n1", "k", body_of(100_000))
     cluster.heal("n3")

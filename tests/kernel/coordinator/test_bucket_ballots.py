@@ -47,7 +47,7 @@ def settled(cluster: TestCluster) -> BucketProperties:
 
 @pytest.mark.parametrize("claims_work", [True, False])
 @pytest.mark.parametrize("seed", range(10))
-def test_changes_at_the_same_moment_are_all_kept(seed: int, claims_work: bool) -> None:
+def test_concurrent_changes_are_all_kept(seed: int, claims_work: bool) -> None:
     """If no claim reaches another node, each node grants its own, and requests overtake others."""
     cluster = TestCluster(3, seed=seed)
     for name in cluster.names:
@@ -72,7 +72,7 @@ def test_fifty_changes_through_the_processes_of_hosts_are_all_made() -> None:
     assert len(settled(cluster).document("list").split()) == 50
 
 
-def test_of_two_changes_that_exclude_each_other_one_is_refused() -> None:
+def test_one_of_two_conflicting_changes_is_rejected() -> None:
     """Versioning and siblings are such a pair."""
     cluster = TestCluster(3)
 
@@ -90,7 +90,7 @@ def test_of_two_changes_that_exclude_each_other_one_is_refused() -> None:
     assert sorted(is_set) == [False, True]
 
 
-def test_a_refused_or_empty_change_holds_up_no_other() -> None:
+def test_a_rejected_or_empty_change_blocks_no_other() -> None:
     cluster = TestCluster(3)
     start = cluster.clock.seconds()
     cluster.run(set_property(cluster, "n1", r=None))

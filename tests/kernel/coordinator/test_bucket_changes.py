@@ -84,7 +84,7 @@ def test_creating_an_existing_bucket_fails_on_every_node() -> None:
             cluster.run(cluster.nodes[at].coordinator.find_bucket("new"))
 
 
-def test_people_hear_of_new_and_deleted_buckets_from_one_node() -> None:
+def test_one_node_reports_bucket_creation_and_deletion() -> None:
     """The node that took the request tells them. A change of properties is not told."""
     cluster, told = TestCluster(3), list[Notice]()
     for node in cluster.nodes.values():
@@ -128,7 +128,7 @@ def test_only_one_of_several_racing_creates_succeeds() -> None:
     assert sorted(outcomes) == ["made"] + ["there"] * 4
 
 
-def test_repeating_a_change_brings_it_to_the_members_that_missed_it() -> None:
+def test_retrying_a_change_brings_it_to_the_members_that_missed_it() -> None:
     """The second request finds nothing to change, but is answered only when the other members have
     the change too."""
     cluster = TestCluster(3)
@@ -197,7 +197,7 @@ def test_a_bucket_change_does_not_wait_for_a_dead_member() -> None:
     assert known(cluster) == [True, True, False]
 
 
-def test_a_bucket_change_stops_waiting_when_a_silent_member_is_declared_dead() -> None:
+def test_bucket_change_stops_waiting_when_unresponsive_member_is_declared_dead() -> None:
     cluster = TestCluster(3)
     silent = next(name for name in cluster.names if name != serializer(cluster))
     asker = next(name for name in cluster.names if name not in (silent, serializer(cluster)))
@@ -242,7 +242,7 @@ def test_a_bucket_change_does_not_busy_loop_when_all_peers_have_died() -> None:
 
 
 @pytest.mark.parametrize("fault", ["down", "hang", "disk"])
-def test_a_bucket_change_goes_on_without_a_live_member_that_fails(fault: str) -> None:
+def test_a_bucket_change_continues_without_a_live_member_that_fails(fault: str) -> None:
     """That member alone is reminded, so that it catches up before it serves again."""
     cluster = TestCluster(3)
     failing = serializer(cluster)
@@ -292,7 +292,7 @@ def test_after_a_refused_connection_the_error_of_the_next_node_counts() -> None:
     assert cluster.nodes[asker].buckets.get("new").properties == BucketProperties(n=1)
 
 
-def test_a_node_asks_a_quorum_before_it_denies_a_bucket() -> None:
+def test_node_queries_a_quorum_before_reporting_a_bucket_missing() -> None:
     """If it missed the creation, it learns of the bucket from the answers."""
     cluster = TestCluster(3)
     cluster.cut("n3")
@@ -302,7 +302,7 @@ def test_a_node_asks_a_quorum_before_it_denies_a_bucket() -> None:
     assert known(cluster) == [True] * 3
 
 
-def test_a_bucket_deleted_while_a_node_is_away_stays_deleted() -> None:
+def test_a_bucket_deleted_while_a_node_is_down_stays_deleted() -> None:
     """Hints bring back none of its files, neither in the old bucket nor in a new one with
     the same name."""
     cluster = TestCluster(3)
@@ -364,7 +364,7 @@ def test_a_long_list_of_buckets_is_sent_in_pages() -> None:
     assert found == sorted(["b", *(b.name for b in states)])
 
 
-def test_a_document_is_known_everywhere_and_other_changes_keep_it() -> None:
+def test_bucket_configuration_propagates_and_survives_other_changes() -> None:
     cluster = TestCluster(3)
     create(cluster, "n1")
     cluster.run(cluster.nodes["n2"].coordinator.change_documents("new", lambda _: {"tags": "a"}))
@@ -374,7 +374,7 @@ def test_a_document_is_known_everywhere_and_other_changes_keep_it() -> None:
         assert (properties.n, properties.document("tags")) == (1, "a")
 
 
-def test_too_much_configuration_is_refused() -> None:
+def test_too_much_configuration_is_rejected() -> None:
     cluster = TestCluster(3)
     create(cluster, "n1")
     coordinator = cluster.nodes["n1"].coordinator
@@ -387,7 +387,7 @@ def test_too_much_configuration_is_refused() -> None:
         cluster.run(coordinator.change_documents("gone", lambda _: {"tags": "a"}))
 
 
-def test_a_node_that_slept_does_not_serve_the_deleted_bucket_of_that_name() -> None:
+def test_a_node_that_was_paused_does_not_serve_the_deleted_bucket_of_that_name() -> None:
     """The bucket was deleted and made again meanwhile, and the node has not heard of it yet."""
     cluster = TestCluster(3)
     create(cluster, "n1")
@@ -401,7 +401,7 @@ def test_a_node_that_slept_does_not_serve_the_deleted_bucket_of_that_name() -> N
     assert cluster.run(sleeper.coordinator.find_bucket("new")) == made
 
 
-def test_a_node_that_slept_lists_the_buckets_that_the_others_made_meanwhile() -> None:
+def test_node_that_was_paused_lists_the_buckets_that_the_others_made_meanwhile() -> None:
     cluster = TestCluster(3)
     cluster.cut("n3")
     create(cluster, "n1")
@@ -412,7 +412,7 @@ def test_a_node_that_slept_lists_the_buckets_that_the_others_made_meanwhile() ->
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["closing", "made again"])
-def test_a_write_is_not_acknowledged_if_its_node_slept_while_the_empty_bucket_went(
+def test_write_is_not_acked_if_the_bucket_was_deleted_during_a_pause(
     again: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other node found no file, and the sleeping node has not heard that the bucket closes."""
@@ -439,7 +439,7 @@ def test_a_write_is_not_acknowledged_if_its_node_slept_while_the_empty_bucket_we
         )
 
 
-def test_a_node_that_slept_and_is_now_cut_off_serves_the_buckets_that_it_knows() -> None:
+def test_paused_then_partitioned_node_serves_its_known_buckets() -> None:
     cluster = TestCluster(3)
     _, made = create(cluster, "n1")
     cluster.cut("n3")
@@ -484,7 +484,7 @@ def begin_to_delete(cluster: TestCluster, at: str, seconds: float) -> Deferred[o
     return delete_with(cluster, at, lambda: deferLater(cluster.clock, seconds))
 
 
-def test_a_bucket_is_not_in_doubt_if_a_file_has_prevented_its_deletion() -> None:
+def test_bucket_state_is_certain_if_a_file_prevented_its_deletion() -> None:
     """No member was told that the bucket is deleted. The file came between the two looks."""
     cluster = TestCluster(3)
     done = delete_with(cluster, "n1", lambda: fail(FileExists("b", "k")))
@@ -536,7 +536,7 @@ def test_a_node_that_fails_while_it_deletes_a_bucket_deletes_no_later_file() -> 
     assert restarted.buckets.get("b").exists
 
 
-def test_deleted_files_stay_deleted_if_the_bucket_now_keeps_only_the_latest_version() -> None:
+def test_deleted_files_stay_deleted_after_switching_to_lww() -> None:
     """A node that missed the delete has the file with a time stamp, and the others have none."""
     cluster = TestCluster(3)
     cluster.put("n1", "k", b"x")
@@ -556,7 +556,7 @@ REPEATED = Attempt(b"0123456789abcdef")
 
 
 @pytest.mark.parametrize("at", ["n1", "n3"])
-def test_a_repeated_delete_of_a_bucket_does_not_delete_the_next_one(at: str) -> None:
+def test_a_retried_delete_of_a_bucket_does_not_delete_the_next_one(at: str) -> None:
     """The client got no answer to its first try. Meanwhile somebody made the bucket again."""
     cluster = TestCluster(3)
     delete = partial(cluster.nodes[at].coordinator.delete_bucket, "b", attempt=REPEATED)
@@ -569,7 +569,7 @@ def test_a_repeated_delete_of_a_bucket_does_not_delete_the_next_one(at: str) -> 
     assert cluster.bodies("n1", "k") == [b"x"]
 
 
-def test_a_repeated_delete_of_an_empty_bucket_gets_the_same_answer() -> None:
+def test_a_retried_delete_of_an_empty_bucket_gets_the_same_response() -> None:
     cluster = TestCluster(3)
     for at in ("n1", "n3"):
         coordinator = cluster.nodes[at].coordinator
@@ -580,7 +580,7 @@ def test_a_repeated_delete_of_an_empty_bucket_gets_the_same_answer() -> None:
         cluster.run(cluster.nodes["n2"].coordinator.delete_empty_bucket("b", refusal))
 
 
-def test_a_repeated_create_of_a_bucket_gets_the_same_answer() -> None:
+def test_a_retried_create_of_a_bucket_gets_the_same_response() -> None:
     """If the bucket was deleted since, it does not come back."""
     cluster = TestCluster(3)
     for at in cluster.names:
@@ -594,7 +594,7 @@ def test_a_repeated_create_of_a_bucket_gets_the_same_answer() -> None:
     assert known(cluster) == [False] * 3
 
 
-def test_a_repeated_change_of_a_bucket_does_not_undo_a_newer_one() -> None:
+def test_a_retried_change_of_a_bucket_does_not_undo_a_newer_one() -> None:
     cluster = TestCluster(3)
     put = cluster.nodes["n1"].coordinator.put_bucket
     cluster.run(put("b", BucketProperties(n=1), attempt=REPEATED))

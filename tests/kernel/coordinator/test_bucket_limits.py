@@ -81,7 +81,7 @@ def test_the_settings_of_all_buckets_have_a_limit_in_total() -> None:
     keep(cluster, "mine", 7000)
 
 
-def test_a_bucket_can_be_deleted_when_there_is_no_room_for_settings() -> None:
+def test_a_bucket_can_be_deleted_when_there_is_no_space_for_settings() -> None:
     cluster = TestCluster(3)
     create(cluster, "one")
     limit(cluster, settings_bytes=0)
@@ -90,7 +90,7 @@ def test_a_bucket_can_be_deleted_when_there_is_no_room_for_settings() -> None:
     assert not cluster.nodes["n2"].buckets.get("one").exists
 
 
-def test_deleted_buckets_and_rights_leave_room_for_others() -> None:
+def test_deleted_buckets_and_permissions_leave_room_for_others() -> None:
     """Otherwise a cluster could make no more buckets after some years."""
     cluster = TestCluster(3)
     limit(cluster, settings_bytes=6000)
@@ -109,7 +109,7 @@ def test_deleted_buckets_and_rights_leave_room_for_others() -> None:
         assert [table.sizes[each] for each in table.live] == [size_of(table.get("b"))]
 
 
-def test_rights_count_for_the_owner_of_their_bucket() -> None:
+def test_permissions_count_for_the_owner_of_their_bucket() -> None:
     cluster = TestCluster(3)
     keys, key_id = make_key(cluster)
     bucket = create(cluster, "mine", owner="DK1")
@@ -128,7 +128,7 @@ def test_rights_count_for_the_owner_of_their_bucket() -> None:
     assert len(set(sizes)) == 1
 
 
-def test_a_bucket_that_is_made_again_for_later_files_keeps_its_rights_without_room() -> None:
+def test_bucket_recreated_for_later_files_keeps_grants_beyond_the_limit() -> None:
     cluster = TestCluster(3)
     keys, key_id = make_key(cluster)
     bucket = create(cluster, "one")
@@ -140,7 +140,7 @@ def test_a_bucket_that_is_made_again_for_later_files_keeps_its_rights_without_ro
     assert keys.table.count_grants(restored.bucket_id, key_id) == 1
 
 
-def test_a_key_has_a_limited_number_of_rights_in_a_bucket() -> None:
+def test_a_key_has_a_limited_number_of_permissions_in_a_bucket() -> None:
     """Each request of the key looks at all of them."""
     cluster = TestCluster(1)
     keys, key_id = make_key(cluster)

@@ -37,7 +37,7 @@ def test_every_node_knows_the_files_of_a_bucket(copies: int | None) -> None:
     assert [total(cluster, at) for at in cluster.names] == [expected] * 5
 
 
-def test_the_part_of_a_node_that_is_away_is_estimated() -> None:
+def test_totals_of_a_down_node_are_estimated() -> None:
     cluster = TestCluster(5)
     for number in range(FILES):
         cluster.put("n1", f"k{number}", b"123")
@@ -49,7 +49,7 @@ def test_the_part_of_a_node_that_is_away_is_estimated() -> None:
     assert total(cluster, "n1") == BucketTotal(FILES, 3 * FILES, exact=True)
 
 
-def test_a_node_that_is_silent_holds_nobody_up_for_long() -> None:
+def test_unresponsive_node_causes_only_a_short_delay() -> None:
     cluster = TestCluster(3)
     cluster.put("n1", "k")
     for link in cluster.around("n3"):
@@ -62,7 +62,7 @@ def test_a_node_that_is_silent_holds_nobody_up_for_long() -> None:
     assert told["b"] == BucketTotal(1, 1, exact=False)
 
 
-def test_buckets_are_counted_apart() -> None:
+def test_buckets_are_counted_separately() -> None:
     cluster = TestCluster(3)
     coordinator = cluster.nodes["n1"].coordinator
     cluster.run(coordinator.create_bucket("new", BucketProperties()))

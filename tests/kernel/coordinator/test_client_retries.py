@@ -38,7 +38,7 @@ def live(cluster: TestCluster) -> list[list[bytes]]:
 @pytest.mark.parametrize("more", [{}, {"context": {}}], ids=["blind", "create"])
 @pytest.mark.parametrize("again", [0, 1, 4])
 @pytest.mark.parametrize("at", [0, 4])
-def test_a_repeated_put_gets_the_same_answer(
+def test_a_retried_put_gets_the_same_response(
     at: int, again: int, more: dict[str, Any], conflicts: str
 ) -> None:
     cluster = TestCluster(5, conflicts=conflicts)
@@ -54,7 +54,7 @@ def test_a_repeated_put_gets_the_same_answer(
 @MODES
 @pytest.mark.parametrize("newer", [b"new", None], ids=["replaced", "deleted"])
 @pytest.mark.parametrize("again", [0, 1, 4])
-def test_a_put_repeated_after_a_newer_write_changes_nothing(
+def test_a_put_retried_after_a_newer_write_changes_nothing(
     again: int, newer: bytes | None, conflicts: str
 ) -> None:
     cluster = TestCluster(5, conflicts=conflicts)
@@ -71,7 +71,7 @@ def test_a_put_repeated_after_a_newer_write_changes_nothing(
 
 @MODES
 @pytest.mark.parametrize("again", [0, 1, 4])
-def test_a_delete_repeated_after_a_newer_write_deletes_nothing(again: int, conflicts: str) -> None:
+def test_a_delete_retried_after_a_newer_write_deletes_nothing(again: int, conflicts: str) -> None:
     cluster = TestCluster(5, conflicts=conflicts)
     ranking = cluster.ranking("k")
     cluster.put(ranking[0], "k", b"old")
@@ -84,7 +84,7 @@ def test_a_delete_repeated_after_a_newer_write_deletes_nothing(again: int, confl
 
 
 @MODES
-def test_repeating_a_put_that_reached_too_few_nodes_completes_it(conflicts: str) -> None:
+def test_retrying_a_put_that_reached_too_few_nodes_completes_it(conflicts: str) -> None:
     cluster = TestCluster(3, conflicts=conflicts)
     first, *others = cluster.ranking("k")
     for name in others:
@@ -113,7 +113,7 @@ def chunks(cluster: TestCluster) -> list[int]:
 
 
 @MODES
-def test_repeating_an_encrypted_upload_leaves_the_chunks_of_one_try(conflicts: str) -> None:
+def test_retrying_an_encrypted_upload_leaves_the_chunks_of_one_attempt(conflicts: str) -> None:
     cluster = TestCluster(3, conflicts=conflicts)
     for number, name in enumerate(cluster.ranking("k"), 1):
         cluster.put(name, "k", LARGE, attempt=FIRST, upload=encrypted(number))
@@ -123,7 +123,7 @@ def test_repeating_an_encrypted_upload_leaves_the_chunks_of_one_try(conflicts: s
 
 
 @MODES
-def test_repeating_an_encrypted_upload_that_one_node_has_completes_it(conflicts: str) -> None:
+def test_retrying_an_encrypted_upload_that_one_node_has_completes_it(conflicts: str) -> None:
     """The other nodes have only the chunks of the later try."""
     cluster = TestCluster(3, conflicts=conflicts)
     first, *others = cluster.ranking("k")
@@ -137,7 +137,7 @@ def test_repeating_an_encrypted_upload_that_one_node_has_completes_it(conflicts:
     assert len(written.replicas) >= 2
 
 
-def test_a_repeated_create_is_not_refused_because_of_its_own_file() -> None:
+def test_a_retried_create_is_not_rejected_because_of_its_own_file() -> None:
     """Neither is a repeated delete refused because the file is already gone."""
     cluster = TestCluster(3)
     for _ in range(2):
@@ -154,7 +154,7 @@ def test_a_request_marked_as_the_first_attempt_needs_no_extra_read() -> None:
     assert {type(op).__name__ for _, _, op in cluster.sent[before:]} == {"Merge"}
 
 
-def test_a_tombstone_is_kept_as_long_as_a_request_may_be_repeated() -> None:
+def test_a_tombstone_is_kept_as_long_as_a_request_may_be_retried() -> None:
     cluster = TestCluster(3)
     cluster.put("n1", "k", attempt=FIRST)
     cluster.delete("n1", "k")
@@ -166,7 +166,7 @@ def test_a_tombstone_is_kept_as_long_as_a_request_may_be_repeated() -> None:
     assert cluster.reap() == 0
 
 
-def test_a_repeated_delete_of_an_absent_file_deletes_nothing_newer() -> None:
+def test_a_retried_delete_of_an_absent_file_deletes_nothing_newer() -> None:
     cluster = TestCluster(3)
     cluster.delete("n1", "k", attempt=FIRST)
     cluster.put("n2", "k", b"new")
@@ -177,7 +177,7 @@ def test_a_repeated_delete_of_an_absent_file_deletes_nothing_newer() -> None:
 
 @MODES
 @pytest.mark.parametrize("deletes", [False, True], ids=["put", "delete"])
-def test_a_first_try_that_waited_for_long_does_not_undo_a_newer_write(
+def test_a_first_attempt_that_waited_for_long_does_not_undo_a_newer_write(
     deletes: bool, conflicts: str
 ) -> None:
     """The client gave up and repeated the request, and then wrote the file anew."""
@@ -204,7 +204,7 @@ def test_a_first_try_that_waited_for_long_does_not_undo_a_newer_write(
     assert [v.body for v in cluster.nodes[owner].owned("k").siblings()] == [b"new"]
 
 
-def test_a_first_try_that_waited_for_long_does_not_replace_a_newer_sibling() -> None:
+def test_a_first_attempt_that_waited_for_long_does_not_replace_a_newer_sibling() -> None:
     cluster = TestCluster(4, n=1)
     owner, slow, other, _ = cluster.ranking("k")
     cluster.link(slow, owner).delay = 3.0
@@ -221,7 +221,7 @@ def test_a_first_try_that_waited_for_long_does_not_replace_a_newer_sibling() -> 
 
 
 @MODES
-def test_a_node_that_missed_the_first_try_completes_it(conflicts: str) -> None:
+def test_a_node_that_missed_the_first_attempt_completes_it(conflicts: str) -> None:
     """It gives the dot, and gets the content from the node that has the file."""
     cluster = TestCluster(3, n=2, conflicts=conflicts)
     owner, other, entry = cluster.ranking("k")
@@ -240,7 +240,7 @@ def test_a_node_that_missed_the_first_try_completes_it(conflicts: str) -> None:
 @pytest.mark.parametrize("is_first", [False, True], ids=["any try", "first try"])
 @pytest.mark.parametrize("is_stored", [False, True], ids=["on its way", "stored"])
 @pytest.mark.parametrize("keys", [(FIRST, None), (FIRST, SECOND)], ids=["one key", "two keys"])
-def test_a_late_try_and_a_newer_write_leave_a_file(
+def test_a_late_attempt_and_a_newer_write_leave_a_file(
     keys: tuple[Attempt, Attempt | None], is_stored: bool, is_first: bool, conflicts: str
 ) -> None:
     """Both are under way at the same time, so either may replace the other."""
@@ -267,7 +267,7 @@ def test_a_late_try_and_a_newer_write_leave_a_file(
 
 
 @MODES
-def test_a_late_try_that_the_record_still_remembers_changes_nothing(conflicts: str) -> None:
+def test_a_late_attempt_that_the_record_still_remembers_changes_nothing(conflicts: str) -> None:
     cluster = TestCluster(4, n=1, conflicts=conflicts)
     owner, slow, other, _ = cluster.ranking("k")
     cluster.link(slow, owner).delay = 3.0
@@ -287,7 +287,7 @@ def test_a_late_try_that_the_record_still_remembers_changes_nothing(conflicts: s
 @MODES
 @pytest.mark.parametrize("between", [False, True], ids=["alone", "after another write"])
 @pytest.mark.parametrize("at", [0, 2], ids=["owner", "other node"])
-def test_a_try_that_arrives_last_does_not_delete_the_stored_one(
+def test_an_attempt_that_arrives_last_does_not_delete_the_stored_one(
     at: int, between: bool, conflicts: str
 ) -> None:
     """The first try has its dot, and its version is still on the way when the second is stored."""
@@ -353,7 +353,7 @@ def test_an_owner_with_an_empty_disk_does_not_hide_that_a_file_was_replaced(conf
 
 @MODES
 @pytest.mark.parametrize("newer", [False, True], ids=["alone", "with a newer write"])
-def test_a_first_try_that_waited_at_a_sleeping_owner_changes_nothing(
+def test_a_first_attempt_that_waited_at_a_paused_owner_changes_nothing(
     newer: bool, conflicts: str
 ) -> None:
     """When the owner wakes, it asks the others for what it missed, and then finds its own write."""
@@ -374,7 +374,7 @@ def test_a_first_try_that_waited_at_a_sleeping_owner_changes_nothing(
 
 
 @MODES
-def test_a_delete_is_remembered_as_long_as_it_may_be_repeated(conflicts: str) -> None:
+def test_a_delete_is_remembered_as_long_as_it_may_be_retried(conflicts: str) -> None:
     """Its tombstone must stay, although no other write needs it."""
     cluster = TestCluster(3, conflicts=conflicts)
     cluster.put("n1", "k", b"old")
@@ -388,7 +388,9 @@ def test_a_delete_is_remembered_as_long_as_it_may_be_repeated(conflicts: str) ->
 
 
 @pytest.mark.parametrize(("conflicts", "is_first"), [("siblings", False), ("latest", True)])
-def test_a_try_learns_of_another_that_its_node_has_missed(conflicts: str, is_first: bool) -> None:
+def test_an_attempt_learns_of_another_that_its_node_has_missed(
+    conflicts: str, is_first: bool
+) -> None:
     """A retry asks the owners. A first try hears of it when it asks them for their stamps."""
     cluster = TestCluster(3, conflicts=conflicts, quorum="strict")
     cluster.cut("n1")

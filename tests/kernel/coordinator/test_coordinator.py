@@ -29,7 +29,7 @@ BIG = body_of(3 * CHUNK_BYTES + 5)
 ANY = RequestOptions()
 
 
-def test_a_node_that_has_not_joined_refuses_every_operation() -> None:
+def test_a_node_that_has_not_joined_rejects_every_operation() -> None:
     cluster = TestCluster(3)
     cluster.nodes["n1"].view.joined = False
     coordinator = cluster.nodes["n1"].coordinator
@@ -238,7 +238,7 @@ def test_request_options_override_the_bucket_and_the_defaults(
 
 
 @pytest.mark.parametrize("options", [{"n": 4}, {"r": 4}, {"w": 4}])
-def test_a_request_for_more_nodes_than_there_are_fails_at_once(options: Any) -> None:
+def test_a_request_for_more_nodes_than_there_are_fails_immediately(options: Any) -> None:
     """The error contains the number that the request asked for."""
     with pytest.raises(QuorumNotMet) as caught:
         resolve_options(RequestOptions(**options), BucketProperties(), DEFAULTS, 3, "write")
@@ -255,7 +255,7 @@ def test_a_request_for_more_nodes_than_there_are_fails_at_once(options: Any) -> 
         ({"w": 4}, {}, 5),
     ],
 )
-def test_asking_for_more_answers_than_copies_is_a_bad_request(
+def test_quorum_above_the_replication_factor_is_a_bad_request(
     options: Any, properties: Any, members: int
 ) -> None:
     """No retry can succeed, so the client is told what to change."""

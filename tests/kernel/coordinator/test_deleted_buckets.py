@@ -138,7 +138,7 @@ def test_an_undelete_completes_a_purge_that_may_have_been_chosen() -> None:
 
 @pytest.mark.parametrize("rival", ["purge", "create"])
 @pytest.mark.parametrize("seed", range(12))
-def test_an_undelete_and_its_rival_never_both_take_effect(seed: int, rival: str) -> None:
+def test_undelete_and_a_competing_change_never_both_take_effect(seed: int, rival: str) -> None:
     cluster, rng = deleted(seed=seed), Random(seed)
     first, second = (cluster.nodes[name].coordinator for name in ("n1", "n2"))
     seen: list[Bucket] = []

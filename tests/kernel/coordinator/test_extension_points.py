@@ -27,7 +27,7 @@ def with_bare_n1(**properties: Any) -> tuple[TestCluster, Coordinator]:
     return cluster, node.coordinator
 
 
-def test_a_condition_is_refused_and_a_guard_is_not_heeded() -> None:
+def test_condition_is_rejected_and_guard_is_ignored() -> None:
     cluster, _ = with_bare_n1()
     cluster.put("n1", "k", b"one")
     with pytest.raises(NotOffered, match="conditional writes"):

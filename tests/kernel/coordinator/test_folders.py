@@ -161,7 +161,7 @@ TOMBSTONE = FILE.put(None, actor="z", stamp=2)
 
 
 @pytest.mark.parametrize("size", [3, 8])
-def test_a_page_takes_one_round_however_many_files_lie_below(
+def test_page_takes_one_round_regardless_of_nested_file_count(
     size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scanning, "SCAN_LIMIT", 70)
@@ -180,7 +180,7 @@ def test_a_page_of_files_takes_one_round(size: int) -> None:
     assert (len(page(cluster, "n1", limit=400).objects), most_scans(cluster)) == (400, 1)
 
 
-def test_old_versions_are_jumped_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_versions_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     """The version `null` comes first, but does not tell if the file is there."""
     bucket = VersionedBucket(versioning="")
     for key in ("a/1", "a/2", "b/1", "b/2", "c"):

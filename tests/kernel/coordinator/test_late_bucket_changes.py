@@ -52,7 +52,7 @@ def test_an_old_delete_does_not_affect_a_recreated_bucket() -> None:
         assert [version.body for version in found.record.siblings()] == [b"x"]
 
 
-def test_an_old_change_of_properties_loses_to_a_newer_one() -> None:
+def test_stale_property_change_loses_to_a_newer_one() -> None:
     """Its stamp was set when the client asked for the change, not when the paused node
     hears of it."""
     cluster = TestCluster(5)
@@ -123,7 +123,7 @@ def part(cluster: TestCluster, *names: str) -> None:
             cluster.told(there, here, "dead")
 
 
-def test_only_the_majority_side_of_a_split_can_create_or_deny_buckets() -> None:
+def test_only_the_majority_side_creates_buckets_or_reports_them_missing() -> None:
     """The smaller side cannot know what the other side does."""
     cluster = TestCluster(5)
     part(cluster, "n1", "n2")
@@ -142,7 +142,7 @@ def test_only_the_majority_side_of_a_split_can_create_or_deny_buckets() -> None:
         assert cluster.run(cluster.nodes[name].coordinator.find_bucket("new")).exists
 
 
-def test_suspect_members_are_asked_before_a_bucket_is_denied() -> None:
+def test_suspects_are_queried_before_a_bucket_is_reported_missing() -> None:
     """Three of five members have the bucket, and the node that looks for it suspects all three."""
     cluster = TestCluster(5)
     part(cluster, "n1", "n2")
@@ -202,7 +202,7 @@ def test_a_deletion_is_not_sent_after_its_client_has_given_up() -> None:
 
 
 @pytest.mark.parametrize("change", ["create", "change", "delete"])
-def test_a_bucket_change_is_not_begun_if_its_client_has_left(change: str) -> None:
+def test_a_bucket_change_is_not_begun_if_its_client_disconnected(change: str) -> None:
     """The request has waited in the socket of a paused node, and others may have made a
     new bucket since."""
     cluster = TestCluster(3)

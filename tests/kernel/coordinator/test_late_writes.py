@@ -82,7 +82,7 @@ def test_a_delete_succeeds_with_a_sloppy_quorum_if_too_few_nodes_can_be_read() -
     assert cluster.nodes["n1"].owned("k").is_tombstone()
 
 
-def test_a_paused_owner_does_not_hold_up_a_write() -> None:
+def test_a_paused_owner_does_not_block_a_write() -> None:
     cluster = TestCluster(5)
     first, *_, outsider = cluster.ranking("k")
     cluster.put_to_sleep(first)
@@ -125,7 +125,7 @@ def test_a_reserved_dot_is_not_given_out_again_after_a_crash() -> None:
 @pytest.mark.parametrize("entry", [0, 4], ids=["owner", "outsider"])
 @pytest.mark.parametrize("body", [b"late", None], ids=["put", "delete"])
 @pytest.mark.parametrize("conflicts", ["siblings", "latest"])
-def test_a_write_is_not_made_if_its_client_has_left(
+def test_a_write_is_not_made_if_its_client_disconnected(
     entry: int, body: bytes | None, conflicts: str
 ) -> None:
     """The request has waited in the socket of a paused node, and the client has written through
@@ -155,7 +155,7 @@ def test_an_old_record_drops_no_siblings_that_the_bucket_has_kept_since(count: i
     assert cluster.bodies("n3", "k") == [b"2", b"1"]
 
 
-def test_a_write_gets_a_later_stamp_than_most_owners_hold() -> None:
+def test_a_write_gets_a_later_timestamp_than_a_majority_of_owners_hold() -> None:
     """The clock of the writing node is an hour behind, and the node lacks the last write."""
     cluster = TestCluster(3, conflicts="latest")
     first, *others = cluster.ranking("k")
@@ -168,7 +168,7 @@ def test_a_write_gets_a_later_stamp_than_most_owners_hold() -> None:
     assert after_all(cluster) == [[b"last"]] * 3
 
 
-def test_a_strict_write_needs_the_stamps_of_most_owners() -> None:
+def test_strict_write_needs_timestamps_from_a_majority_of_owners() -> None:
     cluster = TestCluster(3, conflicts="latest", quorum="strict")
     first, second, third = cluster.ranking("k")
     for name in (second, third):
@@ -178,7 +178,7 @@ def test_a_strict_write_needs_the_stamps_of_most_owners() -> None:
     assert cluster.nodes[first].held("k") == EMPTY
 
 
-def test_an_absent_owner_gets_its_hint_from_a_node_that_has_the_copy() -> None:
+def test_an_absent_owner_gets_its_hint_from_a_node_that_has_the_replica() -> None:
     """The entry node keeps no copy, and no fallback is left. So an owner keeps the hint."""
     cluster = TestCluster(4)
     *_, third, outsider = cluster.ranking("k")

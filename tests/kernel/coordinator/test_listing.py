@@ -57,7 +57,7 @@ def whole(cluster: TestCluster, at: str, **more: Any) -> tuple[list[str], list[s
     raise AssertionError("the listing does not end")
 
 
-def test_a_suspect_owner_is_asked_before_nodes_without_copies() -> None:
+def test_a_suspect_owner_is_asked_before_nodes_without_replicas() -> None:
     """If a bucket has one copy of each file, only the suspect owner knows its keys."""
     cluster = TestCluster(4, n=1)
     keys = [f"k{i}" for i in range(12)]
@@ -138,7 +138,7 @@ def test_a_listed_key_has_the_properties_of_its_newest_version() -> None:
 
 @pytest.mark.parametrize("known", [True, False])
 @pytest.mark.parametrize("fault", ["down", "hang", "deaf"])
-def test_a_listing_is_complete_if_a_node_does_not_answer(fault: str, known: bool) -> None:
+def test_a_listing_is_complete_if_a_node_does_not_respond(fault: str, known: bool) -> None:
     """It also comes soon, even if no node knew that the silent one is down."""
     cluster = TestCluster(5)
     keys = [f"k{i}" for i in range(40)]
@@ -247,7 +247,7 @@ def test_a_listing_fails_if_too_few_nodes_answer() -> None:
 
 
 @pytest.mark.parametrize("copies", [1, 3])
-def test_nodes_without_copies_do_not_answer_for_healthy_owners(copies: int) -> None:
+def test_nodes_without_replicas_do_not_respond_for_healthy_owners(copies: int) -> None:
     """All owners of a file are up, but cannot read their disks."""
     cluster = TestCluster(5, n=copies)
     fill(cluster, [f"k{i}" for i in range(20)], [])
@@ -271,7 +271,7 @@ def test_a_version_that_is_corrupt_everywhere_is_not_reported_as_missing() -> No
             cluster.get(at, "k")
 
 
-def test_a_latest_bucket_lists_what_a_read_finds() -> None:
+def test_an_lww_bucket_lists_what_a_read_finds() -> None:
     """A newer delete takes the key off the list even if it has not seen the older write."""
     cluster = TestCluster(3, conflicts="latest")
     bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id

@@ -34,7 +34,7 @@ def wake(cluster: TestCluster) -> None:
     cluster.pass_time(1)
 
 
-def test_writes_go_on_without_a_disk_that_hangs_and_make_one_version_each(
+def test_writes_continue_without_a_disk_that_hangs_and_make_one_version_each(
     cluster: TestCluster,
 ) -> None:
     cluster.nodes["n1"].drive.hangs, began = True, cluster.schedule.now

@@ -69,7 +69,7 @@ def test_ranges_are_read_without_the_whole_list_at_owners_and_others() -> None:
             assert read(cluster, at, found, start, stop) == BODY[start:stop]
 
 
-def test_further_ranges_need_no_names_from_other_nodes_until_the_file_is_replaced() -> None:
+def test_chunk_digests_are_cached_for_ranges_until_the_file_is_replaced() -> None:
     cluster = cluster_with_a_long_list()
     at = cluster.ranking("k")[4]
     found = look(cluster, at)
@@ -83,7 +83,7 @@ def test_further_ranges_need_no_names_from_other_nodes_until_the_file_is_replace
 
 
 @pytest.mark.parametrize("sizes", [(), (5,) * PAGE_CHUNKS], ids=["equal", "sized"])
-def test_remembered_names_end_at_their_edges_and_take_limited_memory(sizes: Any) -> None:
+def test_digest_cache_respects_range_bounds_and_memory_limit(sizes: Any) -> None:
     lists, key, length = ChunkLists(), (b"b", b"k"), sum(sizes) or 10 * PAGE_CHUNKS
     version = make_draft(write=b"w", size=10**9, etag="e", chunk_size=10)
     pages = [ChunkList((b"d",) * PAGE_CHUNKS, sizes, 0, n * length) for n in range(4)]
@@ -108,7 +108,7 @@ def test_a_version_that_is_replaced_after_the_read_gives_no_bytes_of_the_new_one
         read(cluster, "n1", found, 0, 10)
 
 
-def test_a_brief_read_still_repairs_an_owner() -> None:
+def test_a_metadata_only_read_still_repairs_an_owner() -> None:
     cluster = cluster_with_a_long_list(without=1)
     behind = cluster.ranking("k")[1]
     assert read(cluster, behind, look(cluster, behind, r=3), 150, 160) == BODY[150:160]
@@ -128,7 +128,7 @@ def test_an_older_member_sends_the_whole_record_instead() -> None:
     assert read(cluster, at, look(cluster, at), 20_000, 20_010) == BODY[20_000:20_010]
 
 
-def test_the_scrub_adds_the_outline_to_a_row_of_an_earlier_release() -> None:
+def test_the_scrub_adds_the_summary_to_a_row_of_an_earlier_release() -> None:
     cluster = cluster_with_a_long_list()
     at, found = cluster.ranking("k")[0], cluster.get("n1", "k")
     row = row_keys.row(found.bucket.bucket_id, b"k")

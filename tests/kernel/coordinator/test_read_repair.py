@@ -54,7 +54,7 @@ def test_a_read_repairs_an_owner_whose_record_is_missing_or_old(
     assert ("repair", "ok") in cluster.nodes["n2"].metrics._outcomes
 
 
-def test_a_read_repairs_the_copy_of_the_entry_node() -> None:
+def test_a_read_repairs_the_replica_of_the_coordinator() -> None:
     cluster = forgetful()
     assert cluster.bodies("n3", "k", r=2) == [b"new"]
     cluster.pass_time(1)

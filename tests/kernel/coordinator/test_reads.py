@@ -39,7 +39,7 @@ def test_a_read_of_an_unknown_key_returns_an_empty_record() -> None:
     assert len(found.replicas) == 2
 
 
-def test_an_entry_node_with_a_copy_asks_others_for_versions_only() -> None:
+def test_a_coordinator_with_a_replica_asks_others_for_versions_only() -> None:
     cluster = TestCluster(3)
     settled(cluster)
     assert cluster.get("n1", "k").replicas[0] == "n1"
@@ -56,7 +56,7 @@ def outdated() -> TestCluster:
     return cluster
 
 
-def test_an_entry_node_without_a_copy_asks_one_replica_for_the_body() -> None:
+def test_non_owner_coordinator_requests_the_body_from_one_replica() -> None:
     """It asks the next one only for the versions."""
     cluster = TestCluster(5)
     *_, outsider = cluster.ranking("k")
@@ -73,7 +73,7 @@ def test_the_body_of_a_newer_version_is_fetched_from_the_replica_that_has_it() -
     assert (True in [full for _, full in reads(cluster)]) is True
 
 
-def test_a_late_answer_does_not_disturb_the_fetching_of_a_body() -> None:
+def test_a_late_response_does_not_disturb_the_fetching_of_a_body() -> None:
     """The third replica may answer at any moment, also between two requests."""
     cluster = outdated()
     for late in (0.2, 0.16, 0.1):
@@ -140,7 +140,7 @@ def test_a_body_that_is_replaced_before_it_is_fetched_does_not_fail_the_read() -
 
 
 @pytest.mark.parametrize("fault", ["down", "hang", "deaf"])
-def test_a_replica_that_does_not_answer_is_replaced(fault: str) -> None:
+def test_a_replica_that_does_not_respond_is_replaced(fault: str) -> None:
     """This takes much less time than the client's timeout."""
     cluster = TestCluster(3)
     settled(cluster)
@@ -152,7 +152,7 @@ def test_a_replica_that_does_not_answer_is_replaced(fault: str) -> None:
         setattr(cluster.link("n1", name), fault, False)
 
 
-def test_a_read_without_a_quorum_fails_in_time_and_names_the_silent_replicas() -> None:
+def test_read_without_quorum_fails_in_time_and_names_unresponsive_replicas() -> None:
     cluster = TestCluster(3)
     settled(cluster)
     cluster.cut("n2", known=False)
@@ -180,7 +180,7 @@ def test_no_timer_is_left_after_a_read_that_fails_early() -> None:
     assert "Poll._on_timeout" not in left
 
 
-def test_an_owner_that_is_taken_for_dead_is_asked_if_no_other_is_left() -> None:
+def test_an_owner_that_is_declared_dead_is_asked_if_no_other_is_left() -> None:
     """It may be up after all."""
     cluster = TestCluster(3)
     settled(cluster)
@@ -204,7 +204,7 @@ def test_a_replica_that_expects_hints_counts_only_with_the_holder_of_the_hints()
     assert cluster.bodies("n3", "k") == [b"new"]
 
 
-def test_a_fallback_that_is_no_longer_needed_is_still_asked_for_its_copy() -> None:
+def test_a_fallback_that_is_no_longer_needed_is_still_asked_for_its_replica() -> None:
     """An acknowledged write can be read as long as one node that acknowledged it can be reached."""
     cluster = TestCluster(4)
     a, b, c, d = cluster.ranking("k")
@@ -222,7 +222,7 @@ def test_a_fallback_that_is_no_longer_needed_is_still_asked_for_its_copy() -> No
     assert cluster.bodies(d, "k") == [b"new"]
 
 
-def test_a_fallback_is_asked_though_the_entry_node_takes_it_for_dead() -> None:
+def test_fallback_is_queried_although_the_coordinator_considers_it_dead() -> None:
     """The owners that expect its hints know that it is back. This news does not reach all nodes at
     once."""
     cluster = TestCluster(6)
@@ -238,7 +238,7 @@ def test_a_fallback_is_asked_though_the_entry_node_takes_it_for_dead() -> None:
     assert cluster.bodies(reader, "k") == [b"new"]
 
 
-def test_the_copy_of_a_fallback_does_not_count_towards_a_strict_r() -> None:
+def test_the_replica_of_a_fallback_does_not_count_towards_a_strict_r() -> None:
     cluster = TestCluster(4)
     a, b, c, d = cluster.ranking("k")
     cluster.put_without(c, a, "k", b"new")
@@ -252,7 +252,7 @@ def test_the_copy_of_a_fallback_does_not_count_towards_a_strict_r() -> None:
     assert cluster.nodes[d].held("k").siblings()
 
 
-def test_a_corrupt_record_does_not_count_as_an_answer() -> None:
+def test_a_corrupt_record_does_not_count_as_a_response() -> None:
     cluster = TestCluster(3)
     settled(cluster)
     spoil(cluster, "n1")
@@ -268,7 +268,7 @@ def spoil(cluster: TestCluster, name: str) -> None:
     cluster.wait(node.committer.submit(lambda txn: txn.put("records", place, b"\x01\xff\xff")))
 
 
-def test_a_read_with_r_of_one_sends_no_request_if_the_entry_node_has_a_copy() -> None:
+def test_a_read_with_r_of_one_sends_no_request_if_the_coordinator_has_a_replica() -> None:
     cluster = TestCluster(3)
     settled(cluster)
     assert cluster.get("n1", "k", r=1).replicas == ("n1",)
@@ -291,7 +291,7 @@ def test_a_read_returns_all_siblings_with_their_bodies() -> None:
 
 
 @pytest.mark.parametrize("delete", [False, True])
-def test_a_read_in_a_latest_bucket_returns_only_the_newest_version(delete: bool) -> None:
+def test_a_read_in_an_lww_bucket_returns_only_the_newest_version(delete: bool) -> None:
     """Here the entry node has an old copy as an owner, and a newer one that it keeps for another
     owner."""
     cluster = TestCluster(4, conflicts="latest")
@@ -348,7 +348,7 @@ def lost_all_but_one(properties: dict[str, Any] | None = None) -> tuple[TestClus
 
 
 @pytest.mark.parametrize("reader", [0, 1, 2], ids=["owner", "fallback", "fallback"])
-def test_fallbacks_without_a_copy_do_not_outvote_the_last_owner(reader: int) -> None:
+def test_fallbacks_without_a_replica_do_not_outvote_the_last_owner(reader: int) -> None:
     """Two fallbacks lack the key because they are new to it. Their answers must not make a "not
     found", even if they are asked first because a batch is about to leave for them."""
     cluster, left = lost_all_but_one()
@@ -414,7 +414,7 @@ def slow_cluster(size: int = 3) -> TestCluster:
     return cluster
 
 
-def test_with_slow_disks_only_the_first_owner_reads_the_body() -> None:
+def test_with_slow_disks_only_the_primary_owner_reads_the_body() -> None:
     """So each body has to be in the memory of one node only."""
     cluster = slow_cluster()
     settled(cluster)
@@ -440,7 +440,7 @@ def test_what_a_slow_disk_has_in_memory_is_read_without_another_thread() -> None
     assert disk.loads == before + 1
 
 
-def test_with_a_slow_disk_a_read_with_one_answer_asks_nobody_else() -> None:
+def test_with_a_slow_disk_a_read_with_one_response_asks_nobody_else() -> None:
     cluster = slow_cluster()
     settled(cluster)
     for name in cluster.ranking("k"):
@@ -457,7 +457,7 @@ def test_with_a_slow_disk_a_strict_read_asks_owners_that_all_seem_to_be_down() -
 
 
 @pytest.mark.parametrize("fault", ["down", "hang", "deaf"])
-def test_if_the_first_owner_is_silent_another_slow_disk_serves_the_body(fault: str) -> None:
+def test_if_the_primary_owner_is_unresponsive_another_slow_disk_serves_the_body(fault: str) -> None:
     """The other disk may be this node's own, which at first was only asked for its versions."""
     cluster = slow_cluster()
     settled(cluster)

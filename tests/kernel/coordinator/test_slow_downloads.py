@@ -85,7 +85,7 @@ def test_a_small_object_can_be_replaced_while_others_need_the_memory(is_late: bo
     assert stored(cluster) == 0
 
 
-def test_a_download_of_a_replaced_object_goes_on_if_its_source_dies() -> None:
+def test_download_of_a_replaced_object_survives_source_failure() -> None:
     """All owners keep the old chunks."""
     cluster = TestCluster(5)
     cluster.put("n1", "k", OLD)
@@ -98,7 +98,7 @@ def test_a_download_of_a_replaced_object_goes_on_if_its_source_dies() -> None:
     assert rest(cluster, pieces) == OLD[PIECE_BYTES:]
 
 
-def test_chunks_kept_for_a_download_are_deleted_after_its_entry_node_died() -> None:
+def test_chunks_kept_for_a_download_are_deleted_after_its_coordinator_died() -> None:
     cluster = TestCluster(5)
     cluster.put("n1", "k", OLD)
     cluster.pass_time(1)

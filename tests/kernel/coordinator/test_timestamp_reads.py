@@ -41,7 +41,7 @@ class Question:
         )
 
 
-def test_most_owners_have_to_tell_their_stamps() -> None:
+def test_majority_of_owners_must_return_their_timestamps() -> None:
     """Each node begins with another one, so that all get the same share of the questions."""
     asked = [list(Question(entry).asked) for entry in ("n1", "n2", "n3", "n4")]
     assert asked == [["n2"], ["n3"], ["n1"], ["n1", "n2"]]
@@ -49,7 +49,7 @@ def test_most_owners_have_to_tell_their_stamps() -> None:
     assert (alone.asked, alone.heard) == ({}, [StampReply(0)])
 
 
-def test_the_highest_stamp_of_several_owners_counts() -> None:
+def test_the_highest_timestamp_of_several_owners_counts() -> None:
     question = Question("n4")
     question.asked["n1"].callback(StampReply(5))
     assert question.heard == []
@@ -57,7 +57,7 @@ def test_the_highest_stamp_of_several_owners_counts() -> None:
     assert question.heard == [StampReply(5, knows_write=True)]
 
 
-def test_the_next_owner_is_asked_if_one_is_silent() -> None:
+def test_the_next_owner_is_asked_if_one_is_unresponsive() -> None:
     question = Question("n1")
     question.clock.advance(HEDGE_DELAY_S)
     question.asked["n3"].callback(StampReply(7))
@@ -65,14 +65,14 @@ def test_the_next_owner_is_asked_if_one_is_silent() -> None:
 
 
 @pytest.mark.parametrize(("strict", "outcome"), [(False, StampReply(0)), (True, QuorumNotMet)])
-def test_without_an_answer_only_strict_writes_fail(strict: bool, outcome: Any) -> None:
+def test_without_a_response_only_strict_writes_fail(strict: bool, outcome: Any) -> None:
     question = Question("n1", strict=strict)
     for name in ("n2", "n3"):
         question.asked[name].errback(PeerUnreachable(name, "is down"))
     assert question.heard == [outcome]
 
 
-def test_a_node_that_is_no_owner_asks_for_dot_and_stamps_at_the_same_time() -> None:
+def test_a_node_that_is_no_owner_asks_for_dot_and_timestamps_at_the_same_time() -> None:
     cluster = TestCluster(4, conflicts="latest")
     *owners, entry = cluster.ranking("k")
     cluster.put(entry, "k")
@@ -85,7 +85,7 @@ def test_a_node_that_is_no_owner_asks_for_dot_and_stamps_at_the_same_time() -> N
     assert 2 <= round(round_trips, 1) < 2.5
 
 
-def test_the_owner_that_gives_the_dot_in_place_of_another_does_not_count_twice() -> None:
+def test_substitute_dot_issuer_is_not_counted_twice() -> None:
     """It lacks the last version, and is the only one whose stamps were asked for at first."""
     cluster = TestCluster(4, conflicts="latest")
     first, second, third, entry = cluster.ranking("k")

@@ -185,16 +185,16 @@ def count_stored_at_each_read(
     return seen
 
 
-def test_the_chunks_of_a_long_and_fast_body_go_in_groups() -> None:
+def test_chunks_of_a_large_fast_upload_are_batched() -> None:
     seen = count_stored_at_each_read(TestCluster(3), 0.01)
     assert seen == [*range(SINGLE_CHUNKS), *[8] * 4, *[12] * 4, *[16] * 3]
 
 
-def test_no_chunk_waits_long_for_its_group() -> None:
+def test_no_chunk_waits_long_for_its_batch() -> None:
     assert count_stored_at_each_read(TestCluster(3), 2 * GATHER_S) == [*range(19)]
 
 
-def test_no_chunk_waits_for_its_group_while_memory_is_short() -> None:
+def test_chunks_skip_batching_under_memory_pressure() -> None:
     cluster = TestCluster(3)
     budget = cluster.nodes["n1"].coordinator.bodies.budget
     room = budget.hold(CHUNK_BYTES)
@@ -204,7 +204,7 @@ def test_no_chunk_waits_for_its_group_while_memory_is_short() -> None:
     cluster.wait(waiting).free()
 
 
-def test_an_upload_that_fails_with_half_a_group_leaves_nothing() -> None:
+def test_upload_failing_with_a_partial_batch_leaves_nothing() -> None:
     cluster = TestCluster(3)
     with pytest.raises(BadRequest):
         count_stored_at_each_read(cluster, 0.01, breaks_at=SINGLE_CHUNKS + 2)
@@ -234,7 +234,7 @@ def count_chunks_in_flight(cluster: TestCluster, chunks: int) -> list[int]:
     return under_way
 
 
-def test_an_idle_node_reads_on_while_the_first_chunks_are_on_their_way() -> None:
+def test_idle_node_reads_ahead_while_the_first_chunks_are_in_flight() -> None:
     assert count_chunks_in_flight(TestCluster(3), WINDOW + 1) == [*range(1, WINDOW + 1)]
 
 
@@ -249,7 +249,7 @@ def test_on_a_busy_node_the_number_of_chunks_in_flight_grows_with_the_body() -> 
     assert max(under_way) == WINDOW
 
 
-def test_an_upload_that_ends_while_a_thread_names_its_chunk_frees_the_memory() -> None:
+def test_upload_that_ends_during_chunk_hashing_frees_its_memory() -> None:
     cluster = TestCluster(3)
     bodies = cluster.nodes["n1"].coordinator.bodies
     bodies.in_thread = lambda call: Deferred()
@@ -322,7 +322,7 @@ def test_a_client_that_disconnects_leaves_no_chunks(delay: float) -> None:
     assert stored(cluster) == [0] * 3
 
 
-def test_chunks_that_arrive_after_their_record_go_with_the_file() -> None:
+def test_late_chunks_are_deleted_with_their_file() -> None:
     """A slow node got the file from another node meanwhile."""
     cluster = TestCluster(3)
     first, other, slow = cluster.ranking("k")
@@ -418,7 +418,7 @@ def test_an_upload_succeeds_though_one_of_three_disks_is_full() -> None:
 
 
 @pytest.mark.parametrize("announced", [True, False])
-def test_a_body_over_the_limit_is_refused(announced: bool) -> None:
+def test_a_body_over_the_limit_is_rejected(announced: bool) -> None:
     """It is refused at once if its length was announced, and otherwise when it crosses the
     limit."""
     cluster = TestCluster(3)
@@ -440,7 +440,7 @@ def test_an_upload_fails_in_time_if_all_other_replicas_hang() -> None:
     assert stored(cluster)[0] == 0
 
 
-def test_a_replica_that_was_cut_off_when_an_upload_failed_frees_its_chunks_later() -> None:
+def test_replica_that_was_partitioned_when_upload_failed_frees_its_chunks_later() -> None:
     cluster = TestCluster(3)
     for link in cluster.around("n3"):
         link.deaf = True
@@ -580,7 +580,7 @@ def test_stalled_downloads_do_not_delay_others(at: str) -> None:
     assert budget.used == 0
 
 
-def test_chunks_on_their_way_to_slow_nodes_count_in_the_memory_budget() -> None:
+def test_chunks_in_flight_to_slow_nodes_count_in_the_memory_budget() -> None:
     cluster = TestCluster(3)
     for other in ("n2", "n3"):
         cluster.link("n1", other).delay = 0.2
@@ -736,7 +736,7 @@ def test_a_copy_to_other_owners_may_take_longer_than_other_requests(is_deleted: 
     assert cluster.stream("n2", target) == body
 
 
-def test_a_copy_ends_if_its_client_goes() -> None:
+def test_copy_is_cancelled_when_its_client_disconnects() -> None:
     cluster, target, copied = begin_copy(body_of(60 * CHUNK_BYTES))
     copied.addErrback(lambda _: None).cancel()
     cluster.pass_time(2)

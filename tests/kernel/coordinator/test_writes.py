@@ -47,7 +47,7 @@ def test_a_write_is_answered_after_w_acknowledgements() -> None:
     assert cluster.clock.seconds() - before > 0.2
 
 
-def test_a_lone_write_does_not_wait_for_the_disk_of_its_entry_node() -> None:
+def test_a_lone_write_does_not_wait_for_the_disk_of_its_coordinator() -> None:
     """The node crashes without the version, and does not give its dot to the next one."""
     cluster = TestCluster(3, conflicts="latest")
     cluster.put("n1", "other")
@@ -67,7 +67,7 @@ def test_a_node_with_many_writes_reserves_no_dots_for_itself() -> None:
     assert [actor == "n1" for actor in actors] == [False] * FEW_WRITES + [True] * 3
 
 
-def test_a_fallback_keeps_the_copy_of_a_dead_owner_with_a_hint() -> None:
+def test_a_fallback_keeps_the_replica_of_a_dead_owner_with_a_hint() -> None:
     """It counts towards W."""
     cluster = TestCluster(5)
     a, b, c, d, _ = names_of(cluster)
@@ -97,7 +97,7 @@ def test_the_coordinator_keeps_the_hint_if_there_is_no_fallback() -> None:
 
 
 @pytest.mark.parametrize("fault", ["down", "hang", "deaf"])
-def test_a_fallback_is_asked_as_soon_as_an_owner_does_not_answer(fault: str) -> None:
+def test_a_fallback_is_asked_as_soon_as_an_owner_does_not_respond(fault: str) -> None:
     """No node knows yet that the owner is down. The client sees no error and waits for no timeout
     (invariant I15)."""
     cluster = TestCluster(4)
@@ -212,7 +212,7 @@ def test_a_failed_write_says_how_many_replicas_answered() -> None:
     assert cluster.clock.seconds() - before < 0.1
 
 
-def test_a_write_without_answers_fails_after_the_timeout_of_the_request() -> None:
+def test_a_write_without_responses_fails_after_the_timeout_of_the_request() -> None:
     cluster = TestCluster(3)
     for name in ("n2", "n3"):
         cluster.link("n1", name).hang = True
@@ -239,7 +239,7 @@ def test_a_strict_write_is_stored_by_owners_only() -> None:
     assert not any(cluster.nodes[name].held("k").has_history() for name in others)
 
 
-def test_a_request_for_more_answers_than_copies_is_refused_at_once() -> None:
+def test_quorum_above_the_replication_factor_is_rejected_immediately() -> None:
     cluster = TestCluster(3)
     with pytest.raises(BadRequest):
         cluster.put("n1", "k", options={"n": 1, "w": 2})
@@ -247,7 +247,7 @@ def test_a_request_for_more_answers_than_copies_is_refused_at_once() -> None:
         cluster.get("n1", "k", n=1, r=2)
 
 
-def test_an_entry_node_that_is_no_owner_has_an_owner_reserve_a_dot() -> None:
+def test_a_coordinator_that_is_no_owner_has_an_owner_reserve_a_dot() -> None:
     """The entry node keeps no copy."""
     cluster = TestCluster(5)
     *owners, entry, _ = names_of(cluster)
@@ -294,7 +294,7 @@ def test_an_owner_without_an_actor_issues_no_dots() -> None:
     assert all(version.actor for version in cluster.live(outsider, "k"))
 
 
-def test_the_stamp_of_a_write_is_the_time_of_its_request() -> None:
+def test_the_timestamp_of_a_write_is_the_time_of_its_request() -> None:
     """A write that takes long must not count as newer than one that was sent after it."""
     cluster = TestCluster(5)
     *owners, outsider, _ = names_of(cluster)

@@ -240,7 +240,7 @@ def test_a_large_body_is_stored_though_an_owner_in_both_rings_fails(fault: str) 
 
 
 @pytest.mark.parametrize("members", [OLD[:1], OLD[:2]])
-def test_a_larger_ring_that_appears_during_an_upload_gets_all_its_copies(
+def test_a_larger_ring_that_appears_during_an_upload_gets_all_its_replicas(
     members: tuple[str, ...],
 ) -> None:
     """When the upload began, the ring had fewer owners than copies."""

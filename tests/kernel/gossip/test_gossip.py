@@ -454,7 +454,7 @@ def answers_to_ping(bench: Bench, member: MemberRecord, source: tuple[str, int])
     return [(to, {u.member.name for u in m.updates}) for to, m in sent if isinstance(m, Ack)]
 
 
-def test_the_ack_to_a_member_with_a_host_name_carries_news() -> None:
+def test_ack_to_a_member_with_a_host_name_carries_gossip_updates() -> None:
     named, bench = record("b", address="b.lan:7000"), Bench().founded()
     bench.clock.names["b.lan"] = THERE[0]
     bench.know(named).clock.pump([0.1] * 20)

@@ -46,7 +46,7 @@ def test_nodes_form_one_cluster_in_any_order(
     cluster.until(cluster.whole, "one cluster", 15)
 
 
-def test_a_node_founds_no_cluster_while_dns_fails_or_names_other_nodes(dns: list[str]) -> None:
+def test_a_node_bootstraps_no_cluster_while_dns_fails_or_names_other_nodes(dns: list[str]) -> None:
     cluster = GossipCluster()
     node = cluster.start("n1", cluster=SEEDS)
     cluster.pass_time(30)

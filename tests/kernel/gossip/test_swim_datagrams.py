@@ -72,7 +72,7 @@ def reason(decoder: GossipCodec, data: bytes) -> str:
 
 @pytest.mark.parametrize("secrets", [(), ("s",), ("new", "old")])
 @pytest.mark.parametrize("message", MESSAGES)
-def test_every_kind_of_message_comes_back(message: Message, secrets: tuple[str, ...]) -> None:
+def test_every_message_type_round_trips(message: Message, secrets: tuple[str, ...]) -> None:
     assert codec(*secrets).decode(codec(*secrets).encode(message)) == message
 
 
@@ -94,14 +94,14 @@ def test_each_kind_of_malformed_datagram_has_its_own_reason() -> None:
     assert reason(codec("s"), codec("s").encode(MESSAGES[0])[:20]) == "truncated"
 
 
-def test_a_truncated_datagram_is_refused() -> None:
+def test_a_truncated_datagram_is_rejected() -> None:
     for one in (codec(), codec("s")):
         data = one.encode(MESSAGES[4])
         for length in range(len(data)):
             reason(one, data[:length])
 
 
-def test_messages_of_another_cluster_are_refused() -> None:
+def test_messages_of_another_cluster_are_rejected() -> None:
     """Otherwise two clusters could merge if an address is used again (alertmanager#2250,
     consul#4074)."""
     for message in MESSAGES:
@@ -136,7 +136,7 @@ def test_keys_can_be_changed_one_node_at_a_time() -> None:
     assert reason(stages[3], stages[0].encode(MESSAGES[0])) == "key"
 
 
-def test_datagrams_with_another_key_or_without_one_are_refused() -> None:
+def test_datagrams_with_another_key_or_without_one_are_rejected() -> None:
     """If only one side has a secret, both sides refuse."""
     assert reason(codec("a"), codec("b").encode(MESSAGES[0])) == "key"
     assert reason(codec("a"), codec().encode(MESSAGES[0])) == "not_sealed"
@@ -215,13 +215,13 @@ def test_the_largest_message_leaves_room_for_the_largest_record() -> None:
 
 
 @pytest.mark.parametrize("count", [15, 16, 17, 254, 255, 256, 257, 65535, 65536, 65537])
-def test_a_state_with_any_number_of_members_comes_back(count: int) -> None:
+def test_state_with_any_member_count_round_trips(count: int) -> None:
     """At these numbers, the encoding of lengths changes (cortex#4326, mimir#551)."""
     state = State("test", OF, (record("b"),) * count)
     assert len(decode_state(encode_state(state), "test").members) == count
 
 
-def test_a_malformed_state_is_refused() -> None:
+def test_a_malformed_state_is_rejected() -> None:
     """The decoder raises `BadDatagram` and no other exception."""
     good = encode_state(State("test", OF, (record("b"),)))
     assert decode_state(good, "test").members == (record("b"),)
@@ -253,7 +253,7 @@ def test_a_malformed_state_is_refused() -> None:
         GossipMessage(MemberId("b", 2**40, 1)),
     ],
 )
-def test_well_formed_messages_with_invalid_values_are_refused(message: Message) -> None:
+def test_well_formed_messages_with_invalid_values_are_rejected(message: Message) -> None:
     """Such values could not be passed on to other members."""
     data = codec().encode(message)
     assert reason(codec(), data) in ("malformed", "bad_member")
@@ -333,7 +333,7 @@ def test_pings_from_elsewhere_use_up_no_updates() -> None:
     assert bed.swim.pending == waiting
 
 
-def test_a_long_message_has_less_room_for_updates() -> None:
+def test_a_long_message_has_less_space_for_updates() -> None:
     """The limit is for the whole packet and not only for its updates (memberlist#348)."""
     target, address = "t" * NAME_BYTES_MAX, "a" * ADDRESS_BYTES_MAX
     bed = Bed().know(*[record(f"m{i:02}") for i in range(60)], record(target, address=address))

@@ -14,7 +14,7 @@ def bed_with(*members: MemberRecord) -> Bed:
     return bed
 
 
-def test_a_helper_passes_the_answer_on() -> None:
+def test_a_helper_passes_the_response_on() -> None:
     """The answer has the number of the request, and goes to the address that the request came
     from."""
     bed = bed_with(record("b"))
@@ -27,7 +27,7 @@ def test_a_helper_passes_the_answer_on() -> None:
     assert not sent(bed.run(1.0), Nack)
 
 
-def test_a_helper_reports_a_missing_answer_before_the_deadline() -> None:
+def test_a_helper_reports_a_missing_response_before_the_deadline() -> None:
     """The nack is sent once, after 80 % of the time. An answer that arrives later is still passed
     on."""
     bed = bed_with()
@@ -41,7 +41,7 @@ def test_a_helper_reports_a_missing_answer_before_the_deadline() -> None:
     assert (("q:1", Ack(origin(bed.swim.me), 42))) in sent(effects)
 
 
-def test_a_helper_ignores_the_answer_of_another_member() -> None:
+def test_a_helper_ignores_the_response_of_another_member() -> None:
     """Another member may have the target's address now."""
     bed = bed_with()
     request = PingRequest(origin(record("q")), 42, "b", 98, "b:7000", 400)

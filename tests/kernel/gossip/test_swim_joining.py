@@ -41,7 +41,7 @@ def asked(effects: list[Any]) -> list[str]:
     return [e.address for e in effects if isinstance(e, ExchangeState)]
 
 
-def test_a_node_without_seeds_founds_a_cluster() -> None:
+def test_a_node_without_seeds_bootstraps_a_cluster() -> None:
     """So does a node whose only seed is itself."""
     for seeds in ((), ("me:7000",)):
         bed = newcomer(seeds=seeds)
@@ -66,7 +66,7 @@ def test_a_node_learns_that_a_member_has_left_while_it_was_down(role: Role) -> N
     assert ("suspected", "b") not in events(bed.run(LAN.remembered_timeout + 1))
 
 
-def test_old_news_about_a_member_on_the_disk_does_not_hide_it() -> None:
+def test_stale_gossip_does_not_hide_a_persisted_member() -> None:
     bed = newcomer(incarnation=7, remembered=(record("b", 5),))
     bed.exchange(record("herald"), record("b", 3, Liveness.LEFT, role=Role.LEAVING), asked="s:1")
     assert ("suspected", "b") in events(bed.run(LAN.remembered_timeout))
@@ -96,7 +96,7 @@ def test_a_node_joins_through_its_seed() -> None:
 
 @pytest.mark.parametrize("layout", [0, 3])
 @pytest.mark.parametrize(("name", "peer"), [("me", "me/2"), ("me/2", "me")])
-def test_the_processes_of_an_empty_host_do_not_take_each_other_for_the_cluster(
+def test_processes_of_an_empty_host_do_not_form_their_own_cluster(
     name: str, peer: str, layout: int
 ) -> None:
     """A probe from the cluster has told each of them that it replaces a dead member."""
@@ -117,7 +117,7 @@ def test_seeds_are_asked_until_one_answers() -> None:
     assert not bed.swim.joined
 
 
-def test_a_silent_seed_is_still_asked_after_joining() -> None:
+def test_an_unresponsive_seed_is_still_asked_after_joining() -> None:
     """Each attempt resolves the seed's host name again, because DNS may have been late or wrong."""
     bed = newcomer(seeds=("late:1", "s:1"))
     bed.exchange(record("herald"), asked="s:1")
@@ -142,7 +142,7 @@ def test_a_node_looks_for_members_that_may_come_back(
     assert asked(bed.run(LAN.reconnect_interval)) == ["b:7000"] * sought
 
 
-def test_lost_members_and_silent_seeds_are_tried_in_turn() -> None:
+def test_lost_members_and_unresponsive_seeds_are_tried_in_turn() -> None:
     """So the time until a lost member is found has a limit."""
     bed = newcomer(seeds=("late:1", "s:1"))
     bed.exchange(record("herald"), asked="s:1")
@@ -154,7 +154,7 @@ def test_lost_members_and_silent_seeds_are_tried_in_turn() -> None:
         assert sorted(tried) == sorted(places)
 
 
-def test_an_exchange_with_another_cluster_is_refused() -> None:
+def test_an_exchange_with_another_cluster_is_rejected() -> None:
     bed = newcomer()
     state = State("other", origin(record("x")), (record("x"),))
     effects = bed.swim.receive_state(bed.now, state, "s:1")
@@ -176,7 +176,7 @@ def test_a_restarted_node_needs_no_seed() -> None:
     assert bed.liveness("b") == "alive"
 
 
-def test_members_on_disk_that_nobody_mentions_are_held_dead() -> None:
+def test_members_on_disk_that_nobody_mentions_are_declared_dead() -> None:
     """After a total outage, the cluster must still know the members that do not come back
     (serf#924)."""
     dead = record("d", 2, Liveness.DEAD)
@@ -235,7 +235,7 @@ def test_a_leaving_node_announces_its_leave_and_then_stops() -> None:
     assert bed.hear(Update(record("x"))) == []
 
 
-def test_a_node_without_peers_leaves_at_once() -> None:
+def test_a_node_without_peers_leaves_immediately() -> None:
     bed = Bed()
     bed.swim.announce_stop(bed.now)
     assert GossipStopped("left") in bed.run(0)
@@ -298,7 +298,7 @@ def test_of_two_nodes_with_one_name_the_higher_claim_wins() -> None:
             assert bed.swim.tick(bed.now + 9) == []
 
 
-def test_a_node_outbids_a_dead_rival() -> None:
+def test_node_supersedes_the_incarnation_of_a_dead_rival() -> None:
     """The rival is gone, so this node takes an incarnation above that of the rival."""
     bed = Bed().know(record("b"))
     bed.hear(Update(record("me", 9, Liveness.DEAD, identity=1, address="r:1")))

@@ -71,7 +71,7 @@ def test_a_member_can_change_its_description() -> None:
     assert bed.swim.member("b") == changed
 
 
-def test_a_node_outbids_old_records_of_itself() -> None:
+def test_node_supersedes_its_own_stale_records() -> None:
     """Such records are around if its disk was restored from a backup."""
     bed = Bed()
     effects = bed.hear(Update(record("me", 7)))
@@ -225,7 +225,7 @@ def test_a_full_exchange_merges_both_lists_of_members() -> None:
     }
 
 
-def test_a_restarted_node_refutes_its_death_at_once() -> None:
+def test_a_restarted_node_refutes_its_death_immediately() -> None:
     """The new incarnation is above the reported one, however high that is (memberlist#311)."""
     bed = Bed(incarnation=1)
     assert bed.swim.me.incarnation == 2
@@ -284,7 +284,7 @@ def test_a_member_that_left_is_forgotten_after_a_while() -> None:
     assert ("reaped", "b") in events(bed.effects)
 
 
-def test_records_that_are_too_large_are_refused() -> None:
+def test_records_that_are_too_large_are_rejected() -> None:
     """The caller gets an error, and nothing is cut off or lost (memberlist#191,
     CASSANDRA-20058)."""
     bed = Bed()
@@ -330,7 +330,7 @@ def test_invalid_records_are_ignored(member: MemberRecord) -> None:
     assert bed.swim.counters["bad_member"] == 2
 
 
-def test_each_liveness_has_a_name_for_people() -> None:
+def test_each_liveness_state_has_a_display_name() -> None:
     """These names appear in `/v1/cluster`."""
     assert [x.word for x in Liveness] == ["alive", "suspect", "dead", "left"]
 
@@ -355,7 +355,7 @@ def test_an_event_has_the_old_and_the_new_record() -> None:
     assert "herald" in change.cause
 
 
-def test_no_update_waits_if_there_is_nobody_to_tell() -> None:
+def test_no_updates_are_queued_without_peers() -> None:
     """Otherwise updates would pile up (serf#78, alertmanager#1409)."""
     bed = Bed().know(record("b"))
     bed.hear(Update(record("b", 1, LEFT)))

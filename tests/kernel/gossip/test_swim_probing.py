@@ -60,7 +60,7 @@ def test_a_ping_for_another_name_is_answered_too() -> None:
     assert answer.origin.name == "me"
 
 
-def test_a_member_that_does_not_answer_is_suspected() -> None:
+def test_a_member_that_does_not_respond_is_suspected() -> None:
     """Helpers and TCP are tried before that."""
     bed = bed_with(record("b"), *HELPERS)
     bed.until_ping("b")
@@ -87,7 +87,7 @@ def test_a_failed_probe_of_a_suspect_confirms_the_suspicion() -> None:
     assert "me" in accusers
 
 
-def test_a_suspect_is_held_dead_when_the_suspicion_ends() -> None:
+def test_a_suspect_is_declared_dead_when_the_suspicion_ends() -> None:
     bed = bed_with(record("b"), record("c"))
     bed.hear(Update(record("b", 1, SUSPECT), "c"))
     low, _ = suspicion.bounds(LAN, 3)
@@ -164,7 +164,7 @@ def test_a_member_is_dead_if_another_one_answers_at_its_address() -> None:
     assert ("failed", "b") in events(effects)
 
 
-def test_a_member_that_moved_is_not_held_dead() -> None:
+def test_a_member_that_moved_is_not_declared_dead() -> None:
     """Another member answers at its old address, but it has announced a new one in the meantime."""
     bed = bed_with(record("b"))
     ping = bed.until_ping("b")
@@ -189,7 +189,7 @@ def test_probes_change_the_health_score() -> None:
     assert bed.swim.health_score == before - 1
 
 
-def test_each_helper_that_does_not_answer_costs_one_point_of_health() -> None:
+def test_each_helper_that_does_not_respond_costs_one_point_of_health() -> None:
     bed = bed_with(record("b"), *HELPERS)
     ping = bed.until_ping("b")
     bed.run(LAN.probe_timeout)
@@ -232,7 +232,7 @@ def test_a_suspect_is_told_of_the_suspicion() -> None:
     assert told(effects) == [record("b", 1, SUSPECT)]
 
 
-def test_a_few_members_probe_an_accused_member_at_once() -> None:
+def test_a_few_members_probe_an_accused_member_immediately() -> None:
     """In a large cluster, these are about twice as many as are needed to confirm the suspicion."""
     looked, beds = 0, 200
     for seed in range(5000, 5000 + beds):
@@ -255,7 +255,7 @@ def test_lifeguard_can_be_switched_off() -> None:
     assert not sent(bed.receive(relay) + bed.run(1.0), Nack)
 
 
-def test_late_and_unknown_answers_are_ignored() -> None:
+def test_late_and_unknown_responses_are_ignored() -> None:
     bed = bed_with(record("b"), *HELPERS)
     ping = bed.until_ping("b")
     bed.run(LAN.probe_deadline)
@@ -329,7 +329,7 @@ def test_answered_requests_delay_the_end_of_a_suspicion() -> None:
     assert bed.liveness("b") == "dead"
 
 
-def test_a_failed_request_starts_a_probe_at_once() -> None:
+def test_a_failed_request_starts_a_probe_immediately() -> None:
     """There is at most one such probe in each interval. The failed request alone does not make the
     member suspect."""
     bed = bed_with(*[record(f"m{i}") for i in range(30)])

@@ -35,7 +35,7 @@ def test_a_member_that_ignores_a_reminder_is_suspected_and_waited_for_only_once(
     assert ReminderEnded(9) not in bed.swim.remind(bed.now, "b", 9)
 
 
-def test_an_older_release_is_suspected_at_once_and_its_refutation_ends_the_reminder() -> None:
+def test_older_release_is_suspected_and_its_refutation_ends_the_reminder() -> None:
     bed = Bed().know(B)
     assert B.with_liveness(Liveness.SUSPECT) in told(
         bed.swim.remind(bed.now, "b", 7, is_unsupported=True)
@@ -51,7 +51,7 @@ def test_a_node_begins_to_catch_up_before_it_answers_a_reminder() -> None:
 
 
 @given(st.lists(st.sampled_from(Observation)))
-def test_a_member_that_was_given_up_is_relied_on_only_after_a_handshake(
+def test_abandoned_member_is_trusted_again_only_after_a_handshake(
     signs: list[Observation],
 ) -> None:
     health, has_handshake = PeerHealth.DOWN, False

@@ -21,7 +21,7 @@ def test_each_member_is_probed_within_two_rounds() -> None:
         last[entry.member.name] = round_
 
 
-def test_a_new_member_gets_a_random_place_in_the_order() -> None:
+def test_new_member_gets_a_random_position_in_the_probe_order() -> None:
     """If it were always the last, all members would probe it at the same time."""
     bed = Bed()
     places = set()

@@ -73,7 +73,7 @@ def test_each_other_member_confirms_a_suspicion_at_most_once() -> None:
     assert running.ends_at == 2.0
 
 
-def test_a_late_confirmation_ends_a_suspicion_at_once() -> None:
+def test_a_late_confirmation_ends_a_suspicion_immediately() -> None:
     """The shortened time may be over already."""
     running = Suspicion(0.0, 2.0, 30.0, 1, "a")
     running.confirm("b")
@@ -161,7 +161,7 @@ def test_full_exchanges_are_less_frequent_in_larger_clusters(members: int, facto
         {"tombstone_max": 0},
     ],
 )
-def test_impossible_settings_are_refused(wrong: dict[str, Any]) -> None:
+def test_impossible_settings_are_rejected(wrong: dict[str, Any]) -> None:
     """For example, a probe timeout as long as the interval leaves no time for helpers
     (memberlist#149, memberlist#175)."""
     with pytest.raises(ValueError, match="gossip settings"):

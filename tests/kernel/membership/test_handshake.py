@@ -173,7 +173,7 @@ ONE, TWO, THREE = (
 )
 
 
-def test_a_peer_is_silent_if_it_gets_a_question_and_does_not_answer() -> None:
+def test_peer_is_unresponsive_if_it_receives_a_request_but_never_replies() -> None:
     """If it refuses the connection, it did not get the question."""
     bench = Bench()
     known, b = bench.take(B)
@@ -191,7 +191,7 @@ def test_a_peer_is_silent_if_it_gets_a_question_and_does_not_answer() -> None:
     assert not known.silent
 
 
-def test_a_member_that_moved_is_unmet_until_it_was_asked_at_its_new_address() -> None:
+def test_moved_member_needs_a_handshake_at_its_new_address() -> None:
     """An earlier question to the old address may fail later."""
     bench = Bench()
     _, before = bench.take(B)
@@ -224,7 +224,7 @@ def test_bucket_states_with_equal_digests_are_not_sent() -> None:
     assert b.called == []
 
 
-def test_a_silent_peer_is_asked_again_while_gossip_sees_it_alive() -> None:
+def test_an_unresponsive_peer_is_asked_again_while_gossip_sees_it_alive() -> None:
     """It counts as asked then, but not as settled."""
     bench = Bench()
     known, b = bench.take(B)
@@ -265,7 +265,7 @@ def test_a_peer_has_one_handshake_at_a_time() -> None:
     assert all(wait.called for wait in waits)
 
 
-def test_a_handshake_that_fails_at_once_has_ended() -> None:
+def test_a_handshake_that_fails_immediately_has_ended() -> None:
     """Otherwise the peer would never get another one."""
     bench = Bench()
     known, b = bench.take(B)
@@ -309,7 +309,7 @@ def test_a_peer_that_does_not_belong_to_the_cluster_is_not_settled(
         lambda op: (_ for _ in ()).throw(PeerBroke("b", "nonsense")),
     ],
 )
-def test_a_peer_with_invalid_answers_is_not_settled(answer: Callable[[Any], Any]) -> None:
+def test_a_peer_with_invalid_responses_is_not_settled(answer: Callable[[Any], Any]) -> None:
     """It sends a reply of the wrong kind, the same page again and again, or bytes that cannot be
     read. It is asked again later."""
     bench = Bench(ONE)
@@ -369,7 +369,7 @@ def test_no_read_waits_for_a_peer_that_was_stopped_without_hints(
     assert bench.hint_holders() == ("b",)
 
 
-def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None:
+def test_a_node_that_was_declared_dead_asks_all_peers_for_hints_again() -> None:
     """A peer may have stored hints since it was last asked. An answer to an earlier question does
     not count."""
     bench = Bench()
@@ -392,7 +392,7 @@ def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None
     assert len(b.asked) == 4
 
 
-def test_a_peer_that_does_not_answer_about_hints_is_not_waited_for() -> None:
+def test_a_peer_that_does_not_respond_about_hints_is_not_waited_for() -> None:
     bench = Bench()
     _, b = bench.take(B)
     b.says()
@@ -458,7 +458,7 @@ def test_a_peers_layout_is_learnt_before_the_peer_is_settled() -> None:
     assert (bench.learnt, known.health.has_handshake) == ([("b", 7)], True)
 
 
-def test_the_first_running_node_by_name_founds_the_cluster() -> None:
+def test_the_first_running_node_by_name_bootstraps_the_cluster() -> None:
     """Its layout has all running nodes, with the zones and weights that they announce."""
     bench = Bench()
     assert bench.peers.founders(ME) == [ME]
@@ -480,7 +480,7 @@ def test_the_first_running_node_by_name_founds_the_cluster() -> None:
         ("z", {"cluster_name": "other"}),
     ],
 )
-def test_a_node_founds_no_cluster_if_another_node_prevents_it(
+def test_a_node_bootstraps_no_cluster_if_another_node_prevents_it(
     name: str, more: dict[str, Any]
 ) -> None:
     """The other node comes first by name, has a layout, has no actor yet, or belongs to another
@@ -491,7 +491,7 @@ def test_a_node_founds_no_cluster_if_another_node_prevents_it(
     assert bench.peers.founders(ME) == []
 
 
-def test_a_node_founds_no_cluster_beside_one_whose_members_are_away() -> None:
+def test_a_node_bootstraps_no_cluster_beside_one_whose_members_are_down() -> None:
     """It may have lost its disk, and the others may only be slow."""
     bench = Bench()
     bench.take(record("z", layout=1))

@@ -44,7 +44,7 @@ def test_the_last_disk_stays() -> None:
     assert host.own_members(LAYOUT) == LAYOUT.members
 
 
-def test_a_disk_that_fails_while_it_joins_does_not_hold_up_the_ring() -> None:
+def test_a_disk_that_fails_while_it_joins_does_not_block_the_ring() -> None:
     coming = LAYOUT.change([*LAYOUT.members, RingMember("n1/4", "", 1, 20, 3)])
     assert coming is not None
     host = host_members([SMALL, LARGE, HostDisk(3, 20, 3, fault="is gone")])

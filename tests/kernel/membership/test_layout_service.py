@@ -35,7 +35,7 @@ def removed_and_back() -> tuple[GossipCluster, TestNode]:
     return cluster, back
 
 
-def test_requests_of_a_removed_member_are_refused() -> None:
+def test_requests_of_a_removed_member_are_rejected() -> None:
     """Its disk may still hold files that have been deleted since, and whose tombstones
     are purged."""
     cluster, back = removed_and_back()

@@ -118,7 +118,7 @@ def test_a_member_that_missed_a_ring_change_adopts_it_before_it_serves(has_bucke
     assert not n3.node_state.refilling
 
 
-def test_a_member_that_was_away_during_a_pending_change_needs_no_recovery() -> None:
+def test_a_member_that_was_down_during_a_pending_change_needs_no_recovery() -> None:
     """The ring has not changed yet, so the member owns what it owned before."""
     cluster = GossipCluster(3)
     n1, _, n3 = cluster.form("n1", "n2", "n3")
@@ -267,7 +267,7 @@ def test_the_ring_cannot_change_while_half_of_the_members_are_down() -> None:
 # Members that are slow or faulty.
 
 
-def test_the_error_names_a_member_that_does_not_answer() -> None:
+def test_the_error_names_a_member_that_does_not_respond() -> None:
     cluster = GossipCluster(5)
     n1, n2, n3 = cluster.form("n1", "n2", "n3")
     settle(cluster)
@@ -467,7 +467,7 @@ def test_a_dead_member_can_be_removed_if_only_one_member_remembers_its_votes() -
 
 
 @pytest.mark.parametrize("together", [True, False])
-def test_if_most_members_have_forgotten_their_votes_all_must_be_up(together: bool) -> None:
+def test_if_a_majority_of_members_have_forgotten_their_votes_all_must_be_up(together: bool) -> None:
     """This happens if the disks of a cluster are restored from backups one by one."""
     cluster = GossipCluster(13)
     n1, n2, n3 = cluster.form("n1", "n2", "n3")

@@ -123,7 +123,7 @@ def test_a_joining_node_is_added_only_if_it_uses_the_current_layout() -> None:
 
 
 @pytest.mark.long
-def test_news_of_one_member_does_not_check_all_members() -> None:
+def test_update_about_one_member_does_not_check_all_members() -> None:
     cluster = GossipCluster()
     n1, *_ = cluster.form(*MANY)
     cluster.pass_time(20)
@@ -199,7 +199,7 @@ def test_the_member_that_delays_a_layout_is_checked_first() -> None:
     assert here.can_advance(layout)
 
 
-def test_a_ring_change_waits_for_a_dead_owner_only_if_it_takes_the_only_copy() -> None:
+def test_a_ring_change_waits_for_a_dead_owner_only_if_it_takes_the_only_replica() -> None:
     """A bucket with `n` = 1 has one future owner for each key. If that owner is down, nobody else
     has taken over the data."""
     members = tuple(RingMember(f"n{number}") for number in range(1, 7))
@@ -220,7 +220,7 @@ def test_a_ring_change_waits_for_a_dead_owner_only_if_it_takes_the_only_copy() -
 
 
 @pytest.mark.parametrize("stage", ["coming", "going"])
-def test_a_ring_change_waits_for_owners_that_are_cut_off_together(stage: str) -> None:
+def test_a_ring_change_waits_for_owners_that_are_partitioned_together(stage: str) -> None:
     """Two of three owners answer strict reads without the others."""
     members = tuple(RingMember(f"n{number}") for number in range(1, 7))
     layout = Layout(7, 1, members[:5], members, True)
@@ -245,7 +245,7 @@ def test_a_ring_change_waits_for_owners_that_are_cut_off_together(stage: str) ->
     assert here.can_advance(layout)
 
 
-def test_a_leaving_member_that_is_down_is_named_while_others_lack_data() -> None:
+def test_a_leaving_member_that_is_down_is_reported_while_others_lack_data() -> None:
     members = tuple(RingMember(name) for name in ("n1", "n2", "n3", "n4"))
     layout = Layout(7, 1, members, members[:3], True)
     records = {m.name: record(m.name, layout=7, synced=7) for m in members}

@@ -20,7 +20,7 @@ def made(name: str) -> Bucket:
 
 
 @pytest.mark.parametrize("seeds", [(), ("n1",)])
-def test_a_fresh_node_founds_a_cluster_alone(seeds: tuple[str, ...]) -> None:
+def test_a_fresh_node_bootstraps_a_cluster_alone(seeds: tuple[str, ...]) -> None:
     """It has no seeds, or only itself as a seed."""
     cluster = GossipCluster()
     n1 = cluster.start("n1", *seeds)
@@ -93,7 +93,7 @@ def test_a_wiped_node_takes_the_next_actor() -> None:
         assert cluster.nodes["n1"].node_state.actor == actor
 
 
-def test_a_wiped_node_waits_for_all_answers_before_it_takes_an_actor() -> None:
+def test_a_wiped_node_waits_for_all_responses_before_it_takes_an_actor() -> None:
     """A member that is up but does not answer may be the only one that knows the node's last
     actor."""
     cluster = GossipCluster()
@@ -164,7 +164,7 @@ def test_a_node_with_another_cluster_name_or_partition_count_never_serves(
         assert "cluster.partitions" in n3.view.why_not_joined()
 
 
-def test_a_node_of_another_cluster_is_not_taken_for_a_dead_member() -> None:
+def test_a_node_of_another_cluster_is_not_mistaken_for_a_dead_member() -> None:
     """It has the dead member's name and address. No bucket of the other cluster is taken over."""
     cluster = GossipCluster()
     n1, _ = cluster.form("n1", "n2")
@@ -177,7 +177,7 @@ def test_a_node_of_another_cluster_is_not_taken_for_a_dead_member() -> None:
     assert "theirs" not in n1.buckets.states
 
 
-def test_members_go_on_serving_while_a_node_joins() -> None:
+def test_members_continue_serving_while_a_node_joins() -> None:
     """This holds even if the new node never answers their requests."""
     cluster = GossipCluster()
     n1, n2 = cluster.form("n1", "n2")
@@ -222,7 +222,7 @@ def test_a_restarted_node_that_knows_no_members_waits_for_its_seeds() -> None:
     cluster.until(cluster.whole, "they are together")
 
 
-def test_the_last_node_goes_on_without_seeds_that_left() -> None:
+def test_the_last_node_continues_without_seeds_that_left() -> None:
     """It waits a while for them. Its disk may have been reset to a time when it was alone, so it
     marks its versions with a new actor epoch."""
     cluster = GossipCluster()
@@ -253,7 +253,7 @@ def test_a_node_that_restarted_alone_can_remove_the_other_one() -> None:
     cluster.until(lambda: n1.view.layout.names() == ("n1",), "n2 is out", 10)
 
 
-def test_a_node_that_lost_its_disk_twice_signs_by_an_unused_name() -> None:
+def test_twice_wiped_node_uses_an_unused_actor_name() -> None:
     """The only member that knows its second actor is down, so the node gets the same actor again.
     It starts a new actor epoch, so that no dot is issued twice."""
     cluster = GossipCluster()
@@ -283,7 +283,7 @@ def test_all_members_know_each_others_actors_once_they_serve() -> None:
         assert node.node_state.actors == {n: n for n in cluster.nodes if n != node.name}
 
 
-def test_an_emptied_node_that_founded_a_cluster_has_forgotten_its_votes() -> None:
+def test_an_emptied_node_that_bootstrapped_a_cluster_has_forgotten_its_votes() -> None:
     """It had no seeds. When the others find it, they must not rely on its vote alone."""
     cluster = GossipCluster()
     cluster.form("n1", "n2", "n3")
@@ -294,7 +294,7 @@ def test_an_emptied_node_that_founded_a_cluster_has_forgotten_its_votes() -> Non
     assert n1.layout_store.forgot_until == 2
 
 
-def test_an_old_machine_whose_name_was_taken_brings_back_no_deleted_file() -> None:
+def test_an_old_machine_whose_name_was_taken_resurrects_no_deleted_file() -> None:
     """A dead node was replaced by an empty one. Much later, somebody starts the old machine."""
     cluster = GossipCluster(serves=True)
     n1, _, old = cluster.form("n1", "n2", "n3")

@@ -104,7 +104,7 @@ def test_a_returning_node_knows_who_holds_hints_for_it_until_they_are_delivered(
     assert cluster.until(lambda: n1.view.hint_holders() == (), "all hints are delivered") < 0.5
 
 
-def test_a_node_that_was_taken_for_dead_asks_for_hints() -> None:
+def test_a_node_that_was_declared_dead_asks_for_hints() -> None:
     """After a network fault the others may have kept hints for it, even if it always saw them as
     alive."""
     cluster = GossipCluster()
@@ -118,7 +118,7 @@ def test_a_node_that_was_taken_for_dead_asks_for_hints() -> None:
 
 
 @pytest.mark.parametrize("profile", ["lan", "wan"])
-def test_a_node_knows_that_its_process_stood_still(profile: str) -> None:
+def test_a_node_knows_that_its_process_stalled(profile: str) -> None:
     """Requests that waited may be read before any timer is called, or after it."""
     cluster = GossipCluster()
     n1, *_ = cluster.form("n1", "n2", "n3", gossip={"profile": profile})
@@ -134,7 +134,7 @@ def test_a_node_knows_that_its_process_stood_still(profile: str) -> None:
     assert n1.view.may_be_stale()
 
 
-def test_a_node_that_stood_still_twice_knows_the_latest_buckets_when_it_has_caught_up() -> None:
+def test_node_that_stalled_twice_knows_the_latest_buckets_when_it_has_caught_up() -> None:
     """The answers to its first questions waited in its sockets during the second pause."""
     cluster = GossipCluster()
     n1, n2, _ = cluster.form("n1", "n2", "n3")
@@ -160,7 +160,7 @@ def test_a_node_that_stood_still_twice_knows_the_latest_buckets_when_it_has_caug
     assert Deferred.fromCoroutine(n1.view.catch_up()).called, "each member is asked once"
 
 
-def test_a_node_does_not_wait_for_a_silent_member_when_it_catches_up() -> None:
+def test_a_node_does_not_wait_for_an_unresponsive_member_when_it_catches_up() -> None:
     cluster = GossipCluster()
     n1, _, n3 = cluster.form("n1", "n2", "n3")
     n1.pauses.start()
@@ -175,7 +175,7 @@ def test_a_node_does_not_wait_for_a_silent_member_when_it_catches_up() -> None:
     assert caught_up.called
 
 
-def test_catching_up_ends_although_rounding_leaves_a_moment(
+def test_catch_up_ends_despite_a_rounding_remainder(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The moment is too short to be added to the time."""
@@ -346,7 +346,7 @@ def test_the_revision_changes_exactly_when_the_layout_or_a_members_health_change
     step(5)
 
 
-def test_a_refresh_ends_within_a_second_if_a_member_is_silent() -> None:
+def test_a_refresh_ends_within_a_second_if_a_member_is_unresponsive() -> None:
     cluster = GossipCluster()
     n1, *_ = cluster.form("n1", "n2", "n3")
     cluster.nodes["n2"].mute = True

@@ -58,7 +58,7 @@ def test_a_node_that_is_too_old_for_all_others_does_not_join_again() -> None:
     assert cluster.nodes["n1"].view.is_healthy("n2")
 
 
-def test_a_new_node_of_a_release_that_does_not_fit_gets_no_place_in_the_ring() -> None:
+def test_new_node_with_an_incompatible_release_cannot_join_the_ring() -> None:
     cluster = GossipCluster()
     n1, _ = cluster.form("n1", "n2", speaks=(0, 1))
     n3 = cluster.start("n3", "n1", speaks=(2, 3))
@@ -73,7 +73,7 @@ def all_support(cluster: GossipCluster) -> set[bool]:
     return {node.view.protocol.all_support(CONDITIONAL_WRITES) for node in cluster.up}
 
 
-def test_a_version_is_used_once_the_last_member_speaks_it_and_no_longer_if_one_goes_back() -> None:
+def test_protocol_version_is_used_only_while_all_members_support_it() -> None:
     cluster = GossipCluster()
     cluster.form("n1", "n2", "n3", speaks=OLDER)
     for name in ("n1", "n2"):

@@ -57,7 +57,7 @@ def test_a_node_whose_disk_was_not_reset_does_not_wait() -> None:
     assert scene.renewals == []
 
 
-def test_a_node_takes_a_new_actor_epoch_if_a_peer_does_not_answer() -> None:
+def test_a_node_takes_a_new_actor_epoch_if_a_peer_does_not_respond() -> None:
     """This is a precaution, and happens once. If a peer reports a later commit afterwards, the node
     takes another one."""
     scene = Scene()
@@ -88,7 +88,7 @@ def test_a_node_whose_disk_was_reset_waits_for_its_new_actor_epoch() -> None:
     assert not scene.renews(told), "once is enough"
 
 
-def test_a_new_actor_epoch_that_cannot_be_stored_is_tried_again() -> None:
+def test_a_new_actor_epoch_that_cannot_be_stored_is_retried() -> None:
     scene = Scene()
     told: Any = hello(MessageOrigin("n1", 7, "before", 101))
     scene.renews(told)

@@ -96,7 +96,7 @@ def test_a_bucket_that_is_created_again_starts_empty() -> None:
     assert all(len(i) == BUCKET_ID_BYTES for i in others)
 
 
-def test_changes_of_different_documents_are_both_kept() -> None:
+def test_changes_to_different_configuration_entries_are_both_kept() -> None:
     """Programs that set up a bucket make several such calls at once."""
     made = Bucket("b").create(1, 1, BucketProperties(n=2))
     one = made.change(1, made.properties.with_documents(5, {"tags": "a"}))
@@ -108,7 +108,7 @@ def test_changes_of_different_documents_are_both_kept() -> None:
         assert properties.n == 3
 
 
-def test_the_later_of_two_creations_has_only_its_own_documents() -> None:
+def test_later_creation_keeps_only_its_own_configuration() -> None:
     """The other one may come from a node that slept, and make the bucket public."""
     public = BucketProperties().with_documents(0, {"acl": "public-read"})
     late = Bucket("b").create(5, 1, public)
@@ -130,14 +130,14 @@ def test_a_restored_bucket_has_its_properties_until_a_client_creates_it_again() 
     assert restored.merge(created) == created.merge(restored) == created
 
 
-def test_a_deleted_document_does_not_come_back() -> None:
+def test_deleted_configuration_entry_is_not_resurrected() -> None:
     made = Bucket("b").create(1, 1, BucketProperties())
     old = made.change(1, made.properties.with_documents(5, {"tags": "a"}))
     new = old.change(1, old.properties.with_documents(6, {"tags": ""}))
     assert old.merge(new).properties.document("tags") == ""
 
 
-def test_states_with_large_documents_go_into_several_messages() -> None:
+def test_large_bucket_states_are_split_across_messages() -> None:
     large = BucketProperties(documents=(Document("policy", 1, "x" * 400_000),))
     buckets = [Bucket(f"b{i}").create(1, 1, large) for i in range(5)]
     assert first_page(buckets) == tuple(buckets[:2])

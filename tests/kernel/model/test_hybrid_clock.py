@@ -13,7 +13,7 @@ WALLS = st.integers(0, 2**42)
 
 
 @given(st.lists(st.tuples(st.booleans(), WALLS, st.integers(0, 2**60)), max_size=30))
-def test_stamps_always_rise(steps: list[tuple[bool, int, int]]) -> None:
+def test_timestamps_always_rise(steps: list[tuple[bool, int, int]]) -> None:
     """This holds even if the wall clock goes back, or if stamps of other nodes arrive in
     between."""
     clock = HybridClock()
@@ -27,13 +27,13 @@ def test_stamps_always_rise(steps: list[tuple[bool, int, int]]) -> None:
 
 
 @given(WALLS, st.integers(0, 2**60))
-def test_a_stamp_is_higher_than_the_one_it_follows(wall_ms: int, after: int) -> None:
+def test_a_timestamp_is_higher_than_the_one_it_follows(wall_ms: int, after: int) -> None:
     """So a write is newer than the version it replaces, whichever node made that version."""
     assert HybridClock().tick(wall_ms, after) > after
 
 
 @given(WALLS, st.integers(0, DRIFT_MS_MAX))
-def test_a_clock_adopts_a_stamp_that_is_slightly_ahead(wall_ms: int, ahead_ms: int) -> None:
+def test_a_clock_adopts_a_timestamp_that_is_slightly_ahead(wall_ms: int, ahead_ms: int) -> None:
     """So a write gets a higher stamp than all writes that this node received before."""
     clock = HybridClock()
     heard = (wall_ms + ahead_ms) << LOGICAL_BITS
@@ -46,7 +46,7 @@ def test_a_clock_adopts_a_stamp_that_is_slightly_ahead(wall_ms: int, ahead_ms: i
     WALLS,
     st.integers(DRIFT_MS_MAX + 1, 2**42),
 )
-def test_a_clock_ignores_a_stamp_that_is_far_ahead(
+def test_a_clock_ignores_a_timestamp_that_is_far_ahead(
     meet: Callable[[HybridClock, int, int], object], wall_ms: int, ahead_ms: int
 ) -> None:
     """Otherwise one node with a wrong year would make all nodes use it, also if they only replace
@@ -56,7 +56,7 @@ def test_a_clock_ignores_a_stamp_that_is_far_ahead(
     assert wall_ms_of(clock.tick(wall_ms)) == wall_ms
 
 
-def test_stamps_of_the_same_millisecond_differ() -> None:
+def test_timestamps_of_the_same_millisecond_differ() -> None:
     """The logical part of the stamp counts them."""
     clock = HybridClock()
     stamps = [clock.tick(1000) for _ in range(1000)]

@@ -49,7 +49,7 @@ def test_only_later_writes_of_isolated_nodes_belong_to_the_new_bucket(
     assert (key, len(moved.versions)) == (b"k", moves)
 
 
-def test_a_bucket_is_made_again_only_for_a_file_that_is_later_than_its_deletion() -> None:
+def test_bucket_is_recreated_only_for_a_write_after_its_deletion() -> None:
     """A hint alone may also come from a write that failed because the bucket was deleted."""
 
     def needed(record: Record, bucket: Bucket = GONE, key: bytes = b"k") -> bool:
@@ -71,7 +71,7 @@ def test_a_file_from_between_the_deletion_and_the_next_creation_moves_too() -> N
     assert move(written(4000), again)[1].versions == ()
 
 
-def test_a_write_that_an_owner_missed_needs_no_note() -> None:
+def test_write_missed_by_an_owner_needs_no_marker() -> None:
     """A stamp from the future proves nothing, because the clock was wrong."""
     assert len(move(written(6000, isolated=False), missed=True)[1].versions) == 1
     assert move(written(4000, isolated=False), missed=True)[1].versions == ()
@@ -96,7 +96,7 @@ def test_concurrent_versions_move_together() -> None:
     assert [version.body for version in move(both, latest)[1].versions] == [b"y"]
 
 
-def test_a_version_with_an_id_stays_one_only_in_a_bucket_with_versioning() -> None:
+def test_version_id_is_kept_only_in_a_versioned_bucket() -> None:
     companion = b"k\0#" + b"0" * 24
     versioned = GONE.create(5001 << LOGICAL_BITS, 5001, VERSIONED)
     assert move(written(6000), versioned, companion)[0] == companion

@@ -172,7 +172,7 @@ def test_no_file_vanishes_without_a_delete(kind: str) -> None:
             assert story.join(*story.made).siblings(), seed
 
 
-def test_a_late_try_a_condition_and_a_plain_write_merge_to_one_result() -> None:
+def test_a_late_attempt_a_condition_and_a_plain_write_merge_to_one_result() -> None:
     """The condition follows the retry. So it cannot also be behind a first try with a higher stamp:
     the plain write lies behind the condition, and before that try."""
     first, retry = (
@@ -186,7 +186,7 @@ def test_a_late_try_a_condition_and_a_plain_write_merge_to_one_result() -> None:
         assert [version.etag for version in merged.versions] == ["try"]
 
 
-def test_a_try_stays_dropped_if_a_node_of_an_older_release_has_dropped_it() -> None:
+def test_an_attempt_stays_dropped_if_a_node_of_an_older_release_has_dropped_it() -> None:
     """That node would never take it back, so the replicas would differ until its upgrade."""
     first, retry = (
         EMPTY.put(draft("try"), actor=at, stamp=stamp, latest=True)

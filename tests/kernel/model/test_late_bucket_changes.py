@@ -171,7 +171,7 @@ def test_a_request_takes_effect_once(seed: int) -> None:
         ("no intent", "older properties replaced newer ones"),
     ],
 )
-def test_the_judge_notices_if_a_rule_is_left_out(flaw: str, fault: str) -> None:
+def test_checker_detects_an_omitted_rule(flaw: str, fault: str) -> None:
     """With each of these flaws, a member decides what a request means when it arrives. Then late
     requests do harm."""
     assert any(fault in Story(seed, flaw).run() for seed in range(2000))

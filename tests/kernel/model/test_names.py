@@ -45,7 +45,7 @@ def test_a_valid_bucket_name_is_accepted(name: str) -> None:
         ("\ud800", "bad_name"),
     ],
 )
-def test_an_invalid_bucket_name_is_refused(name: str, code: str) -> None:
+def test_an_invalid_bucket_name_is_rejected(name: str, code: str) -> None:
     with pytest.raises(BadRequest) as raised:
         check_bucket(name)
     assert raised.value.code == code
@@ -66,7 +66,7 @@ def test_a_valid_key_is_accepted(key: str) -> None:
         ("\udfff", "bad_name"),
     ],
 )
-def test_an_invalid_key_is_refused(key: str, code: str) -> None:
+def test_an_invalid_key_is_rejected(key: str, code: str) -> None:
     with pytest.raises(BadRequest) as raised:
         check_key(key)
     assert raised.value.code == code
@@ -93,7 +93,7 @@ def test_a_path_is_decoded_once(encoded: bytes, expected: str) -> None:
 @pytest.mark.parametrize(
     "encoded", [b"%", b"%4", b"%zz", b"a%2", b"%ff", b"%c3", b"\xff", b"%C0%AF"]
 )
-def test_a_malformed_path_is_refused(encoded: bytes) -> None:
+def test_a_malformed_path_is_rejected(encoded: bytes) -> None:
     with pytest.raises(BadRequest) as raised:
         decode_path(encoded)
     assert raised.value.code == "bad_name"

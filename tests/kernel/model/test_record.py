@@ -200,7 +200,7 @@ def test_merging_is_associative_commutative_and_idempotent(steps: list[Any], lat
 @pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(STEPS)
-def test_a_latest_bucket_keeps_only_the_version_with_the_highest_stamp(steps: list[Any]) -> None:
+def test_an_lww_bucket_keeps_only_the_version_with_the_highest_timestamp(steps: list[Any]) -> None:
     world = World(latest=True)
     best: dict[str, tuple[int, str, int]] = {}
     for kind, at, other, token, stamp in steps:
@@ -267,7 +267,7 @@ def with_body(version: Version) -> Version:
     )
 
 
-def test_a_retry_at_the_same_replica_gets_no_second_dot() -> None:
+def test_retry_at_the_same_replica_gets_no_second_dot() -> None:
     """The record does not change at all, even though the retry has the context of the first try."""
     first = EMPTY.put(draft(1), actor="a", stamp=1, context={})
     again = first.put(draft(1), actor="a", stamp=2, context={})
@@ -303,7 +303,7 @@ def test_a_concurrent_write_survives_a_delete() -> None:
     assert [v.write for v in after.siblings()] == [b"w2"]
 
 
-def test_the_later_of_a_write_and_a_delete_wins_in_a_latest_bucket() -> None:
+def test_the_later_of_a_write_and_a_delete_wins_in_an_lww_bucket() -> None:
     """This is so on every replica, if neither of them had seen the other."""
     write = EMPTY.put(draft(1), actor="a", stamp=5, context={}, latest=True)
     early = EMPTY.put(None, actor="b", stamp=4, context={}, latest=True)
@@ -417,7 +417,7 @@ def test_chunk_digests_cover_all_versions() -> None:
         max_size=20,
     )
 )
-def test_a_late_retry_does_not_bring_back_a_replaced_version(steps: list[Any]) -> None:
+def test_a_late_retry_does_not_resurrect_a_replaced_version(steps: list[Any]) -> None:
     """Two tries of a write may get different dots. If a client replaces the version that it sees,
     both are gone once all replicas have merged."""
     records = dict.fromkeys(REPLICAS, EMPTY)
@@ -468,7 +468,7 @@ def test_a_replaced_write_is_remembered(latest: bool) -> None:
     assert EMPTY.merge(new.strip(), latest=latest).replaced == new.replaced
 
 
-def test_a_delete_with_a_retry_key_is_remembered() -> None:
+def test_a_delete_with_an_idempotency_key_is_remembered() -> None:
     old = EMPTY.put(draft(1), actor="a", stamp=5)
     gone = old.put(None, actor="a", stamp=6, write=keyed(2))
     assert gone.replaced == {keyed(2): 6}

@@ -48,7 +48,7 @@ def publish(
     )
 
 
-def test_a_repeated_request_gets_the_same_dot() -> None:
+def test_a_retried_request_gets_the_same_dot() -> None:
     book = Reservations()
     assert take(book, b"1", seen={}) == take(book, b"1", seen={}) == (f"{ACTOR_EPOCH}~2", 1)
     assert len(book) == 1
@@ -83,7 +83,7 @@ def test_a_dot_is_closed_when_its_write_arrives_with_another_dot() -> None:
     assert len(book) == 0
 
 
-def test_too_many_concurrent_writes_to_one_file_are_refused() -> None:
+def test_too_many_concurrent_writes_to_one_file_are_rejected() -> None:
     book = Reservations()
     for number in range(SLOTS_MAX - 1):
         take(book, b"%d" % number, seen={})
@@ -152,7 +152,7 @@ def retried(number: int) -> bytes:
     return b"%0*d" % (IDEMPOTENT_ID_BYTES, number)
 
 
-def test_each_try_of_a_repeated_write_gets_a_dot_of_its_own() -> None:
+def test_each_attempt_of_a_retried_write_gets_a_dot_of_its_own() -> None:
     """The versions of two tries have different stamps, so they must not share a dot."""
     book = Reservations()
     assert take(book, retried(1)) == (f"{ACTOR_EPOCH}~2", 1)
@@ -161,7 +161,7 @@ def test_each_try_of_a_repeated_write_gets_a_dot_of_its_own() -> None:
     assert book.claims(PLACE, b"other") == {f"{ACTOR_EPOCH}~2": 1, f"{ACTOR_EPOCH}~3": 1}
 
 
-def test_the_dot_of_a_repeated_write_stays_open_until_its_own_version_arrives() -> None:
+def test_the_dot_of_a_retried_write_stays_open_until_its_own_version_arrives() -> None:
     """Another try of the write may still publish its version, so nobody else may have the dot."""
     book = Reservations()
     take(book, retried(1), seen={})
@@ -176,7 +176,7 @@ Step = tuple[str, int]
 @pytest.mark.slow
 @settings(max_examples=examples(300), deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["see", "blind", "again", "own", "late", "read"]), N)))
-def test_no_try_of_a_write_deletes_another_one(steps: list[Step]) -> None:
+def test_no_attempt_of_a_write_deletes_another_one(steps: list[Step]) -> None:
     """A write that was published once disappears only if a later one has replaced it.
 
     Clients repeat their writes, also at the owner itself, and any try may arrive last.

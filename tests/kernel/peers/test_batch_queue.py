@@ -230,7 +230,7 @@ def test_operations_do_not_wait_for_the_record_of_a_very_large_file() -> None:
     assert "second" in peer.heard
 
 
-def test_operations_that_the_answer_had_no_room_for_are_sent_again() -> None:
+def test_operations_that_the_response_had_no_space_for_are_sent_again() -> None:
     peer = Peer()
     for name in "abc":
         peer.ask(name)
@@ -300,7 +300,7 @@ def test_queues_with_waiting_operations_are_listed() -> None:
     assert filled == set()
 
 
-def test_a_full_queue_refuses_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_queue_rejects_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow peer fills only its own queue."""
     monkeypatch.setattr(lane_module, "QUEUE_MAX", 3)
     peer = Peer()
@@ -443,7 +443,7 @@ def crowded(committer: Any, view: Any, filled: set[BatchQueue]) -> bool:
     return BackgroundTasks.is_crowded(tasks)
 
 
-def test_a_node_is_crowded_if_its_disk_or_a_queue_to_a_healthy_peer_is(
+def test_node_is_congested_if_its_disk_or_a_healthy_peer_queue_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A queue to a peer that may be down says nothing about load."""
@@ -474,14 +474,14 @@ def arrive_in_turns(peer: Peer, *counts: int) -> None:
     [((1, 1), 1), ((2, 1, 3), 6), ((2, 1, 0, 3), 3), ((GATHER_OPS - 1, 1, 1), GATHER_OPS)],
     ids=["a single one", "each turn adds", "a turn adds none", "full"],
 )
-def test_a_batch_gathers_while_requests_keep_coming(counts: tuple[int, ...], size: int) -> None:
+def test_batch_accumulates_while_requests_keep_arriving(counts: tuple[int, ...], size: int) -> None:
     peer = Peer(gathers=True)
     arrive_in_turns(peer, *counts)
     peer.turn()
     assert peer.sizes() == [size]
 
 
-def test_a_quiet_node_sends_a_request_at_once_if_the_last_one_had_no_company() -> None:
+def test_idle_node_sends_immediately_after_a_single_request_batch() -> None:
     peer = Peer(gathers=True)
     peer.is_quiet = True
     peer.ask("a")

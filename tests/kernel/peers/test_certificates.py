@@ -222,7 +222,7 @@ def cut_short(pem: bytes) -> bytes:
         ("cert", lambda made: cut_short(made.certificate), "has a certificate that is damaged"),
     ],
 )
-def test_a_refusal_names_the_setting_the_file_and_the_cause(
+def test_a_rejection_names_the_setting_the_file_and_the_cause(
     tmp_path: Path, changed: str, change: Callable[[Any], bytes], why: str
 ) -> None:
     store(tmp_path, SECRET)
@@ -289,7 +289,7 @@ def test_members_trust_each_other_at_each_step_of_a_change_of_the_secret(
             assert meet(member("n1", *first), member("n2", *second), expected) == b"hello"
 
 
-def test_a_member_refuses_strangers_and_other_members_at_the_address_of_a_peer() -> None:
+def test_member_rejects_unknown_peers_and_wrong_members_at_an_address() -> None:
     with pytest.raises(SSL.Error):
         meet(member("n1", SECRET), member("n2", "a guess"), "")
     with pytest.raises(SSL.Error):
@@ -419,7 +419,7 @@ def test_members_hear_of_new_authorities_but_not_of_a_renewed_certificate(tmp_pa
         ({"name": "n1", "uses": BOTH_SIDES[:1]}, "Allow serverAuth and clientAuth"),
     ],
 )
-def test_a_member_does_not_start_with_a_certificate_that_others_refuse(
+def test_a_member_does_not_start_with_a_certificate_that_others_reject(
     tmp_path: Path, signed: dict[str, Any], why: str
 ) -> None:
     with pytest.raises(BadCertificate, match=re.escape(why)):
@@ -459,7 +459,7 @@ def listen(clock: Clock, accepts_plaintext: bool = True, limit: int = 10) -> Opt
 
 
 @pytest.mark.parametrize("accepts_plaintext", [True, False])
-def test_the_first_byte_tells_plain_connections_from_tls(accepts_plaintext: bool) -> None:
+def test_first_byte_distinguishes_plaintext_from_tls(accepts_plaintext: bool) -> None:
     listener = listen(Clock(), accepts_plaintext)
     plain, _ = connect(listener)
     plain.protocol.dataReceived(b"GET / HTTP/1.1\r\n")

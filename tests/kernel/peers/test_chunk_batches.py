@@ -145,7 +145,7 @@ def test_with_a_secret_and_without_tls_each_chunk_is_signed() -> None:
     ],
     ids=range(7),
 )
-def test_a_body_that_does_not_fit_its_list_is_refused(body: bytes) -> None:
+def test_a_body_that_does_not_fit_its_list_is_rejected(body: bytes) -> None:
     peer = Peer()
     assert Client(peer.site).ask("POST", "/peer/chunks", body).status == 400
     assert peer.written == []

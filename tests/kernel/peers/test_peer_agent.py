@@ -181,7 +181,7 @@ def test_a_cancelled_request_breaks_its_connection(peers: Peers) -> None:
     peers.wires[0].end()
 
 
-def test_a_try_to_connect_is_not_logged(peers: Peers) -> None:
+def test_an_attempt_to_connect_is_not_logged(peers: Peers) -> None:
     """Each member that is away would otherwise get two lines every other second."""
     heard: list[Any] = []
     peers.ask()
@@ -191,7 +191,7 @@ def test_a_try_to_connect_is_not_logged(peers: Peers) -> None:
     assert heard == []
 
 
-def test_an_answer_is_never_unpacked(peers: Peers) -> None:
+def test_response_is_never_decompressed(peers: Peers) -> None:
     """treq would unpack it without a limit."""
     packed = gzip.compress(bytes(100_000))
     asked = peers.ask()

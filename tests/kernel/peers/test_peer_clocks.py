@@ -104,13 +104,13 @@ def test_a_request_signed_with_another_secret_fails(tells_time: bool) -> None:
         ([HOUR_S, HOUR_S, 9e9, 0.0], HOUR_S),
     ],
 )
-def test_a_clock_is_corrected_only_if_most_members_agree(
+def test_a_clock_is_corrected_only_if_a_majority_of_members_agree(
     others: list[float], correction: float
 ) -> None:
     assert find_correction(others) == correction
 
 
-def test_a_range_is_signed_and_cut_from_the_whole_chunk_of_an_earlier_release() -> None:
+def test_range_is_signed_and_sliced_from_whole_chunk_of_an_older_release() -> None:
     results: list[bytes] = []
     replica(SignedPeer(Signer(["s"]), NOW)).read_chunk(b"d", 1, 3).addCallback(results.append)
     assert results == [b"hu"]

@@ -75,7 +75,7 @@ def sent(
 
 @pytest.mark.parametrize("op", BY_RING, ids=lambda op: type(op).__name__)
 @pytest.mark.parametrize(("mine", "theirs"), [(5, 3), (3, 5), (1, 9), (9, 1)])
-def test_a_sender_two_or_more_layouts_apart_is_refused(op: Any, mine: int, theirs: int) -> None:
+def test_a_sender_two_or_more_layouts_apart_is_rejected(op: Any, mine: int, theirs: int) -> None:
     """The whole batch is refused, with the reason."""
     ops = [BY_NAME[0], op, op]
     asked, replies = sent(ops, mine, theirs)
@@ -102,7 +102,7 @@ def test_a_sender_with_a_neighbouring_layout_or_none_is_answered(
 
 
 @pytest.mark.parametrize(("min_layout", "refused"), [(3, False), (4, False), (5, True)])
-def test_a_sender_below_the_minimum_layout_is_refused(min_layout: int, refused: bool) -> None:
+def test_a_sender_below_the_minimum_layout_is_rejected(min_layout: int, refused: bool) -> None:
     """All running members had already gone on to a later layout."""
     asked, replies = sent([BY_RING[0]], 5, 4, min_layout)
     assert (asked == [], isinstance(replies[0], ErrorReply)) == (refused, refused)

@@ -62,7 +62,7 @@ def test_a_members_request_is_read_to_the_end(client: Client, local: Local) -> N
     assert local.written == [CHUNK]
 
 
-def test_chunks_that_wait_for_the_disk_take_room_and_hold_further_ones_back() -> None:
+def test_chunks_waiting_for_the_disk_apply_backpressure() -> None:
     writes: list[Deferred[None]] = []
 
     class SlowDisk:
@@ -96,7 +96,7 @@ def test_chunks_that_wait_for_the_disk_take_room_and_hold_further_ones_back() ->
         b"POST /peer/state HTTP/1.1\r\nHost: n1\r\nContent-Length: 500000\r\n\r\n",
     ],
 )
-def test_a_strangers_request_is_refused_before_its_body_arrives(
+def test_unauthenticated_request_is_rejected_before_its_body_arrives(
     client: Client, local: Local, sent: bytes
 ) -> None:
     """The answer tells the node's time, in case the client is a member with a wrong clock."""

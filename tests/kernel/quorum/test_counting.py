@@ -118,7 +118,7 @@ def test_answers_that_do_not_count_are_merged_too() -> None:
     assert tally.fault_summary() == "a: may miss writes held by z"
 
 
-def test_a_read_of_a_latest_bucket_shows_one_version() -> None:
+def test_a_read_of_an_lww_bucket_shows_one_version() -> None:
     """A single node may hold several, for example because the bucket had siblings before."""
     record = EMPTY
     for number in range(3):
@@ -130,7 +130,7 @@ def test_a_read_of_a_latest_bucket_shows_one_version() -> None:
     assert len(tally.merged(False).siblings()) == 3
 
 
-def test_the_summary_names_failed_and_silent_nodes() -> None:
+def test_the_summary_names_failed_and_unresponsive_nodes() -> None:
     """The text is part of the answer with status 503."""
     tally = WriteTally(2)
     tally.add_request("b")
@@ -185,7 +185,7 @@ def test_a_read_does_not_wait_for_fallbacks_if_r_owners_answered() -> None:
     assert tally.verdict == "won"
 
 
-def test_all_nodes_that_stand_for_one_owner_count_as_one() -> None:
+def test_all_substitutes_for_one_owner_count_once() -> None:
     """The owner itself may be one of them, if it was slow and not down."""
     tally = WriteTally(2, fallback_for={"x": "a", "y": "a"})
     for name in ("a", "b", "x", "y"):

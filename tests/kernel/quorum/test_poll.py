@@ -34,7 +34,7 @@ def test_only_as_many_nodes_are_asked_as_must_answer():
     assert list(nodes.inquiry.answers.items()) == [("b", 1), ("a", 2)]
 
 
-def test_a_silent_node_gets_company_and_its_late_answer_still_counts():
+def test_slow_node_triggers_a_hedged_request_and_its_reply_still_counts():
     nodes = Nodes("abc", 1)
     nodes.clock.advance(PACE_S)
     assert list(nodes.asked) == ["a", "b"]
@@ -44,7 +44,7 @@ def test_a_silent_node_gets_company_and_its_late_answer_still_counts():
     assert list(nodes.asked) == ["a", "b"]
 
 
-def test_the_end_of_a_wait_cancels_no_question():
+def test_ending_a_wait_cancels_no_request():
     nodes = Nodes("a", 1)
     nodes.clock.pump([PACE_S] * int(LIMIT_S))
     assert nodes.done.called
@@ -53,7 +53,7 @@ def test_the_end_of_a_wait_cancels_no_question():
     assert nodes.inquiry.answers == {"a": 1}
 
 
-def test_a_cancelled_wait_asks_nobody_more_and_leaves_no_timer():
+def test_cancelled_wait_sends_no_more_requests_and_leaves_no_timer():
     nodes = Nodes("abc", 1)
     nodes.done.addErrback(lambda _: None).cancel()
     nodes.asked["a"].errback(NotReady("Not now."))
@@ -77,7 +77,7 @@ def test_a_poll_can_be_waited_for_again():
     st.lists(st.sampled_from(["answers", "fails", "is slow", "is silent"]), max_size=8),
     st.integers(1, 4),
 )
-def test_an_inquiry_succeeds_if_and_only_if_enough_nodes_can_answer(kinds, needed):
+def test_poll_succeeds_if_and_only_if_enough_nodes_can_respond(kinds, needed):
     clock = Clock()
 
     def ask(name):

@@ -288,7 +288,7 @@ def test_no_record_is_sent_after_a_ring_change() -> None:
     assert cluster.nodes[d].owned("k").siblings()
 
 
-def test_owners_with_many_keys_list_them_in_several_answers(
+def test_owners_with_many_keys_list_them_in_several_responses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Keys after the end of an answer are not taken for missing."""
@@ -390,7 +390,7 @@ def test_a_tombstone_is_kept_while_a_former_owner_has_an_older_version() -> None
         assert not cluster.live(name, "k", r=3)
 
 
-def test_lowering_the_n_of_a_bucket_drops_the_extra_copies() -> None:
+def test_lowering_the_n_of_a_bucket_drops_the_extra_replicas() -> None:
     cluster = cluster_of(3, 3)
     fill(cluster, 30)
     changed = cluster.nodes["n1"].buckets.get("b").change(9, BucketProperties(n=2))
@@ -473,7 +473,7 @@ def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
 
 
 @pytest.mark.parametrize("size", [10, 100_000])
-def test_copies_beyond_those_of_the_bucket_go_although_nothing_else_is_written(size: int) -> None:
+def test_surplus_replicas_are_dropped_without_further_writes(size: int) -> None:
     """A request may ask for more copies than its bucket keeps."""
     s3, path = S3Cluster(5), "/v1/buckets/b/objects"
     nodes = s3.cluster.nodes

@@ -81,7 +81,7 @@ def test_a_recovery_counts_as_restoring_until_it_has_ended() -> None:
     assert (node.disk_recovery.is_restoring(), node.disk_recovery.progress()) == (False, (0, 0))
 
 
-def test_during_recovery_an_answer_depends_on_all_other_live_owners() -> None:
+def test_during_recovery_a_response_depends_on_all_other_live_owners() -> None:
     cluster = TestCluster(3)
     cluster.put("n1", "k")
     cluster.pass_time(2)
@@ -114,7 +114,7 @@ def test_a_node_that_does_not_know_its_actor_name_depends_on_all_members() -> No
     assert not cluster.run(node.disk_recovery.step())
 
 
-def test_a_node_with_an_empty_disk_answers_no_read_before_it_knows_its_ring() -> None:
+def test_wiped_node_serves_no_read_before_it_knows_its_ring() -> None:
     """Its answer would count as that of an owner that never had the file."""
     cluster = TestCluster(3)
     cluster.put("n1", "k")
@@ -141,7 +141,7 @@ def test_reads_are_not_delayed_during_recovery() -> None:
             assert cluster.clock.seconds() - began < 0.05, (name, r)
 
 
-def test_a_recovering_node_also_reads_from_suspect_peers_at_once() -> None:
+def test_a_recovering_node_also_reads_from_suspect_peers_immediately() -> None:
     cluster = TestCluster(3)
     cluster.put("n1", "k", b"x")
     cluster.pass_time(2)
@@ -228,7 +228,7 @@ def listed(cluster: TestCluster, at: str, **options: Any) -> list[str]:
     return [entry.key for entry in page.objects]
 
 
-def test_a_record_with_a_lost_chunk_does_not_hold_up_the_others() -> None:
+def test_a_record_with_a_lost_chunk_does_not_block_the_others() -> None:
     cluster = TestCluster(3)
     cluster.put("n1", "big", body_of(CHUNK_BYTES))
     for i in range(100):
@@ -284,7 +284,7 @@ def test_a_second_recovery_compares_everything_again() -> None:
 
 
 @pytest.mark.parametrize("during_a_pull", [False, True])
-def test_a_recovery_begins_anew_if_the_node_misses_more_before_its_end(during_a_pull: bool) -> None:
+def test_a_recovery_starts_over_if_the_node_misses_more_before_its_end(during_a_pull: bool) -> None:
     """For example, the node was cut off while the ring changed."""
     cluster = TestCluster(3)
     cluster.put("n1", "k")
@@ -327,7 +327,7 @@ def test_a_read_through_a_recovering_node_takes_one_round_trip() -> None:
     assert cluster.clock.seconds() - began < 3 * link.delay
 
 
-def test_new_writes_of_a_wiped_node_get_later_stamps_than_its_lost_ones() -> None:
+def test_new_writes_of_a_wiped_node_get_later_timestamps_than_its_lost_ones() -> None:
     cluster = TestCluster(3, conflicts="latest")
     ahead = cluster.wall_ms() + 3_600_000
     write(cluster, "n2", "k", b"old", stamp=ahead << 16, latest=True)

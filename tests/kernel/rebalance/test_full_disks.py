@@ -31,7 +31,7 @@ def test_a_joiner_pulls_from_all_owners_if_one_is_too_full_to_recover() -> None:
     assert {len(cluster.nodes["n4"].owned(key).versions) for key in keys} == {1}
 
 
-def test_a_former_owner_frees_its_copies_during_the_next_change() -> None:
+def test_a_former_owner_frees_its_replicas_during_the_next_change() -> None:
     cluster = cluster_of(3, 5)
     fill(cluster)
     cluster.change(*cluster.names[:4])

@@ -88,7 +88,7 @@ def moves(cluster: TestCluster, key: str) -> bool:
     return "n6" in owners and d not in owners
 
 
-def test_a_fallback_that_will_own_a_key_turns_its_copy_into_an_owned_one() -> None:
+def test_a_fallback_that_will_own_a_key_turns_its_replica_into_an_owned_one() -> None:
     cluster = cluster_of(4, 4)
     a, b, c, d = cluster.ranking("k")
     cluster.put_without((a, b, c), d, "k", body_of(CHUNK_BYTES + 1), options={"w": 1})

@@ -13,7 +13,7 @@ from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.rebalance.test_disk_recovery import refill, wiped
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, transfer
 from tests.kernel.repair import test_isolated_files as isolated
-from tests.kernel.replica.test_verified_chunks import BODY, spoil, with_a_spare_copy
+from tests.kernel.replica.test_chunk_verification import BODY, spoil, with_a_spare_copy
 from tests.support.cluster import TestCluster
 
 
@@ -45,7 +45,7 @@ def retry(cluster: TestCluster) -> list[str]:
     return transfer(cluster)
 
 
-def test_a_peer_tells_absent_corrupt_and_unreadable_chunks_apart(break_reads) -> None:
+def test_peer_distinguishes_absent_corrupt_and_unreadable_chunks(break_reads) -> None:
     cluster, old, new = only_owner_leaves()
     digest, peer = (
         next(iter(cluster.nodes[old].chunks.stored)),

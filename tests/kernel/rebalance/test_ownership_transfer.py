@@ -181,7 +181,7 @@ def test_keys_are_copied_again_after_a_member_with_an_old_layout_returns(
     assert node.owned(key).siblings()
 
 
-def test_copying_goes_on_without_a_dead_source_if_a_majority_of_owners_is_up() -> None:
+def test_copying_continues_without_a_dead_source_if_a_majority_of_owners_is_up() -> None:
     cluster = cluster_of(3, 4)
     fill(cluster)
     cluster.change("n1", "n2", "n3", "n4")
@@ -195,7 +195,7 @@ def test_copying_goes_on_without_a_dead_source_if_a_majority_of_owners_is_up() -
         assert node.owned(f"k{i}").siblings() or "n4" not in owners_to_be(cluster, f"k{i}")
 
 
-def test_copying_waits_for_a_majority_of_the_owners_and_says_so() -> None:
+def test_copying_waits_for_a_majority_of_the_owners_and_reports_it() -> None:
     cluster = cluster_of(3, 4)
     fill(cluster)
     write(cluster, "n2", "only")
@@ -226,7 +226,7 @@ def test_a_member_that_is_being_removed_is_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize("who", ["n1", "n4"])
-def test_copying_goes_on_after_a_crash_of_either_side(who: str) -> None:
+def test_copying_continues_after_a_crash_of_either_side(who: str) -> None:
     cluster = cluster_of(3, 4)
     fill(cluster)
     cluster.change("n1", "n2", "n3", "n4")
@@ -333,7 +333,7 @@ def test_a_member_that_still_recovers_its_data_is_no_source() -> None:
     assert transfer(cluster, "n4") == ["n4"]
 
 
-def test_a_future_owner_without_room_says_so_and_goes_on_when_it_has_room() -> None:
+def test_future_owner_without_space_reports_it_and_continues_when_it_has_space() -> None:
     cluster = cluster_of(3, 4)
     fill(cluster)
     node = cluster.nodes["n4"]
@@ -415,7 +415,7 @@ def test_a_future_owner_waits_for_a_source_that_recovers_its_data() -> None:
     assert not any(node.read_dependencies.is_pair_recovering(pair) for pair in others_of)
 
 
-def test_each_new_layout_starts_the_copying_anew() -> None:
+def test_each_new_layout_starts_the_copying_again() -> None:
     cluster = cluster_of(3, 5)
     fill(cluster)
     cluster.change("n1", "n2", "n3", "n4")
@@ -430,7 +430,7 @@ def test_each_new_layout_starts_the_copying_anew() -> None:
     assert cluster.nodes["n4"].view.layouts.said == [2, 3], "there is nothing to report"
 
 
-def test_a_node_that_gains_nothing_reports_this_at_once() -> None:
+def test_a_node_that_gains_nothing_reports_this_immediately() -> None:
     cluster = cluster_of(3, 4)
     cluster.change("n1", "n2", "n3", "n4")
     cluster.sent.clear()

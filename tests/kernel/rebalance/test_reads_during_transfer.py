@@ -29,7 +29,7 @@ def read_failed_write(cluster):
     return found
 
 
-def test_what_was_read_reaches_the_future_owner_although_it_has_pulled_already():
+def test_read_value_reaches_a_future_owner_that_has_already_pulled():
     cluster = moving()
     task = cluster.nodes["n2"].transfer
     while not task.puller.state.is_done:
@@ -39,7 +39,7 @@ def test_what_was_read_reaches_the_future_owner_although_it_has_pulled_already()
     assert [version.body for version in cluster.nodes["n2"].owned("k").versions] == [b"body"]
 
 
-def test_an_owner_that_has_reported_promises_nothing():
+def test_read_fails_if_the_source_has_already_reported_its_transfer():
     cluster = moving()
     assert transfer(cluster, "n2") == ["n2"]
     with pytest.raises(QuorumNotMet):

@@ -41,7 +41,7 @@ def cluster_of(*names: str) -> tuple[GossipCluster, TestNode]:
     return cluster, first
 
 
-def test_leaving_fewer_members_than_copies_needs_force() -> None:
+def test_leaving_fewer_members_than_replicas_needs_force() -> None:
     cluster, n1 = cluster_of("n1", "n2", "n3")
     before = n1.view.layout
     for change in (changes(n1, 3).leave(), changes(n1, 7).leave()):
@@ -53,7 +53,7 @@ def test_leaving_fewer_members_than_copies_needs_force() -> None:
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_some_changes_are_refused_even_with_force(force: bool) -> None:
+def test_some_changes_are_rejected_even_with_force(force: bool) -> None:
     """These are the removal of a running member, of this node or of an unknown node, a second
     leave, and the leave of the last member."""
     cluster, n1 = cluster_of("n1", "n2", "n3")
@@ -93,7 +93,7 @@ def test_the_last_member_serves_after_a_restart() -> None:
     cluster.until(lambda: n1.view.joined, "n1 serves")
 
 
-def test_a_change_is_refused_while_another_is_almost_finished() -> None:
+def test_a_change_is_rejected_while_another_is_almost_finished() -> None:
     cluster, n1 = cluster_of("n1", "n2", "n3")
     cluster.start("n4", "n1")
     cluster.until(lambda: n1.view.layout.stage == "going", "it is almost finished")
@@ -182,7 +182,7 @@ def late(asked: str, *layouts: Layout) -> Layout:
         ("stay", (LEAVING, follow(STAYING, B, C, D))),
     ],
 )
-def test_a_late_change_is_refused_if_its_member_was_changed_meanwhile(
+def test_a_late_change_is_rejected_if_its_member_was_changed_meanwhile(
     asked: str, layouts: tuple[Layout, ...]
 ) -> None:
     """A late leave must not undo a cancel, and a late cancel must not undo a newer leave."""
@@ -200,7 +200,7 @@ def test_a_change_counts_as_done_if_its_layout_was_already_decided() -> None:
     assert late("leave", FOUNDED, LEAVING) == LEAVING
 
 
-def test_a_node_that_slept_during_a_change_does_not_propose_it_afterwards() -> None:
+def test_a_node_that_was_paused_during_a_change_does_not_propose_it_afterwards() -> None:
     """The operator has given up by then, and may want something else."""
     cluster, n1 = cluster_of("n1", "n2", "n3", "n4")
     before = n1.view.layout
@@ -218,7 +218,7 @@ def test_a_node_that_slept_during_a_change_does_not_propose_it_afterwards() -> N
     assert layouts(cluster) == {before}
 
 
-def test_a_node_that_sleeps_during_a_vote_does_not_end_it_afterwards() -> None:
+def test_a_node_that_is_paused_during_a_vote_does_not_end_it_afterwards() -> None:
     """The others have promised to vote. Their answers wait in its sockets."""
     cluster, n1 = cluster_of("n1", "n2", "n3", "n4")
     before = n1.view.layout
@@ -359,7 +359,7 @@ def test_two_nodes_that_removed_each_other_join_again_with_all_their_files(joins
         assert all(len(cluster.bodies(name, key)) == 1 for key in ("old", "of n1", "of n2"))
 
 
-def test_two_nodes_that_removed_each_other_may_meet_again_at_once() -> None:
+def test_two_nodes_that_removed_each_other_may_meet_again_immediately() -> None:
     """Neither is taken out of the ring of the other, where it would lose its own files."""
     cluster = GossipCluster(serves=True)
     for node in (both := split(cluster)):
@@ -392,7 +392,7 @@ def test_a_node_that_was_removed_by_the_only_other_one_does_not_return() -> None
     cluster.until(lambda: n2.layout_store.out, "n2 hears of it")
 
 
-def test_a_node_that_is_cut_off_while_it_leaves_takes_no_file_with_it() -> None:
+def test_node_partitioned_during_decommission_loses_no_file() -> None:
     """Only this node has the file, because it was cut off before, too."""
     cluster = GossipCluster(serves=True)
     n1, _, _, n4 = cluster.form("n1", "n2", "n3", "n4")
@@ -441,7 +441,7 @@ def test_a_leave_that_waits_for_a_dead_member_can_be_cancelled_to_remove_that_on
     cluster.until(lambda: one_ring_at(n1, "n1", "n3"), "n2 is out")
 
 
-def test_an_empty_node_replaces_a_dead_one_that_the_other_member_wanted_to_leave_alone() -> None:
+def test_empty_node_replaces_the_dead_peer_of_a_leaving_member() -> None:
     """The dead one cannot be removed, because it was to be the last member."""
     cluster = GossipCluster(serves=True)
     n1, n2 = cluster.form("n1", "n2")

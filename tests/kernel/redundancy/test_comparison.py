@@ -48,7 +48,7 @@ def with_refused_hint(key):
 
 
 @pytest.mark.parametrize("key", ["k", "new"])
-def test_a_write_whose_hint_was_refused_is_degraded(key):
+def test_a_write_whose_hint_was_rejected_is_degraded(key):
     cluster = with_refused_hint(key)
     found = survey(cluster)
     assert (cluster.hints(), found.grade, is_settled(found)) == ({}, ("degraded", 1), False)

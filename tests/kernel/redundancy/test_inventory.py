@@ -29,7 +29,7 @@ def stored(size=3, code="2+1"):
     return cluster
 
 
-def test_a_second_disk_is_not_given_up_before_the_first_is_rebuilt():
+def test_second_disk_is_not_retired_before_the_first_is_rebuilt():
     cluster = stored()
     assert survey(cluster).describe_loss(["n3"]) == ""
     cluster.replace_disks("n2")
@@ -55,7 +55,7 @@ def test_a_disk_that_starts_without_its_chunks_is_degraded(code, spare):
     assert (found.grade, found.counts["degraded"]) == (("degraded", spare), 1)
 
 
-def test_one_vanished_chunk_leads_to_all_others():
+def test_one_missing_chunk_triggers_detection_of_all_others():
     cluster = stored(code="")
     node = cluster.nodes["n2"]
     before = dict(node.drive.chunks)
@@ -112,7 +112,7 @@ def test_a_read_error_makes_a_file_unavailable_and_never_lost():
     assert (checked(cluster).grade.state, cluster.bodies("n1", "k")) == ("healthy", [BODY])
 
 
-def test_a_member_that_does_not_answer_is_unknown():
+def test_a_member_that_does_not_respond_is_unknown():
     cluster = stored(code="")
     cluster.cut("n3", known=False)
     assert codes(survey(cluster)) == {"redundancy_unknown"}

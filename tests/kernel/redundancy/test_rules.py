@@ -84,7 +84,7 @@ def test_a_bucket_with_one_replica_is_unavailable_without_its_owner():
     assert "buckets with n=1" in survey.describe_loss(["n1"])
 
 
-def test_hints_and_older_releases_are_not_healthy_but_hold_up_no_upgrade():
+def test_hints_and_older_releases_are_not_healthy_but_block_no_upgrade():
     hinted = survey_of(RING, reported={"n1": {"hints": {"n2": ()}}})
     mixed = attrs.evolve(survey_of(RING, ["n2"], **CODED), down=frozenset(), older={"n2": True})
     assert [each.grade.state for each in (hinted, mixed)] == ["degraded", "unknown"]
@@ -100,7 +100,7 @@ def test_the_guard_counts_only_verified_fragments():
     assert "Files in 'b' may be lost" in restarted.describe_loss(["n6"])
 
 
-def test_two_owners_that_are_down_may_hold_the_only_copies_of_a_write():
+def test_two_owners_that_are_down_may_hold_the_only_replicas_of_a_write():
     *down, survivor = RING.owners(0, 3)
     assert "last copy" in survey_of(RING, down).describe_loss(down[:1], is_strict=True)
     behind = survey_of(RING, down, reported={survivor: {"awaits": tuple(down)}})

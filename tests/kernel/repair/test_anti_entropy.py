@@ -132,7 +132,7 @@ def test_anti_entropy_carries_siblings_and_tombstones() -> None:
     assert sorted(v.body for v in owned(cluster, "both")[0].siblings()) == [b"one", b"two"]
 
 
-def test_in_a_latest_bucket_anti_entropy_keeps_only_the_newest_version() -> None:
+def test_in_an_lww_bucket_anti_entropy_keeps_only_the_newest_version() -> None:
     cluster = TestCluster(3, conflicts="latest")
     write(cluster, "n1", "k", b"first", latest=True)
     cluster.pass_time(1)
@@ -386,7 +386,7 @@ def test_keys_of_deleted_buckets_are_not_copied() -> None:
     assert tally(cluster, "read") == 0
 
 
-def test_the_report_tells_when_each_partition_was_last_equal() -> None:
+def test_report_shows_when_each_partition_was_last_in_sync() -> None:
     """It also lists the owners of each partition and the number of keys that differ."""
     cluster = TestCluster(3)
     told = list(cluster.nodes["n1"].repair.iter_reports())

@@ -74,7 +74,7 @@ def test_a_read_of_a_corrupt_record_has_it_repaired() -> None:
     assert cluster.bodies("n1", "k", r=3) == [b"x"]
 
 
-def test_people_hear_once_how_many_copies_were_repaired() -> None:
+def test_repaired_replica_count_is_reported_once() -> None:
     cluster, told = stored(), list[Notice]()
     cluster.put("n1", "j", b"x")
     cluster.pass_time(2)
@@ -89,7 +89,7 @@ def test_people_hear_once_how_many_copies_were_repaired() -> None:
     ]
 
 
-def test_a_corrupt_record_counts_as_no_answer() -> None:
+def test_a_corrupt_record_counts_as_no_response() -> None:
     """It does not count as "not found" either. With another owner down there are too few
     answers."""
     cluster = stored()
@@ -107,7 +107,7 @@ def test_a_corrupt_record_counts_as_no_answer() -> None:
     assert cluster.bodies("n3", "k", r=3) == [b"x"]
 
 
-def test_a_fallback_repairs_its_copy_only_if_enough_owners_answer() -> None:
+def test_a_fallback_repairs_its_replica_only_if_enough_owners_answer() -> None:
     """It was one of the two nodes with the write, and the owners that answer have missed it."""
     cluster = TestCluster(5)
     first, second, third, fallback, _ = cluster.ranking("k")
@@ -151,7 +151,7 @@ def test_a_record_is_repaired_only_if_enough_owners_answer() -> None:
     assert [v.body for v in cluster.nodes["n1"].owned("k").versions] == [b"new"]
 
 
-def test_with_five_copies_three_other_owners_have_to_answer() -> None:
+def test_with_five_replicas_three_other_owners_have_to_answer() -> None:
     """A write of this node was acknowledged by at least two others, so one of any three has it."""
     cluster = stored(size=5, n=5)
     cluster.nodes["n1"].damage("k")
@@ -183,7 +183,7 @@ def test_a_repair_also_asks_the_nodes_that_hold_hints_for_an_owner() -> None:
     assert [v.body for v in cluster.nodes[a].owned("k").versions] == [b"new"]
 
 
-def test_a_corrupt_copy_on_a_fallback_is_repaired_too() -> None:
+def test_a_corrupt_replica_on_a_fallback_is_repaired_too() -> None:
     """It is repaired from the owners that are up, and then delivered."""
     cluster = TestCluster(4)
     a, _, c, d = cluster.ranking("k")
@@ -232,7 +232,7 @@ def test_a_dot_lost_to_corruption_is_not_used_again() -> None:
     assert sorted(cluster.bodies("n2", "k", r=3)) == [b"new", b"old"]
 
 
-def test_two_corrupt_copies_are_repaired_from_the_third() -> None:
+def test_two_corrupt_replicas_are_repaired_from_the_third() -> None:
     """Neither node waits for the data that the other has lost."""
     cluster = stored()
     before = cluster.nodes["n3"].owned("k")
@@ -245,7 +245,7 @@ def test_two_corrupt_copies_are_repaired_from_the_third() -> None:
     assert cluster.bodies("n1", "k", r=3) == [b"x"]
 
 
-def test_a_corrupt_peer_does_not_replace_the_answer_of_a_silent_one() -> None:
+def test_a_corrupt_peer_does_not_replace_the_response_of_an_unresponsive_one() -> None:
     """The silent owner may be the only one with a certain write, so the repair waits for it."""
     cluster = stored(size=5, n=5)
     for name in ("n1", "n2"):
@@ -276,7 +276,7 @@ def test_a_record_that_is_corrupt_everywhere_is_not_reported_as_missing() -> Non
     assert cluster.bodies("n2", "k", r=3) == [b"new"]
 
 
-def test_a_repair_in_a_latest_bucket_keeps_the_newest_version() -> None:
+def test_a_repair_in_an_lww_bucket_keeps_the_newest_version() -> None:
     cluster = stored(b"old", conflicts="latest")
     cluster.pass_time(1)
     cluster.put("n2", "k", b"new")
@@ -287,7 +287,7 @@ def test_a_repair_in_a_latest_bucket_keeps_the_newest_version() -> None:
     assert [v.body for v in cluster.nodes["n1"].owned("k").versions] == [b"new"]
 
 
-def test_a_corrupt_file_without_other_copies_can_only_be_overwritten() -> None:
+def test_a_corrupt_file_without_other_replicas_can_only_be_overwritten() -> None:
     """Until then a read is answered with 503, not with "not found"."""
     cluster = stored(size=1, n=1)
     cluster.nodes["n1"].damage("k")
@@ -337,7 +337,7 @@ def test_a_missing_chunk_is_fetched_again_after_a_read() -> None:
     assert node.corrupt == []
 
 
-def test_a_chunk_that_no_own_record_names_is_not_fetched() -> None:
+def test_a_chunk_that_no_own_record_references_is_not_fetched() -> None:
     """A node that only reads for a client needs no copy."""
     cluster = stored(BIG, size=4)
     *_, outsider = cluster.ranking("k")
@@ -346,7 +346,7 @@ def test_a_chunk_that_no_own_record_names_is_not_fetched() -> None:
     assert cluster.nodes[outsider].chunks.stored == {}
 
 
-def test_a_chunk_that_no_node_can_send_is_tried_again() -> None:
+def test_a_chunk_that_no_node_can_send_is_retried() -> None:
     """The repair succeeds when a node that has it is back."""
     cluster = stored(BIG)
     node = cluster.nodes["n1"]
@@ -375,7 +375,7 @@ def test_a_corrupt_record_is_repaired_together_with_its_chunks() -> None:
     assert cluster.stream("n1", "k", r=1) == BIG
 
 
-def test_a_silent_peer_does_not_hold_up_a_repair() -> None:
+def test_an_unresponsive_peer_does_not_block_a_repair() -> None:
     """After a limited time the other answers are enough."""
     cluster = stored(size=5, n=5)
     cluster.link("n1", "n5").hang = True
@@ -396,7 +396,7 @@ def test_the_number_of_waiting_repairs_is_limited(monkeypatch: pytest.MonkeyPatc
     assert repair.progress() == (0, 2)
 
 
-def test_a_disk_full_of_corrupt_records_is_repaired_without_a_wrong_answer() -> None:
+def test_a_disk_full_of_corrupt_records_is_repaired_without_a_wrong_response() -> None:
     """Each record of one node is corrupt at a random place, and clients read all of them
     before the scrub."""
     cluster = TestCluster(3)

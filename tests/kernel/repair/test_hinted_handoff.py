@@ -51,7 +51,7 @@ def test_all_missed_writes_are_delivered() -> None:
     assert cluster.hints() == {}
 
 
-def test_people_hear_when_a_member_has_all_that_it_missed() -> None:
+def test_completed_handoff_is_reported() -> None:
     """A few hints for a member that had missed nothing when it came up are not worth a sentence."""
     cluster, told = TestCluster(3), list[Notice]()
     hinted_handoff = cluster.nodes["n1"].hinted_handoff
@@ -96,7 +96,7 @@ def test_a_batch_with_large_bodies_has_fewer_hints() -> None:
     assert missing(cluster, "n3", 4) == 0
 
 
-def test_one_large_file_does_not_hold_up_the_other_hints() -> None:
+def test_one_large_file_does_not_block_the_other_hints() -> None:
     """It is sent in pieces, between which the others have their turn."""
     cluster = TestCluster(3)
     bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
@@ -134,7 +134,7 @@ def test_equal_pieces_of_a_large_file_are_sent_once() -> None:
     assert len([what for what in written if what[0] == "write"]) == 20
 
 
-def test_a_fallback_keeps_no_copy_after_the_delivery() -> None:
+def test_a_fallback_keeps_no_replica_after_the_delivery() -> None:
     """The record and its chunks are deleted together with the last hint."""
     cluster = TestCluster(4)
     a, _, c, d = cluster.ranking("k")
@@ -225,7 +225,7 @@ def test_a_file_that_was_replaced_during_its_delivery_is_no_fault() -> None:
     assert cluster.nodes["n3"].owned("k").siblings()[0].body == b"new"
 
 
-def test_chunks_are_sent_before_the_record_that_names_them() -> None:
+def test_chunks_are_sent_before_the_record_that_references_them() -> None:
     """So the owner never holds a record without its chunks. It gets only the chunks that
     it lacks."""
     cluster = TestCluster(3)
@@ -251,7 +251,7 @@ def test_chunks_that_the_sender_has_lost_come_from_other_nodes() -> None:
     assert cluster.stream("n3", "k", r=1) == BIG
 
 
-def test_a_hint_that_cannot_be_delivered_does_not_hold_up_the_others() -> None:
+def test_a_hint_that_cannot_be_delivered_does_not_block_the_others() -> None:
     """The chunks of one file are lost everywhere, and the record of another cannot be read."""
     cluster = TestCluster(3)
     cluster.cut("n3")
@@ -274,7 +274,7 @@ def test_a_hint_that_cannot_be_delivered_does_not_hold_up_the_others() -> None:
     assert node.hinted_handoff.undeliverable() == {"n3": 1}
 
 
-def test_hints_for_a_full_node_are_kept_until_it_has_room() -> None:
+def test_hints_for_a_full_node_are_kept_until_it_has_space() -> None:
     cluster = TestCluster(3)
     away(cluster, "n3", 10)
     cluster.nodes["n3"].engine.bytes_max = 0
@@ -294,7 +294,7 @@ def test_hints_can_be_dropped_on_a_full_disk() -> None:
     assert cluster.hints() == {}
 
 
-def test_one_copy_serves_the_hints_for_several_owners() -> None:
+def test_one_replica_serves_the_hints_for_several_owners() -> None:
     """It is kept until the last of these owners has the record."""
     cluster = TestCluster(5)
     a, b, c, d, e = cluster.ranking("k")
@@ -347,7 +347,7 @@ def test_a_late_hint_does_not_remove_a_recreated_file() -> None:
         assert cluster.bodies(name, "k", r=3) == [b"new"]
 
 
-def test_one_slow_owner_does_not_hold_up_another() -> None:
+def test_one_slow_owner_does_not_block_another() -> None:
     cluster = TestCluster(5)
     for name in ("n4", "n5"):
         cluster.cut(name)
@@ -365,7 +365,7 @@ def test_one_slow_owner_does_not_hold_up_another() -> None:
     assert all("n5" not in hints for hints in cluster.hints().values())
 
 
-def test_a_node_starts_a_new_actor_epoch_after_it_dropped_a_delivered_copy() -> None:
+def test_a_node_starts_a_new_actor_epoch_after_it_dropped_a_delivered_replica() -> None:
     """Its next write neither reuses one of its earlier dots nor claims to have seen their
     versions."""
     cluster = TestCluster(4)
@@ -399,7 +399,7 @@ def ring_without(cluster: TestCluster, gone: str) -> None:
     cluster.end()
 
 
-def test_copies_for_a_removed_member_go_to_the_present_owners() -> None:
+def test_replicas_for_a_removed_member_go_to_the_present_owners() -> None:
     """Afterwards the fallback has neither the copy and its chunks nor the hint."""
     cluster = TestCluster(5)
     cluster.found(*cluster.names)
@@ -426,7 +426,7 @@ def test_copies_for_a_removed_member_go_to_the_present_owners() -> None:
         assert list(node.engine.view().scan("hints", b"")) == []
 
 
-def test_a_fallback_that_has_become_an_owner_keeps_its_copy() -> None:
+def test_a_fallback_that_has_become_an_owner_keeps_its_replica() -> None:
     cluster = TestCluster(4)
     cluster.found(*cluster.names)
     a, b, c, d = cluster.ranking("k")

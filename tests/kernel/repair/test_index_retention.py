@@ -100,7 +100,7 @@ def test_while_everything_is_in_memory_nothing_is_touched() -> None:
 
 
 @pytest.mark.parametrize("moved", [1, 100, 300, 700])
-def test_the_more_pages_the_node_moves_the_more_of_the_index_is_touched(moved: int) -> None:
+def test_index_touch_rate_grows_with_page_traffic(moved: int) -> None:
     """The task goes on where it stopped, so all pages have their turn."""
     machine = Machine()
     machine.load_all()
@@ -119,7 +119,7 @@ def test_a_small_index_is_not_touched_again_and_again() -> None:
     assert len(touched) < 2 * len(machine.all)
 
 
-def test_what_was_moved_during_the_load_does_not_count_later() -> None:
+def test_page_traffic_during_the_initial_load_is_not_counted() -> None:
     machine = Machine()
     while not machine.task._is_loaded:
         machine.step()
@@ -129,7 +129,7 @@ def test_what_was_moved_during_the_load_does_not_count_later() -> None:
     assert len(machine.engine.touched) <= TOUCHES * LOADED_AT_ONCE
 
 
-def test_a_missing_page_costs_as_much_as_many_touches() -> None:
+def test_page_miss_costs_as_much_as_many_touches() -> None:
     """If the index is larger than the memory, the disk has little more to read."""
     machine = Machine()
     machine.load_all()

@@ -104,7 +104,7 @@ HINTS_FIRST = pytest.mark.parametrize("hints_first", [True, False])
 
 @HINTS_FIRST
 @pytest.mark.parametrize(("size", "copies"), [(1, 3), (200_000, 3), (1, 1)])
-def test_they_are_in_the_new_bucket_when_the_nodes_are_back(
+def test_isolated_writes_move_to_the_new_bucket_when_nodes_return(
     size: int, copies: int, hints_first: bool
 ) -> None:
     """This holds whether their nodes own the files or keep them for others."""
@@ -122,7 +122,7 @@ def test_they_are_in_the_new_bucket_when_the_nodes_are_back(
 
 @HINTS_FIRST
 @pytest.mark.parametrize("body", [b"new", None], ids=["replaced", "deleted"])
-def test_what_their_clients_have_changed_since_stays_changed(
+def test_later_changes_to_isolated_files_are_preserved(
     body: bytes | None, hints_first: bool
 ) -> None:
     """This holds although a node has missed the change."""
@@ -140,7 +140,7 @@ def test_what_their_clients_have_changed_since_stays_changed(
 
 
 @pytest.mark.parametrize("early", [False, True])
-def test_a_file_that_the_others_refuse_late_is_in_the_new_bucket_too(early: bool) -> None:
+def test_a_file_that_the_others_reject_late_is_in_the_new_bucket_too(early: bool) -> None:
     """Its node believed that all others were up. They got the file when they knew of the new
     bucket. Its node may hear of that before their answers."""
     cluster = made_again()
@@ -163,9 +163,7 @@ def test_a_file_that_the_others_refuse_late_is_in_the_new_bucket_too(early: bool
 
 @HINTS_FIRST
 @pytest.mark.parametrize("copies", [3, 1])
-def test_a_deleted_bucket_is_there_again_with_what_was_stored_since(
-    copies: int, hints_first: bool
-) -> None:
+def test_deleted_bucket_is_recreated_with_later_writes(copies: int, hints_first: bool) -> None:
     """It has the properties that it had, and no older file."""
     cluster = deleted(n=copies, conflicts="latest")
     keys = [f"k{i}" for i in range(12)]
@@ -202,7 +200,7 @@ def test_a_file_stays_if_an_earlier_deletion_of_the_empty_bucket_arrives_late() 
         assert cluster.bodies(at, "k") == [b"x"]
 
 
-def test_access_keys_have_their_rights_in_a_bucket_that_is_there_again() -> None:
+def test_access_keys_keep_permissions_in_a_recreated_bucket() -> None:
     cluster = TestCluster(7)
     old = cluster.nodes["n1"].buckets.get("b")
     changes = cluster.nodes["n2"].coordinator.buckets
@@ -382,7 +380,7 @@ def test_the_newest_version_counts_if_the_new_bucket_has_no_versioning(hints_fir
     assert cluster.live("n2", "deleted", r=3) == ()
 
 
-def test_a_file_that_cannot_be_moved_does_not_keep_other_deleted_buckets(purges: bool) -> None:
+def test_unmovable_file_does_not_block_cleanup_of_other_deleted_buckets(purges: bool) -> None:
     cluster = made_again(n=1)
     node = cluster.nodes["n1"]
     ring, new_id = cluster.ring, cluster.nodes["n2"].buckets.get("b").bucket_id

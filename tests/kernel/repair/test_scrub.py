@@ -88,7 +88,7 @@ def test_corrupt_and_missing_chunks_are_found_and_fetched() -> None:
     assert cluster.stream("n1", "k", r=1) == BIG
 
 
-def test_corrupt_copies_and_hints_of_a_fallback_are_repaired() -> None:
+def test_corrupt_replicas_and_hints_of_a_fallback_are_repaired() -> None:
     """The owner still gets its record."""
     cluster = TestCluster(4)
     a, _, c, d = cluster.ranking("k")
@@ -132,7 +132,7 @@ def test_a_pass_is_spread_over_half_of_the_interval() -> None:
     assert 0.25 * SCRUB_INTERVAL_S < took < 0.75 * SCRUB_INTERVAL_S
 
 
-def test_a_pass_ends_in_time_although_the_node_keeps_much_for_others() -> None:
+def test_scrub_ends_on_time_despite_many_hinted_replicas() -> None:
     """These copies do not count as files of this node."""
     cluster = TestCluster(2, n=1)
     scrub = scrub_of(cluster)
@@ -244,7 +244,7 @@ def test_a_chunk_without_a_record_is_deleted_after_some_time() -> None:
     assert set(node.chunks.stored) == kept
 
 
-def test_writing_an_unused_chunk_again_restarts_its_time() -> None:
+def test_rewriting_an_unused_chunk_resets_its_grace_period() -> None:
     """Another upload of the same content has begun."""
     cluster = filled(1)
     node, scrub = cluster.nodes["n1"], scrub_of(cluster)
@@ -303,7 +303,7 @@ def test_a_step_of_the_scrub_reads_a_limited_number_of_rows(
     assert max(seen) == 7
 
 
-def test_a_hurried_scrub_has_no_rate_limit() -> None:
+def test_an_expedited_scrub_has_no_rate_limit() -> None:
     cluster = filled()
     scrub = scrub_of(cluster)
     scrub.schedule.rate_max, scrub.is_hurried = 1, lambda: True

@@ -61,7 +61,7 @@ def test_no_tombstone_is_deleted_while_a_member_is_down() -> None:
     assert cluster.reap() == 0
 
 
-def test_no_tombstone_is_deleted_while_a_member_does_not_answer() -> None:
+def test_no_tombstone_is_deleted_while_a_member_does_not_respond() -> None:
     """The other members do not know yet that it is down."""
     cluster = deleted(4)
     cluster.cut("n4", known=False)
@@ -152,7 +152,7 @@ def test_a_write_while_a_tombstone_is_being_deleted_is_kept() -> None:
 
 
 @pytest.mark.parametrize("unreached", [0, 1, 2])
-def test_a_crash_during_the_deletion_of_a_tombstone_is_made_good(unreached: int) -> None:
+def test_tombstone_purge_recovers_from_a_crash(unreached: int) -> None:
     """Some owners have deleted it by then, and others have not."""
     cluster = deleted(3, 1)
     leader, *_ = owners_of(cluster, "k0")
@@ -219,7 +219,7 @@ def test_the_minimum_for_new_dots_survives_a_restart() -> None:
     assert signed == {"n1.6"} or signed == {"n2.6"} or signed == {"n3.6"}
 
 
-def test_a_tombstone_with_a_stamp_in_the_future_is_kept_until_that_time() -> None:
+def test_a_tombstone_with_a_timestamp_in_the_future_is_kept_until_that_time() -> None:
     cluster = TestCluster(3, conflicts="latest")
     cluster.put("n1", "k")
     ahead = cluster.wall_ms() + 30_000

@@ -27,7 +27,7 @@ def test_each_request_of_a_mixed_batch_gets_its_own_reply() -> None:
 
 
 @pytest.mark.parametrize("mixed", [False, True])
-def test_merges_go_on_if_the_peer_gives_up(mixed: bool) -> None:
+def test_merges_continue_if_the_peer_gives_up(mixed: bool) -> None:
     cluster = TestCluster(3)
     ops = merges(cluster)
     node = cluster.nodes["n1"]

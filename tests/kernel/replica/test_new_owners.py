@@ -29,7 +29,7 @@ def grown(before: int, after: int, *, deleted: bool = False, **more: Any) -> Tes
 
 @pytest.mark.parametrize("conflicts", ["siblings", "latest"])
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (2, 5)])
-def test_every_file_can_be_read_and_is_listed_at_once(
+def test_every_file_can_be_read_and_is_listed_immediately(
     before: int, after: int, conflicts: str
 ) -> None:
     cluster = grown(before, after, conflicts=conflicts)
@@ -97,7 +97,7 @@ def test_strict_reads_need_no_more_nodes_if_nothing_was_added(
             assert len(cluster.live(at, key, quorum="strict")) == 1
 
 
-def test_an_owner_that_has_not_heard_of_the_change_proves_nothing() -> None:
+def test_owner_unaware_of_the_change_does_not_count_as_in_sync() -> None:
     """Its tree does not have the bucket's keys yet, so it is equal to that of a new owner."""
     cluster = TestCluster(3)
     change = cluster.nodes["n1"].coordinator.put_bucket
@@ -118,7 +118,7 @@ def test_an_owner_that_has_not_heard_of_the_change_proves_nothing() -> None:
         assert holder in node.read_dependencies.members_awaited(grown.bucket_id, b"k")
 
 
-def test_reads_depend_on_the_others_while_full_disks_refuse_the_files() -> None:
+def test_reads_depend_on_the_others_while_full_disks_reject_the_files() -> None:
     cluster = TestCluster(5)
     change = cluster.nodes["n1"].coordinator.put_bucket
     cluster.run(change("b", BucketProperties(n=1)))

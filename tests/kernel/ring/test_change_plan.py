@@ -96,7 +96,7 @@ def test_each_new_owner_copies_its_data_once(
 
 @properties
 @given(some_members, some_members, some_names, st.integers(1, 4))
-def test_the_plan_tells_the_lowest_number_of_live_replicas(
+def test_the_plan_reports_the_lowest_number_of_live_replicas(
     before: list[RingMember], after: list[RingMember], alive: set[str], copies: int
 ) -> None:
     """Reads use the old ring first and then the new one. So the smallest number over both rings
@@ -291,7 +291,7 @@ REMOVING = msgspec.structs.replace(COMING, removed=("d",))
         ("remove", "d", GOING, DEAD_D, "change_under_way"),
     ],
 )
-def test_changes_that_would_do_harm_are_refused(
+def test_changes_that_would_do_harm_are_rejected(
     kind: Any, name: str, layout: Layout, words: dict[str, str], code: str
 ) -> None:
     """A plan tells the same reason beforehand."""
@@ -313,7 +313,7 @@ def test_force_only_allows_fewer_members_than_replicas() -> None:
     assert refusal("leave", "c", THREE, ALIVE, copies_wanted=2) == ""
 
 
-def test_a_refusal_says_what_to_do_instead() -> None:
+def test_rejection_suggests_an_alternative() -> None:
     dead = {**ALIVE, "c": "dead"}
     assert str(refusal_reason("remove", "c", THREE, dead, 3, "a")) == (
         "Without c there are 2 members for 3 replicas: add a node first, or replace it by starting "
@@ -327,7 +327,7 @@ def test_a_refusal_says_what_to_do_instead() -> None:
     assert "dynamo ring leave d" in str(refusal_reason("remove", "d", STEADY, ALIVE, 3, "a"))
 
 
-def test_other_changes_are_refused_only_while_a_ring_is_draining() -> None:
+def test_other_changes_are_rejected_only_while_a_ring_is_draining() -> None:
     """While a ring is still pending, another change can extend it."""
     for change in (RingChange("join", "f"), RingChange("weight", "a", weight=2.0)):
         assert why_not(change, STEADY, ALIVE, 3, "a") is None
@@ -335,7 +335,7 @@ def test_other_changes_are_refused_only_while_a_ring_is_draining() -> None:
         assert "Try again" in (why_not(change, GOING, ALIVE, 3, "a") or "")
 
 
-def test_a_plan_knows_that_a_dead_member_may_have_the_only_copy() -> None:
+def test_a_plan_knows_that_a_dead_member_may_have_the_only_replica() -> None:
     ring, known = Ring(plain("abcd"), 64, 3), {"alive": set("abc"), "held": {}, "rates": RATES}
     lowest = [
         plan(ring, plain("abc"), limit=0, copies_least=least, **known).lowest_copies

@@ -156,7 +156,7 @@ def test_reads_do_not_move_to_owners_without_data(
     assert (missed in stranded) if stranded else missed == ()
 
 
-def test_the_ring_change_waits_until_the_only_copy_was_pulled() -> None:
+def test_the_ring_change_waits_until_the_only_replica_was_pulled() -> None:
     ring, coming = ring_of({"n1", "n2", "n3"}), ring_of({"n1", "n3"})
     there, synced = {"n1", "n2"}, {"n1"}
 
@@ -180,7 +180,7 @@ def test_the_ring_change_waits_until_the_only_copy_was_pulled() -> None:
     assert missed(ring, ring_of({"n1"}), there, synced) == (), "n1 has all data that it will own"
 
 
-def test_the_only_copy_is_waited_for_while_its_owner_restarts() -> None:
+def test_the_only_replica_is_waited_for_while_its_owner_restarts() -> None:
     ring, coming = ring_of({"n1", "n2"}), ring_of({"n1"})
 
     def needs(removed: tuple[str, ...]) -> PullRequirements:

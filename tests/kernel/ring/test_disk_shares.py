@@ -32,13 +32,13 @@ def room(ring: Ring) -> float:
 
 
 @pytest.mark.parametrize("hosts", [3, 5])
-def test_disks_of_one_two_and_four_parts_give_nearly_all_their_space(hosts: int) -> None:
+def test_disks_sized_1_2_4_are_almost_fully_usable(hosts: int) -> None:
     ring = Ring([m for n in range(hosts) for m in host(f"n{n}", (0, 100, 200, 400))], Q, 3)
     assert room(ring) >= 0.9 * hosts * 700 / 3
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_no_disk_has_less_than_its_part_and_a_member_without_one_is_never_asked(seed: int) -> None:
+def test_each_disk_gets_its_share_and_diskless_members_are_not_ranked(seed: int) -> None:
     rng = Random(seed)
     sizes = {f"n{n}": [0, *rng.choices(range(1, 10**13), k=rng.randint(1, 5))] for n in range(5)}
     ring = Ring([m for name in sizes for m in host(name, sizes[name])], Q, 3)
@@ -55,7 +55,7 @@ def test_hosts_with_disks_share_by_size_and_the_others_keep_their_shares() -> No
     assert shares == pytest.approx([96, 0, 48, 48, 96])
 
 
-def test_a_new_disk_in_the_place_of_an_old_one_takes_exactly_its_partitions() -> None:
+def test_replacement_disk_takes_exactly_the_partitions_of_the_old_one() -> None:
     others = [m for n in range(4) for m in host(f"n{n}", (0, 1, 2))]
     first, small, large = host("x", (0, 1, 4))
     new = RingMember("x/4", size=small.size, place=small.place)
@@ -71,7 +71,7 @@ def test_processes_keep_their_partitions_when_they_become_disks() -> None:
     assert len(moves(before, more)) < 1.2 * more.partitions_owned("n1/5")
 
 
-def test_every_release_computes_these_owners() -> None:
+def test_owner_placement_is_stable_across_releases() -> None:
     ring = Ring(host("n1", (0, 1, 2, 4)), 16, 3)
     assert "".join(ring.owners(p, 1)[0][-1] for p in range(16)) == "4434443333444422"
     assert ring.version != Ring(host("n1", (0, 1, 2, 5)), 16, 3).version
@@ -105,7 +105,7 @@ def test_balancing_fragments_keeps_the_owners_and_the_spread_over_zones(seed: in
             assert sorted(spreads[0].values()) == sorted(spreads[1].values())
 
 
-def test_every_release_computes_these_fragment_holders() -> None:
+def test_fragment_placement_is_stable_across_releases() -> None:
     members = [replace(m, zone=f"z{n % 3}") for n in range(20) for m in host(f"n{n}", (0, 1, 2))]
     found = [
         (ring.version, crc32(repr([ring.ranking(p) for p in range(Q)]).encode()))

@@ -52,7 +52,7 @@ def coming(names: Iterable[str], then: Iterable[str]) -> Layout:
 # Steps.
 
 
-def test_a_cluster_is_founded_once() -> None:
+def test_a_cluster_is_bootstrapped_once() -> None:
     first = NONE.found_cluster(plain("ba"), 5)
     assert first == Layout(1, 5, plain("ab"))
     assert (first.stage, first.order) == ("steady", (1, 5))
@@ -147,7 +147,7 @@ def test_two_members_that_removed_each_other_have_separate_rings() -> None:
     assert by_most.birth == before.birth
 
 
-def test_one_of_two_members_goes_on_alone_while_others_join_or_leave() -> None:
+def test_one_of_two_members_continues_alone_while_others_join_or_leave() -> None:
     joining = coming("ab", "abc").change(plain("ac"), removed="b")
     assert joining is not None
     assert (joining.members, joining.next_members) == (plain("a"), plain("ac"))

@@ -407,7 +407,7 @@ def test_a_ballot_cannot_be_used_twice() -> None:
     assert first.add_accept(ballot, joined_by(base, "n4")) is not None
 
 
-def test_an_acceptor_refuses_ballots_below_its_promise() -> None:
+def test_an_acceptor_rejects_ballots_below_its_promise() -> None:
     """A promise also contains the value that the acceptor accepted before."""
     value = joined_by(layout_of("a"), "b")
     promised = AcceptorState(2).prepare((5, "n1"))

@@ -46,7 +46,7 @@ def test_a_node_misses_no_data_of_partitions_that_it_does_not_own() -> None:
     assert RecoveryProgress("n1").owners_with_missed_writes(0, 3, ("n2", "n3", "n4")) == ()
 
 
-def test_a_recovery_that_starts_again_has_to_copy_everything() -> None:
+def test_restarted_recovery_copies_everything() -> None:
     state = RecoveryProgress("n1")
     state.expect([(0, "n2", 3)])
     state.mark_complete((0, "n2", 3))

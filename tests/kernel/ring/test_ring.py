@@ -116,7 +116,7 @@ def test_a_ranking_has_each_member_once_and_the_owners_first(
 
 @properties
 @given(members_of_any_kind, st.sampled_from([1, 16]), some_copies)
-def test_copies_are_spread_evenly_over_the_zones(
+def test_replicas_are_spread_evenly_over_the_zones(
     members: list[RingMember], partitions: int, copies: int
 ) -> None:
     """No other choice of nodes would be more even, however many nodes of a ranking are taken."""
@@ -211,7 +211,7 @@ def test_a_very_heavy_node_owns_each_partition_once() -> None:
     assert max(ring.partitions_owned(f"node{i}") for i in range(4)) <= floor(CAP * 512)
 
 
-def test_a_zone_with_one_node_has_a_copy_of_each_partition() -> None:
+def test_a_zone_with_one_node_has_a_replica_of_each_partition() -> None:
     """There are as many zones as copies here, so each zone needs a copy, however small it is."""
     ring = Ring([RingMember("lone", "small", 0.1), *plain(4, "a"), *plain(4, "b", 2)], 256, 3)
 
@@ -219,7 +219,7 @@ def test_a_zone_with_one_node_has_a_copy_of_each_partition() -> None:
     assert ring.partitions_owned("lone") == ring.share("lone") == 256
 
 
-def test_each_node_is_the_first_owner_equally_often() -> None:
+def test_each_node_is_the_primary_owner_equally_often() -> None:
     """The same holds for the first two owners."""
     ring = Ring(plain(10), 1024, 3)
 
@@ -308,7 +308,7 @@ def test_the_number_of_partitions_must_be_a_power_of_two(partitions: int) -> Non
         Ring([], partitions, 3)
 
 
-def test_invalid_members_are_refused() -> None:
+def test_invalid_members_are_rejected() -> None:
     for weight in (0.0, -1.0, float("nan"), float("inf")):
         with pytest.raises(ValueError, match="weight"):
             RingMember("a", "", weight)
@@ -345,7 +345,7 @@ def test_an_amount_is_split_by_weight_within_bounds(
     assert not level or max(level) == pytest.approx(min(level), rel=1e-3)
 
 
-def test_a_node_alone_in_its_zone_gets_a_copy_of_each_partition() -> None:
+def test_a_node_alone_in_its_zone_gets_a_replica_of_each_partition() -> None:
     """The three nodes of the other zone share the remaining two copies."""
     spread = spread_over_zones(["a", "a", "a", "b"], 3)
 

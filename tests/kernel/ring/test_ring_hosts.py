@@ -104,7 +104,7 @@ def test_a_change_concerns_a_whole_host() -> None:
     assert [member.weight for member in heavier] == [1.0, 1.0, 2.0, 2.0]
 
 
-def test_refusals_count_hosts() -> None:
+def test_rejections_count_hosts() -> None:
     layout = Layout(1, 1, members(a=2, b=2, c=2))
 
     def code(name: str, alive: str = "a") -> str:

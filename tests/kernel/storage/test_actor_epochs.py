@@ -21,7 +21,7 @@ def test_a_node_first_writes_under_its_own_name() -> None:
     assert signs_as(Disk(), "me~3") == "me~3"
 
 
-def test_dropping_a_copy_with_own_dots_starts_a_new_actor_epoch() -> None:
+def test_dropping_a_replica_with_own_dots_starts_a_new_actor_epoch() -> None:
     """Otherwise a later write could reuse a dot that has left this disk, or claim to have seen its
     version."""
     disk = Disk()
@@ -45,7 +45,7 @@ def test_the_actor_epoch_survives_a_restart() -> None:
         assert signs_as(disk) == f"me~1~{actor_epoch}"
 
 
-def test_dropping_many_copies_starts_only_one_actor_epoch() -> None:
+def test_dropping_many_replicas_starts_only_one_actor_epoch() -> None:
     """Contexts stay short: each handoff adds one actor, not each file."""
     disk = Disk()
     for i in range(50):
@@ -54,7 +54,7 @@ def test_dropping_many_copies_starts_only_one_actor_epoch() -> None:
     assert signs_as(disk) == "me~1~2"
 
 
-def test_dropping_copies_written_by_others_keeps_the_actor_epoch() -> None:
+def test_dropping_replicas_written_by_others_keeps_the_actor_epoch() -> None:
     """The same holds for a hint whose record this node keeps as an owner."""
     disk = Disk()
     disk.hold("n2", b"k", record("1"))

@@ -102,7 +102,7 @@ def test_a_damaged_or_missing_body_is_never_served() -> None:
 
 @settings(max_examples=examples(200))
 @given(size=st.integers(0, 3 * PAGE_BYTES), key=st.binary(min_size=1, max_size=1024))
-def test_any_body_comes_back(size: int, key: bytes) -> None:
+def test_any_body_round_trips(size: int, key: bytes) -> None:
     """The lengths of the body and the key do not matter. Nothing of it stays after a delete."""
     disk = Disk()
     body = random.Random(size).randbytes(size)
@@ -135,7 +135,7 @@ def test_only_a_corrupt_record_leaves_a_body_and_the_scrub_deletes_it() -> None:
     assert len(rows(disk.engine)) == 1
 
 
-def test_a_version_without_its_content_is_refused() -> None:
+def test_a_version_without_its_content_is_rejected() -> None:
     """A mistake elsewhere must not cost a replica its copy of the bytes."""
     one, two = Disk(), Disk()
     record = one.put(KEY, draft("1", LONG))
@@ -171,7 +171,7 @@ def test_a_program_that_expects_bodies_in_records_takes_the_row_for_corrupt() ->
         RowCodec(Record, "records").decode(row, data)
 
 
-def test_new_bodies_lie_side_by_side() -> None:
+def test_new_bodies_are_stored_contiguously() -> None:
     """So that a commit of many writes changes few pages."""
     disk = Disk()
     keys = [bytes([random.Random(i).randrange(256)]) * 3 for i in range(9)]

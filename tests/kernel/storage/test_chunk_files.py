@@ -58,7 +58,7 @@ def has_attributes(tmp_path: Path) -> None:
 
 
 @both_forms
-def test_each_range_has_its_bytes(tmp_path: Path, data: bytes) -> None:
+def test_every_range_returns_the_correct_bytes(tmp_path: Path, data: bytes) -> None:
     shelf = Shelf(tmp_path, data)
     edges = [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES, SIZE, 2 * SIZE]
     for start in edges:
@@ -115,7 +115,7 @@ def test_no_damage_gives_wrong_bytes(tmp_path: Path, data: bytes) -> None:
 
 
 @both_forms
-def test_a_file_under_the_name_of_another_chunk_is_not_served(tmp_path: Path, data: bytes) -> None:
+def test_file_stored_under_another_chunk_digest_is_not_served(tmp_path: Path, data: bytes) -> None:
     shelf, other = Shelf(tmp_path, data), Shelf(tmp_path, data[::-1])
     other.file.rename(shelf.file)
     with pytest.raises(Corrupt):
@@ -124,7 +124,7 @@ def test_a_file_under_the_name_of_another_chunk_is_not_served(tmp_path: Path, da
 
 @pytest.mark.usefixtures("has_attributes")
 @pytest.mark.parametrize("found", [None, bytes(24), b"odd"])
-def test_missing_or_wrong_checksums_are_made_anew(tmp_path: Path, found: bytes | None) -> None:
+def test_missing_or_wrong_checksums_are_regenerated(tmp_path: Path, found: bytes | None) -> None:
     """Files of earlier releases have none, and so have those that were copied without them."""
     shelf = Shelf(tmp_path, NOISE)
     right = os.getxattr(shelf.file, ATTRIBUTE)
@@ -138,7 +138,7 @@ def test_missing_or_wrong_checksums_are_made_anew(tmp_path: Path, found: bytes |
     assert shelf.file.read_bytes() == NOISE, "earlier releases can read the file"
 
 
-def test_without_extended_attributes_the_name_verifies_a_range(
+def test_digest_verifies_a_range_without_extended_attributes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -182,7 +182,7 @@ def test_a_client_may_store_the_file_of_a_compressed_chunk(tmp_path: Path) -> No
     assert shelf.read(3, 50) == stored[3:50]
 
 
-def test_nothing_is_compressed_before_earlier_releases_are_kept_away(tmp_path: Path) -> None:
+def test_compression_waits_until_older_releases_are_barred(tmp_path: Path) -> None:
     chunks, raised = FileChunks(tmp_path, run_here), Deferred[None]()
     chunks.before_compressing = lambda: fail(StorageFull())
     now(chunks.write(digest_of(NOISE), NOISE))

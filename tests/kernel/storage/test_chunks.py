@@ -237,7 +237,7 @@ def test_count_includes_the_chunks_of_earlier_processes(fixture: Fixture) -> Non
     assert chunks.bytes_used() == 900 + 300
 
 
-def test_files_a_start_removes_unfinished_writes_and_leaves_other_files(tmp_path: Path) -> None:
+def test_startup_removes_only_unfinished_chunk_files(tmp_path: Path) -> None:
     """An interrupted write leaves a file in `tmp/`.
 
     A file that is no chunk may belong to somebody else.
@@ -252,7 +252,7 @@ def test_files_a_start_removes_unfinished_writes_and_leaves_other_files(tmp_path
     assert files_in(tmp_path) == sorted([digest.hex(), "notes.txt"])
 
 
-def test_files_keep_all_corrupt_chunks_in_quarantine(tmp_path: Path) -> None:
+def test_all_corrupt_chunk_files_are_kept_in_quarantine(tmp_path: Path) -> None:
     """An operator can look at them there, also after restarts."""
     chunks = FileChunks(tmp_path, run_here)
     for number in range(70):
@@ -267,7 +267,7 @@ def test_files_keep_all_corrupt_chunks_in_quarantine(tmp_path: Path) -> None:
     assert len(files_in(tmp_path)) == len(kept)
 
 
-def test_files_a_chunk_repaired_during_a_read_stays(
+def test_chunk_file_repaired_during_a_read_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A writer replaces the corrupt bytes between the first read and the lock."""
@@ -290,7 +290,7 @@ def test_files_a_chunk_repaired_during_a_read_stays(
 
 
 @pytest.mark.parametrize(("code", "is_sound"), [(errno.EIO, False), (errno.EMFILE, True)])
-def test_files_a_chunk_is_lost_only_if_the_disk_cannot_read_it(
+def test_chunk_file_is_lost_only_on_a_disk_read_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, is_sound: bool
 ) -> None:
     """EIO means that the disk failed.
@@ -312,7 +312,7 @@ def test_files_a_chunk_is_lost_only_if_the_disk_cannot_read_it(
     assert result(chunks.read(digest)) == b"data", "the fault may pass, so the file stays"
 
 
-def test_files_a_write_to_a_full_disk_leaves_no_file(
+def test_write_to_a_full_disk_leaves_no_chunk_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The sync reports that there is no room. The same write works once there is room again."""
@@ -331,7 +331,9 @@ def test_files_a_write_to_a_full_disk_leaves_no_file(
     assert result(chunks.read(store(chunks, b"x"))) == b"x"
 
 
-def test_files_keep_the_reserve_free(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunk_files_do_not_use_the_reserve(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A chunk that would use the reserve is refused before a byte is written."""
     chunks = FileChunks(tmp_path, run_here, reserve_bytes=1000)
     count_all(chunks)
@@ -343,7 +345,7 @@ def test_files_keep_the_reserve_free(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert chunks.bytes_used() == 100
 
 
-def test_memory_chunks_can_be_full_and_have_room_again(tmp_path: Path) -> None:
+def test_memory_chunks_can_be_full_and_have_space_again(tmp_path: Path) -> None:
     chunks = MemoryChunks(bytes_max=150)
     first = store(chunks, b"a" * 100)
     with pytest.raises(StorageFull):
@@ -372,7 +374,7 @@ def test_files_work_on_file_systems_without_direct_writes(
     assert result(chunks.read(digest)) == WHOLE
 
 
-def test_files_a_write_replaces_an_unfinished_file_of_the_same_name(tmp_path: Path) -> None:
+def test_write_replaces_an_unfinished_chunk_file_of_the_same_name(tmp_path: Path) -> None:
     """A clean-up job may have put it back."""
     chunks = FileChunks(tmp_path, run_here)
     digest = digest_of(b"data")
@@ -400,7 +402,7 @@ class Syscalls:
         monkeypatch.setattr(os, "rename", noted_rename)
 
 
-def test_files_sync_the_bytes_then_rename_then_sync_the_directory(
+def test_chunk_write_syncs_data_then_renames_then_syncs_the_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only this order survives a power cut.
@@ -423,7 +425,7 @@ def test_files_sync_the_bytes_then_rename_then_sync_the_directory(
     assert seen.calls == []
 
 
-def test_files_many_threads_can_write_read_and_delete_the_same_chunks(tmp_path: Path) -> None:
+def test_chunk_file_operations_are_thread_safe(tmp_path: Path) -> None:
     """Every answer is one of those promised. The count of bytes is right in the end, although it
     began meanwhile."""
     blobs = [bytes([number]) * 5000 for number in range(4)]

@@ -174,7 +174,7 @@ def test_losing_own_dots_to_corruption_starts_a_new_actor_epoch(table: str, firs
     assert signs_as(disk) == "me~1~2"
 
 
-def test_dropping_a_corrupt_copy_starts_a_new_actor_epoch() -> None:
+def test_dropping_a_corrupt_replica_starts_a_new_actor_epoch() -> None:
     """The copy was intact when it was delivered, and became corrupt before the
     acknowledgement came."""
     disk = Disk()
@@ -471,7 +471,7 @@ def test_corruption_never_repeats_a_dot_and_never_loses_an_accepted_write(steps:
         assert {v.etag for v in held.versions} == ids
 
 
-def test_a_chunk_whose_count_is_lost_is_not_swept_away() -> None:
+def test_chunk_with_a_lost_reference_count_is_not_swept() -> None:
     disk = Disk()
     needed, left_over = disk.chunk(b"needed"), disk.chunk(b"left over")
     disk.put(b"k", draft("1", b"", needed))

@@ -94,7 +94,7 @@ def take_from(name: str, part: str) -> Callable[[Path], None]:
         (take_from("n2", "chunks"), "belongs to node n2"),
     ],
 )
-def test_an_odd_directory_is_refused_unchanged_until_the_operator_accepts_the_loss(
+def test_suspect_directory_is_rejected_unchanged_until_loss_is_accepted(
     where: Path, change: Callable[[Path], None], says: str
 ) -> None:
     change(where)
@@ -109,14 +109,14 @@ def test_an_odd_directory_is_refused_unchanged_until_the_operator_accepts_the_lo
     assert {path for path in before if "chunks" in path.parts} <= set(files_of(where))
 
 
-def test_the_chunks_of_a_release_without_labels_keep_a_node_from_starting_anew(where: Path) -> None:
+def test_unlabelled_chunks_of_an_older_release_prevent_a_fresh_start(where: Path) -> None:
     shutil.rmtree(where / "chunks" / "label")
     unmount(where / "store")
     with pytest.raises(DynamoError, match="has no store"), running(where):
         pass
 
 
-def test_another_name_is_refused_even_if_the_store_is_empty(where: Path) -> None:
+def test_another_name_is_rejected_even_if_the_store_is_empty(where: Path) -> None:
     os.truncate(where / "store" / "data.mdb", 0)
     with pytest.raises(DynamoError, match=r"set node\.name to n1"), running(where, "77d01e"):
         pass
@@ -155,7 +155,7 @@ def test_a_store_that_is_gone_or_garbage_is_replaced_and_the_chunks_stay(
 @pytest.mark.parametrize(
     "spoil", [Path.touch, Path.mkdir, lambda path: path.write_bytes(b"\xff" * 9)]
 )
-def test_no_state_of_a_lock_file_matters(
+def test_lock_file_state_is_irrelevant(
     where: Path, name: str, spoil: Callable[[Path], object]
 ) -> None:
     (where / "store" / name).unlink()
@@ -164,7 +164,7 @@ def test_no_state_of_a_lock_file_matters(
         assert disk.engine.view().get("refs", digest_of(CHUNK)) is not None
 
 
-def test_a_large_store_is_read_completely_only_after_a_suspicion(
+def test_large_store_is_fully_read_only_if_corruption_is_suspected(
     where: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inspection, "SMALL_BYTES", 0)
@@ -182,7 +182,7 @@ def test_a_large_store_is_read_completely_only_after_a_suspicion(
 
 
 @pytest.mark.parametrize("other", ["n1/2", "n2"])
-def test_only_another_host_can_make_up_for_missing_chunks(where: Path, other: str) -> None:
+def test_only_another_host_can_compensate_for_missing_chunks(where: Path, other: str) -> None:
     layout = Layout(1, 1, (RingMember("n1"), RingMember(other)))
     with running(where) as disk:
         committer = build_records(disk.engine, FileChunks(where / "chunks", run_here)).committer

@@ -186,7 +186,7 @@ def test_a_job_can_put_and_delete_while_it_scans(engine: Engine) -> None:
     assert list(everything(engine)) == [b"9" + key for key in keys]
 
 
-def test_a_job_that_refuses_before_writing_changes_nothing_for_others(engine: Engine) -> None:
+def test_job_rejected_before_writing_does_not_affect_others(engine: Engine) -> None:
     """Its `DynamoError` is returned as its outcome."""
     refusal = NoSuchFile("b", "k")
 

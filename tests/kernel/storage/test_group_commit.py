@@ -88,7 +88,7 @@ def test_jobs_submitted_during_a_commit_share_the_next_one() -> None:
     assert bench.steps.waiting == []
 
 
-def test_call_soon_gathers_the_jobs_of_one_turn() -> None:
+def test_call_soon_batches_the_jobs_of_one_reactor_iteration() -> None:
     """They share the first commit, and `call_soon` is called only once."""
     turn: list[Callable[[], None]] = []
     bench = Bench(call_soon=turn.append)
@@ -130,7 +130,7 @@ def test_the_queue_overflows_when_more_waits_than_one_commit_takes() -> None:
     assert not bench.committer.is_overflowing
 
 
-def test_a_full_queue_refuses_at_once() -> None:
+def test_a_full_queue_rejects_immediately() -> None:
     """The jobs that already wait are not affected. There is room again when a batch has
     left the queue."""
     bench = Bench(queue_max=3)
@@ -228,7 +228,7 @@ def test_the_last_job_runs_at_the_end_of_every_commit() -> None:
     assert len(bench.heard) == 3
 
 
-def test_the_next_commit_starts_before_the_answers_go_out() -> None:
+def test_the_next_commit_starts_before_the_responses_go_out() -> None:
     """So the disk works while the answers are handled."""
     bench = Bench()
     begun: list[int] = []
@@ -239,7 +239,7 @@ def test_the_next_commit_starts_before_the_answers_go_out() -> None:
     bench.steps.step()
 
 
-def test_jobs_submitted_by_answers_share_one_commit() -> None:
+def test_jobs_submitted_by_responses_share_one_commit() -> None:
     bench = Bench()
     for number in range(4):
         bench.submit(number).addCallback(lambda _, later: bench.submit(later), 10 + number)

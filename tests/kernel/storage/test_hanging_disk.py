@@ -28,7 +28,7 @@ class Threads:
         return self.calls[-1]
 
 
-def test_calls_are_refused_while_none_ends_although_its_caller_has_given_up() -> None:
+def test_calls_are_rejected_while_the_disk_hangs_even_after_cancellation() -> None:
     threads = Threads()
     run = threads.health.guard("chunks", threads.run, 2)
     threads.clock.advance(HANGS_S)  # An idle disk does not hang.
@@ -51,7 +51,7 @@ def test_one_long_call_leaves_the_other_threads_at_work() -> None:
     assert len(threads.calls) == 2
 
 
-def test_jobs_are_refused_while_a_commit_hangs() -> None:
+def test_jobs_are_rejected_while_a_commit_hangs() -> None:
     threads = Threads()
     committer = GroupCommitter(
         MemoryEngine(),

@@ -31,7 +31,7 @@ def test_several_writes_to_one_key_make_one_hint() -> None:
     assert disk.records.hints.has_any()
 
 
-def test_a_held_try_does_not_delete_the_owned_try_that_has_outranked_it() -> None:
+def test_hinted_attempt_does_not_delete_the_owned_one_that_superseded_it() -> None:
     """The bucket keeps the latest version. The hint would bring the empty record to all owners."""
     disk, write = Disk(), replace(draft("x"), write=b"a write's own id")
     disk.records.buckets.by_id.clear()  # An unknown bucket may keep the latest version.
@@ -41,7 +41,7 @@ def test_a_held_try_does_not_delete_the_owned_try_that_has_outranked_it() -> Non
     assert [version.actor for version in disk.read(b"k").versions] == ["a2"]
 
 
-def test_a_delivered_hint_is_dropped_together_with_its_copy() -> None:
+def test_a_delivered_hint_is_dropped_together_with_its_replica() -> None:
     disk = Disk()
     disk.hold("n2", b"k", record("1"))
     drop(disk, "n2", hints(disk, "n2"))
@@ -64,7 +64,7 @@ def test_a_hint_that_changed_since_it_was_read_is_kept() -> None:
     assert disk.records.hints.counts == {}
 
 
-def test_a_copy_is_kept_while_another_owner_needs_it() -> None:
+def test_a_replica_is_kept_while_another_owner_needs_it() -> None:
     """The last acknowledgement deletes it."""
     disk = Disk()
     chunk = disk.chunk(b"c")
@@ -161,7 +161,7 @@ def test_hints_work_for_long_keys() -> None:
     assert sum(1 for key in keys if disk.read(key).has_history()) == 2
 
 
-def test_a_repaired_copy_without_content_is_dropped_with_its_hint() -> None:
+def test_a_repaired_replica_without_content_is_dropped_with_its_hint() -> None:
     """The copy was corrupt, and no node knew of any version."""
     disk = Disk()
     disk.hold("n2", b"k", record("1"))

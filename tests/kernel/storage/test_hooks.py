@@ -27,7 +27,7 @@ class KeyLog:
         self.done += [key for _, key, _, _ in changes]
 
 
-def test_a_hook_writes_in_the_commit_of_its_records_and_hears_when_that_is_durable() -> None:
+def test_hook_writes_in_the_record_commit_and_is_notified_when_durable() -> None:
     engine, steps, log = MemoryEngine(), Steps(), KeyLog()
     records = build_records(engine, MemoryChunks(), steps)
     records.hooks.append(log)

@@ -256,7 +256,7 @@ def test_a_cancelled_write_still_enters_the_trees() -> None:
     counted.check()
 
 
-def test_keys_are_counted_by_the_number_of_copies_that_their_bucket_has() -> None:
+def test_keys_are_counted_by_the_number_of_replicas_that_their_bucket_has() -> None:
     """If a bucket gets another number, the trees are counted again. Until then no
     partition has a root."""
     wanted = {BUCKET_ID: 3, OTHER: 1}

@@ -118,7 +118,7 @@ def test_free_space_is_checked_before_each_commit(
 
 
 @pytest.mark.parametrize("content", [b"\xff" * 8192, b"not a store" * 1000])
-def test_a_file_that_is_no_store_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_a_file_that_is_no_store_is_rejected(tmp_path: Path, content: bytes) -> None:
     """The lock is released, so that a correct store can be opened afterwards."""
     (tmp_path / "data.mdb").write_bytes(content)
     for _ in range(2):
@@ -152,9 +152,7 @@ def test_the_lock_file_has_no_holes(engine: LmdbEngine, tmp_path: Path) -> None:
     assert lock.st_blocks * 512 >= lock.st_size
 
 
-def test_the_store_opens_itself_again_after_its_head_could_not_be_written(
-    engine: LmdbEngine, tmp_path: Path
-) -> None:
+def test_store_reopens_after_a_failed_meta_page_write(engine: LmdbEngine, tmp_path: Path) -> None:
     """LMDB refuses everything from then on. It writes the head through a handle of its own."""
     rewrite(engine, 1)
     before, path = engine.view().get("records", b"k"), str(tmp_path / "db" / "data.mdb")
@@ -171,7 +169,7 @@ def test_the_store_opens_itself_again_after_its_head_could_not_be_written(
     assert engine.view().get("records", b"k") == b"taken"
 
 
-def test_a_page_of_zeros_and_a_cut_are_reported_as_damage(tmp_path: Path) -> None:
+def test_zeroed_page_and_truncation_are_reported_as_corruption(tmp_path: Path) -> None:
     told: list[str] = []
     engine, path = LmdbEngine(tmp_path, on_damage=told.append), tmp_path / "data.mdb"
     engine.commit([put(b"k", b"on the page")])
@@ -187,7 +185,7 @@ def test_a_page_of_zeros_and_a_cut_are_reported_as_damage(tmp_path: Path) -> Non
     engine.close()
 
 
-def test_the_map_fits_into_the_addresses_of_the_process(
+def test_map_fits_the_virtual_address_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert lmdb_opening.fitting_map_bytes(str(tmp_path)) >= 1 << 30
@@ -212,7 +210,7 @@ def test_reads_write_nothing_to_the_disk(engine: LmdbEngine, tmp_path: Path) -> 
     assert not any(next(tmp_path.rglob("lock.mdb")).read_bytes())
 
 
-def test_the_reserve_is_ballast_where_a_change_needs_room(
+def test_reserve_is_preallocated_on_copy_on_write_file_systems(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reserve, "writes_in_place", lambda path: False)

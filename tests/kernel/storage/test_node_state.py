@@ -69,7 +69,7 @@ def test_a_layout_takes_effect_though_its_request_was_cancelled() -> None:
     assert node_state.refills_coming == 0
 
 
-def test_a_full_disk_stores_what_is_needed_to_get_room_again(tmp_path: Path) -> None:
+def test_full_disk_stores_the_state_needed_to_free_space(tmp_path: Path) -> None:
     """The node comes back after a restart, makes and deletes buckets, and votes on new members.
 
     It also notes when it has recovered lost data."""

@@ -67,7 +67,7 @@ def test_a_disk_that_answers_slowly_needs_other_threads_until_it_is_fast_again()
     assert not disk.preloader.is_needed
 
 
-def test_a_wait_for_pythons_lock_is_not_taken_for_a_slow_disk() -> None:
+def test_gil_wait_is_not_mistaken_for_a_slow_disk() -> None:
     """Otherwise a node that uses other threads once would use them for as long as it is busy."""
     disk = TimedDisk()
     for _ in range(5):
@@ -93,7 +93,7 @@ def test_a_fast_disk_is_read_in_the_reactors_thread_although_a_read_has_many_pag
     assert not disk.preloader.is_needed
 
 
-def test_a_wait_for_the_processor_is_not_taken_for_a_slow_disk() -> None:
+def test_a_wait_for_the_cpu_is_not_mistaken_for_a_slow_disk() -> None:
     disk = TimedDisk()
     for _ in range(100):
         disk.read(10.0, pages=0)
@@ -167,7 +167,7 @@ def test_only_a_missing_page_beyond_those_of_the_body_shows_that_the_index_is_co
         assert disk.preloader.is_index_cold is is_cold
 
 
-def test_the_disk_counts_as_read_until_everything_was_in_memory_for_a_while() -> None:
+def test_disk_read_flag_clears_after_a_period_without_disk_waits() -> None:
     disk = TimedDisk()
     assert not disk.preloader.is_disk_read
     waits: list[Callable[[], None]] = [

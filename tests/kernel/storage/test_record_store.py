@@ -37,7 +37,7 @@ from tests.support.logs import hearing
 from tests.support.memory_chunks import MemoryChunks
 
 
-def test_a_read_merges_the_owned_copy_with_copies_kept_for_others() -> None:
+def test_read_merges_owned_and_hinted_replicas() -> None:
     """On the disk they stay apart."""
     disk = Disk()
     own, other = record("own", "a"), record("other", "b")
@@ -48,7 +48,7 @@ def test_a_read_merges_the_owned_copy_with_copies_kept_for_others() -> None:
     assert disk.read(b"none") == EMPTY
 
 
-def test_a_write_takes_both_kinds_of_copies_into_account() -> None:
+def test_a_write_takes_both_kinds_of_replicas_into_account() -> None:
     """It issues no dot a second time. Without a context it replaces the versions of both kinds."""
     disk = Disk()
     disk.put(b"k", draft("1"), context={})
@@ -60,7 +60,7 @@ def test_a_write_takes_both_kinds_of_copies_into_account() -> None:
     assert [v.id for v in disk.read(b"k").versions] == ["me.4"]
 
 
-def test_a_new_version_has_a_higher_stamp_than_those_it_replaces() -> None:
+def test_a_new_version_has_a_higher_timestamp_than_those_it_replaces() -> None:
     """So the newest version is the last one even if a clock is slow."""
     disk = Disk()
     disk.merge(b"k", record("1", stamp=500))
@@ -79,7 +79,7 @@ def test_a_retried_write_makes_no_second_version() -> None:
     assert disk.records.hints.counts == {"n2": 1, "n3": 1}
 
 
-def test_a_record_is_refused_if_a_chunk_is_missing() -> None:
+def test_a_record_is_rejected_if_a_chunk_is_missing() -> None:
     """The error names the missing chunks."""
     disk = Disk()
     here, absent = disk.chunk(b"here"), b"absent".ljust(32)
@@ -100,7 +100,7 @@ def test_a_record_is_refused_if_a_chunk_is_missing() -> None:
     assert disk.references(here, absent) == [0, 0]
 
 
-def test_a_chunk_is_deleted_with_the_last_record_that_names_it() -> None:
+def test_a_chunk_is_deleted_with_the_last_record_that_references_it() -> None:
     """Owned copies and copies kept for others count separately."""
     disk = Disk()
     one, two = disk.chunk(b"one"), disk.chunk(b"two")
@@ -240,7 +240,7 @@ def test_a_delete_frees_chunks_on_a_full_disk(
     engine.close()
 
 
-def test_a_start_deletes_chunks_that_no_record_names() -> None:
+def test_a_start_deletes_chunks_that_no_record_references() -> None:
     disk = Disk()
     own, held = disk.chunk(b"own"), disk.chunk(b"held")
     disk.put(b"k", draft("1", b"", own))
@@ -267,7 +267,7 @@ def test_totals_count_owned_objects_and_their_bytes() -> None:
     assert Disk(disk).records.totals() == (1, 2)
 
 
-def test_sizes_are_counted_anew_if_an_earlier_release_has_changed_records() -> None:
+def test_sizes_are_recounted_if_an_earlier_release_has_changed_records() -> None:
     """An earlier release only updates the totals. Keys with a NUL belong to a file and are no files
     themselves, also if they are long."""
     disk = Disk()
@@ -326,7 +326,7 @@ def test_the_records_and_chunks_of_a_deleted_bucket_are_deleted_in_steps() -> No
     assert disk.records.totals() == (1, 2)
 
 
-def test_a_full_disk_refuses_writes_but_not_deletes() -> None:
+def test_a_full_disk_rejects_writes_but_not_deletes() -> None:
     disk = Disk()
     disk.put(b"k", draft("1", bytes(1000)))
     disk.engine.bytes_max = disk.engine.bytes_used()
@@ -377,7 +377,7 @@ def test_a_failed_job_changes_neither_totals_nor_the_key_index() -> None:
     assert set(named) == {index_row(BUCKET_ID, b"first"), index_row(BUCKET_ID, b"k")}
 
 
-def test_a_latest_bucket_keeps_only_the_newest_version() -> None:
+def test_an_lww_bucket_keeps_only_the_newest_version() -> None:
     disk = Disk()
     disk.merge(b"k", record("new", "a", 9), latest=True)
     disk.merge(b"k", record("old", "b", 5), latest=True)

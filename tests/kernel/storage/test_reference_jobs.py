@@ -101,7 +101,7 @@ WORK = st.lists(
 
 @settings(max_examples=examples(150))
 @given(WORK)
-def test_no_chunk_is_lost_or_left_over_wherever_the_node_is_killed(work: list[Any]) -> None:
+def test_no_chunk_is_lost_or_orphaned_at_any_crash_point(work: list[Any]) -> None:
     """Several changes are under way at the same time, also of the same key."""
     disk = SlowDisk()
     under_way: list[Deferred[Any]] = []
@@ -178,7 +178,7 @@ def rows_of(disk: Disk, table: str) -> set[tuple[bytes, bytes]]:
     return set(disk.engine.view().scan(table, b""))
 
 
-def test_a_file_with_many_chunks_is_refused_if_one_is_missing() -> None:
+def test_a_file_with_many_chunks_is_rejected_if_one_is_missing() -> None:
     """The chunks that were counted before this was noticed are counted no longer."""
     disk = Disk()
     chunks = sorted(many_chunks(disk))
@@ -194,7 +194,7 @@ def test_a_file_with_many_chunks_is_refused_if_one_is_missing() -> None:
     assert len(disk.chunks.stored) == 60, "the sender brings only the missing chunks"
 
 
-def test_a_file_with_many_chunks_goes_on_if_its_sender_gives_up() -> None:
+def test_a_file_with_many_chunks_continues_if_its_sender_gives_up() -> None:
     """If the sender tries again meanwhile, the chunks are not counted twice."""
     disk = SlowDisk()
     whole = long_record("1", *many_chunks(disk))

@@ -107,7 +107,9 @@ def test_after_any_damage_each_file_is_right_or_reported(
 
 
 @pytest.mark.long
-def test_the_same_holds_for_many_more_seeds(tmp_path: Path, sample: tuple[Path, History]) -> None:
+def test_damaged_files_are_correct_or_reported_for_many_seeds(
+    tmp_path: Path, sample: tuple[Path, History]
+) -> None:
     for seed in range(24, 1000):
         (folder := tmp_path / str(seed)).mkdir()
         check_seed(seed, Path(shutil.copy(sample[0], folder)), sample[1])
@@ -195,7 +197,7 @@ def test_a_damaged_store_of_a_later_release_is_not_rebuilt(data: Path) -> None:
     assert os.listdir(data.parent).count("rebuilding") == 0
 
 
-def test_without_room_the_damaged_store_stays_and_the_message_says_how_much_is_needed(
+def test_rebuild_without_space_keeps_the_store_and_reports_space_needed(
     data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replacement, "LmdbEngine", lambda path: LmdbEngine(path, map_bytes=1 << 17))

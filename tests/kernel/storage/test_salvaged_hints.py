@@ -56,7 +56,7 @@ def rebuild(cluster: TestCluster, name: str, damaged: str, is_lost) -> None:
     ],
     ids=["the hint", "the hint of a long key", "the name of its target", "the marker of its key"],
 )
-def test_a_copy_reaches_its_owner_and_goes_although_a_row_was_lost(key, table, is_lost) -> None:
+def test_hinted_replica_is_delivered_and_dropped_despite_a_lost_row(key, table, is_lost) -> None:
     cluster, owner, holder = held_copy(key)
     rebuild(cluster, holder, table, is_lost)
     node = cluster.nodes[holder]
@@ -67,7 +67,7 @@ def test_a_copy_reaches_its_owner_and_goes_although_a_row_was_lost(key, table, i
         assert not any(data for _, data in node.engine.view().scan(left, b""))
 
 
-def test_a_hint_goes_if_its_record_is_lost() -> None:
+def test_hint_is_dropped_if_its_record_is_lost() -> None:
     cluster, _, holder = held_copy("k")
     rebuild(cluster, holder, "held", lambda row: True)
     assert cluster.hints() == {}

@@ -49,7 +49,7 @@ def test_a_full_disk_takes_the_deletes_that_it_has_missed() -> None:
     assert not disk.chunks.stored
 
 
-def test_half_a_copy_on_a_full_disk_is_freed_although_other_copies_keep_coming() -> None:
+def test_partial_replica_on_a_full_disk_is_freed_despite_new_transfers() -> None:
     cluster = TestCluster(1)
     node = cluster.nodes["n1"]
     node.chunks.bytes_max, write = 5, node.view.replica("n1").write_chunk

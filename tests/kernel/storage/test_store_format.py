@@ -60,7 +60,7 @@ def test_the_format_is_raised_again_after_a_job_was_undone() -> None:
 
 
 @pytest.mark.parametrize("mark", [b"format %d" % (max(FORMATS) + 1), b"format 100", None])
-def test_a_store_of_a_later_release_is_refused_and_stays_as_it_is(mark: bytes | None) -> None:
+def test_a_store_of_a_later_release_is_rejected_and_stays_as_it_is(mark: bytes | None) -> None:
     disk = used_disk(mark)
     commit = disk.engine.number()
     with pytest.raises(StorageFault, match="written by a later release, use that one") as why:
@@ -69,7 +69,7 @@ def test_a_store_of_a_later_release_is_refused_and_stays_as_it_is(mark: bytes | 
     assert disk.engine.number() == commit
 
 
-def test_rows_without_checksums_are_not_taken_for_corrupt_ones() -> None:
+def test_rows_without_checksums_are_not_mistaken_for_corrupt_ones() -> None:
     disk = Disk()
     disk.engine.tables["meta"].set(b"actor", b"me")
     with pytest.raises(StorageFault, match="before the first release"):

@@ -122,7 +122,7 @@ NESTED = b"\x91" * 100_000
 
 
 @pytest.mark.parametrize(("codec", "values"), KINDS)
-def test_a_stored_value_comes_back(codec: Codec[Any], values: st.SearchStrategy[Any]) -> None:
+def test_stored_value_round_trips(codec: Codec[Any], values: st.SearchStrategy[Any]) -> None:
     """The encoding begins with a format byte."""
 
     @given(values)
@@ -207,7 +207,7 @@ def test_any_damage_to_a_row_is_detected(
 
 
 @given(CONTEXTS, st.lists(st.tuples(VERSIONS, ETAGS, ACTORS), max_size=3), st.binary(max_size=20))
-def test_a_packed_record_comes_back(
+def test_packed_record_round_trips(
     context: dict[str, int], some: list[tuple[Version, str, str]], row: bytes
 ) -> None:
     """Its ETags may have any form, and its actors may be in the context or not."""
@@ -217,7 +217,7 @@ def test_a_packed_record_comes_back(
     assert RECORD_ROWS["records"].decode(row, data) == record
 
 
-def test_a_packed_record_takes_little_room() -> None:
+def test_a_packed_record_takes_little_space() -> None:
     """The row has neither the ETag's hexadecimal digits nor the actor's name twice."""
     actor, etag = "n1~1~2226028183289857", "5" * 64
     record = Record({actor: 1}, (Version(actor, 1, 2, b"", 4096, etag),))
@@ -245,7 +245,7 @@ def test_a_row_with_a_valid_checksum_and_wrong_fields_is_corrupt(head: bytes) ->
 @pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(st.lists(OPS, max_size=4), st.lists(REPLIES, max_size=4))
-def test_batches_of_operations_and_replies_come_back(ops: list[Any], replies: list[Any]) -> None:
+def test_operation_and_reply_batches_round_trip(ops: list[Any], replies: list[Any]) -> None:
     assert decode_ops(encode_batch(ops)) == ops
     assert decode_replies(encode_batch(replies)) == replies
 
@@ -345,7 +345,7 @@ def test_a_signed_request_is_accepted_for_a_while() -> None:
 
 
 @given(st.sampled_from([0, 1, 2]), st.binary(max_size=5), st.integers(0, 12))
-def test_an_altered_request_is_refused(part: int, inserted: bytes, at: int) -> None:
+def test_an_altered_request_is_rejected(part: int, inserted: bytes, at: int) -> None:
     """The signature covers the method, the path and the body."""
     header = SIGNER.sign(NOW, *REQUEST)
     altered = list(REQUEST)
@@ -354,7 +354,7 @@ def test_an_altered_request_is_refused(part: int, inserted: bytes, at: int) -> N
 
 
 @given(st.binary(max_size=90))
-def test_a_made_up_signature_is_refused(noise: bytes) -> None:
+def test_forged_signature_is_rejected(noise: bytes) -> None:
     """The time is signed too, so it cannot be replaced."""
     stamp, _, mac = SIGNER.sign(NOW, *REQUEST).partition(b":")
     bad = [noise, b"", b":", stamp, stamp + b":", b"nan:" + mac, b"inf:" + mac, b":" + mac]

@@ -58,12 +58,12 @@ def test_a_token_is_valid_only_for_its_own_file() -> None:
 @pytest.mark.parametrize(
     "token", ["", "a", "AQ", "!!!!", "é", "\0", "=", "AAAA" * 100, "A" * (TOKEN_CHARS_MAX + 1)]
 )
-def test_garbage_is_refused(token: str) -> None:
+def test_garbage_is_rejected(token: str) -> None:
     refused(token)
 
 
 @given(CONTEXTS, st.data())
-def test_a_changed_token_is_refused(context: dict[str, int], data: st.DataObject) -> None:
+def test_a_changed_token_is_rejected(context: dict[str, int], data: st.DataObject) -> None:
     token = encode_context(context, PLACE, "k")
     raw = bytearray(base64.urlsafe_b64decode(token + "=" * (-len(token) % 4)))
     at = data.draw(st.integers(0, len(raw) - 1))
@@ -72,7 +72,7 @@ def test_a_changed_token_is_refused(context: dict[str, int], data: st.DataObject
 
 
 @given(st.text(max_size=60))
-def test_random_text_is_refused(token: str) -> None:
+def test_random_text_is_rejected(token: str) -> None:
     refused(token)
 
 
@@ -80,12 +80,12 @@ def test_random_text_is_refused(token: str) -> None:
     "context",
     [{"n1": 0}, {"n1": -1}, {"n1": COUNTER_LIMIT}, {"": 1}, {"x" * 300: 1}],
 )
-def test_an_impossible_context_is_refused(context: dict[str, int]) -> None:
+def test_an_impossible_context_is_rejected(context: dict[str, int]) -> None:
     """Not even a valid signature helps."""
     refused(encode_context(context, PLACE, "k"))
 
 
-def test_a_token_that_a_client_forged_is_refused() -> None:
+def test_a_token_that_a_client_forged_is_rejected() -> None:
     """A client may know the format, but not the key that the members share."""
     forger = ContextTokens([""], Mock())
     refused(forger.encode({"n1": 2**53 - 1}, PLACE, "k"))
@@ -97,7 +97,7 @@ def test_a_secret_can_be_changed_one_node_at_a_time() -> None:
     refused(after.encode({"n1": 3}, PLACE, "k"))
 
 
-def test_a_token_of_another_format_is_refused() -> None:
+def test_a_token_of_another_format_is_rejected() -> None:
     token = encode_context({"n1": 3}, PLACE, "k")
     raw = bytearray(base64.urlsafe_b64decode(token + "=" * (-len(token) % 4)))
     raw[0] = 1

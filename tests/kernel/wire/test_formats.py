@@ -88,13 +88,13 @@ def test_later_requests_are_not_sent_to_older_members() -> None:
     assert {kind.__name__: kind.since for kind in REQUESTS if kind.since > RESERVED_DOTS} == wanted
 
 
-def test_a_node_knows_every_message_and_the_lane_of_each_request() -> None:
+def test_node_knows_every_message_and_request_class() -> None:
     defined = {struct for struct in encoded_structs() if issubclass(struct, PeerMessage)}
     assert defined == set(PEER_MESSAGES.kinds), "Add it to `MESSAGES` in its module."
     assert [kind for kind in REQUESTS if not hasattr(kind, "lane")] == []
 
 
-def test_a_tag_that_is_used_twice_fails_at_once() -> None:
+def test_a_tag_that_is_used_twice_fails_immediately() -> None:
     class Peek(PeerRequest, frozen=True, tag=1):
         pass
 

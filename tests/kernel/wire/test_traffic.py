@@ -49,7 +49,7 @@ def test_the_rate_is_that_of_the_last_ten_seconds() -> None:
     assert told == TrafficReport(0.0, None, 0)
 
 
-def test_a_node_that_is_asked_rarely_tells_the_rate_since_the_last_reading() -> None:
+def test_a_node_that_is_asked_rarely_reports_the_rate_since_the_last_reading() -> None:
     node = Counted()
     node.answer(*[0] * 60)
     assert node.read(30).requests_per_second == 2
