@@ -294,8 +294,8 @@ class AccessKeys:
         ):
             raise BadRequest(
                 "too_many_rights",
-                f"This key already has {GRANTS_PER_BUCKET_MAX} grants in the bucket. Remove one
-                first.",
+                f"This key already has {GRANTS_PER_BUCKET_MAX} grants in the bucket. "
+                "Remove one first.",
             )
         content = BucketProperties(entry=b"")
         await self.buckets.make(
