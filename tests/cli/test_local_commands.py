@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.setup.systemd_unit import _quoted
+from dynamo.cli.setup.unit import _quoted
 from tests.support.scripted_node import ScriptedNode, run_command
 
 PATIENT = """

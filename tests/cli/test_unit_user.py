@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 
-from dynamo.cli.setup import systemd_unit
+from dynamo.cli.setup import unit
 
 
 @pytest.mark.parametrize(
@@ -14,14 +14,14 @@ from dynamo.cli.setup import systemd_unit
 )
 def test_the_user_suits_the_data_directory(tmp_path, monkeypatch, found, has_user, is_static):
     path = tmp_path / "dynamo"
-    monkeypatch.setattr(systemd_unit, "DATA_DIR", str(path))
-    monkeypatch.setattr(systemd_unit, "_has_user", lambda: has_user)
-    monkeypatch.setattr(systemd_unit, "MOUNT_TABLES", [str(tmp_path / "fstab")])
+    monkeypatch.setattr(unit, "DATA_DIR", str(path))
+    monkeypatch.setattr(unit, "_has_user", lambda: has_user)
+    monkeypatch.setattr(unit, "MOUNT_TABLES", [str(tmp_path / "fstab")])
     if found == "mount":
         (tmp_path / "fstab").write_text(f"/dev/sdb {path} ext4 defaults 0 2\n")
     elif found == "link":
         path.symlink_to("private/dynamo")
-    result = CliRunner().invoke(systemd_unit.command)
+    result = CliRunner().invoke(unit.command)
     lines = result.stdout.splitlines()
     assert ("User=dynamo" in lines, "DynamicUser=yes" in lines) == (is_static, not is_static)
     assert "RequiresMountsFor=/var/lib/dynamo" in lines

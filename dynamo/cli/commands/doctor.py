@@ -11,7 +11,7 @@ import click
 
 from dynamo.cli.health import exit_status, find_problems, no_problems_route_message
 from dynamo.cli.host_checks import Finding, check_clock, check_configuration
-from dynamo.cli.setup.systemd_unit import DEFAULT_CONF
+from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_text

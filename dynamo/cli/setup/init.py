@@ -15,7 +15,7 @@ import click
 from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
 from dynamo.cli.setup.local_node import CONF, SECRET, remember_conf
 from dynamo.cli.setup.programs import run_node, start_command
-from dynamo.cli.setup.systemd_unit import processes_option
+from dynamo.cli.setup.unit import processes_option
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.login import read_piped
 from dynamo.client.node_list import is_loopback

@@ -11,7 +11,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from dynamo.cli.setup.systemd_unit import DEFAULT_CONF
+from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.known_members import member_cache_file
 from dynamo.runtime.atomic_file import replace_file
