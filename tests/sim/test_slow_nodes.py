@@ -41,7 +41,7 @@ def test_paused_node_is_distinguished_from_a_dead_one() -> None:
     cluster.run(10)
     problems = cluster.ask("/v1/problems", at="n1")["problems"]
     advice = {p["about"]: p["do"][0]["text"] for p in problems if p["code"] == "node_away"}
-    assert ("frozen" in advice["n2"], advice["n3"]) == (True, "Start n3 again.")
+    assert ("paused" in advice["n2"], advice["n3"]) == (True, "Start n3 again.")
 
 
 def test_a_slow_disk_is_reported_with_its_directory() -> None:
