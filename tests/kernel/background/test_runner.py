@@ -177,7 +177,7 @@ class Granted(AdmissionControl):
         super().__init__()
         self._share = share
 
-    def _judge(self) -> None: ...
+    def _adjust_share(self) -> None: ...
 
 
 def works(share: float) -> Works:
