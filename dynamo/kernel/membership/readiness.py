@@ -143,6 +143,7 @@ class Readiness:
             # on it must be copied back. Without buckets there is no data.
             lost = self._layouts.layout.knows(self._name) and bool(self._identity.buckets.states)
             if not self._actors.is_allocating:
+                self._layouts.started_alone = not self._peers.infos()
                 drawn = Deferred.fromCoroutine(self._actors.draw(self._peers.infos(), refill=lost))
                 drawn.addCallback(lambda _: self._update_unless_stopped())
 

@@ -525,3 +525,18 @@ def test_a_node_without_an_actor_name_has_no_vote() -> None:
     n3.local.call(control_messages.LayoutPrepare(version, (9, "n1"))).addCallback(said.append)
     cluster.pass_time(0.1)
     assert [reply.yes for reply in said] == [False]
+
+
+def test_an_emptied_node_recovers_if_its_cluster_finds_it_before_it_bootstraps(monkeypatch) -> None:
+    """Without seeds, it has allocated its actor id before it could learn of its lost disk."""
+    cluster = GossipCluster()
+    n1, n2 = cluster.form("n1", "n2")
+    settle(cluster)
+    n1.kill()
+    monkeypatch.setattr(type(n2.view.processes), "founders", lambda self: ())
+    n1 = cluster.start("n1", wipe=True)
+    n1.syncs, recoveries = False, []
+    n1.layout_store.node_state.refill_watchers.append(lambda: recoveries.append(True))
+    cluster.until(lambda: n1.view.layout.version > 0, "n1 has the layout", 60)
+    assert recoveries
+    assert n1.layout_store.forgot_until > 1

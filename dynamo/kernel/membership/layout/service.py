@@ -149,6 +149,10 @@ class LayoutService:
         """A layout version, and when it became ready to advance to the next stage."""
         self._joining_since: tuple[int, float] = (0, 0.0)
         """A layout version, and when this node began waiting to propose its join under it."""
+        self._offered: set[int] = set()
+        """The lineage ids of the new clusters that this node was asked to vote for."""
+        self.started_alone = False
+        """True if this process allocated an actor id with no peer to tell it of a lost disk."""
         self._timer: IDelayedCall | None = None
         self._busy = self._fetching = self._stopped = self._poked = False
         self.layout = NONE
@@ -212,9 +216,7 @@ class LayoutService:
         return {
             LayoutRead: lambda op: LayoutReply(self.layout),
             LayoutPrepare: lambda op: self._vote(op.version, lambda p: p.prepare(op.ballot)),
-            LayoutAccept: lambda op: self._vote(
-                op.value.version, lambda p: p.add_accept(op.ballot, op.value)
-            ),
+            LayoutAccept: self._accept,
             LayoutLearn: self._learn,
         }
 
@@ -226,6 +228,11 @@ class LayoutService:
             return succeed(LayoutReply(self.layout, yes=False))
         voted = self._layout_store.vote(version, change)
         return voted.addCallback(lambda outcome: vote(self.layout, *outcome))
+
+    def _accept(self, op: LayoutAccept) -> Deferred[PeerReply]:
+        if op.value.version == 1:
+            self._offered.add(op.value.birth)
+        return self._vote(op.value.version, lambda p: p.add_accept(op.ballot, op.value))
 
     def _learn(self, op: LayoutLearn) -> Deferred[PeerReply]:
         adopted = Deferred.fromCoroutine(self.adopt(op.layout))
@@ -268,7 +275,10 @@ class LayoutService:
         if layout.order <= old.order or self._stopped:
             return
         same = layout.continues(old)
-        gains = bool(old.version) and layout.in_ring(me) and not self._is_prepared_for(layout)
+        # A node without seeds may be found by its old cluster before it has bootstrapped its own.
+        is_found = self.started_alone and not old.version and layout.birth not in self._offered
+        has_history = is_found or old.version > 0
+        gains = has_history and layout.in_ring(me) and not self._is_prepared_for(layout)
         is_same_change = (
             layout.version == old.version + 1 and layout.second_members == self._synced_for
         )
@@ -277,7 +287,7 @@ class LayoutService:
         out = same and old.knows(me) and not layout.knows(me)
         try:
             # A member without an actor id, or from another lineage, has lost its earlier votes.
-            is_new = not self._layout_store.node_state.actor or (old.version > 0 and not same)
+            is_new = not self._layout_store.node_state.actor or (has_history and not same)
             forgot = is_new and layout.knows(me)
             if self._storing_since is None:
                 self._storing_since = self._clock.seconds()
