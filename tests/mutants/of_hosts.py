@@ -31,11 +31,9 @@ MUTANTS = (
         (
             Edit(
                 f"{RING}.ranking",
-                "self._members_for(partition, self._rank_hosts(partition))",
-                "self._owners[partition] + "
-                "tuple(n for o in self._owners[partition] for n in self.members_of(host_of(o)) "
-                "if n != o) + self._members_for(partition, self._rank_hosts(partition))"
-                "[self.copies :]",
+                "owners + ",
+                "owners + "
+                "tuple(n for o in owners for n in self.members_of(host_of(o)) if n != o) + ",
             ),
         ),
     ),

@@ -85,7 +85,7 @@ def test_reads_do_not_switch_while_a_majority_of_owners_are_partitioned() -> Non
     assert run.stage == "coming"
     waits = " ".join(run.changes(run.here).layouts.waits_for())
     assert f"{run.leaver} must hand over data before leaving" in waits
-    assert f"Without {run.lost}, most owners" in waits
+    assert f"Without {run.lost}, some files lack a majority" in waits
     run.heal()
     run.wait(lambda: run.stage == "steady")
     run.check_strict_read()

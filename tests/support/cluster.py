@@ -512,12 +512,16 @@ class TestCluster:
         self.believe(name, "alive")
         self.pass_time(ASLEEP_S + 5)
 
+    def purge_once(self, node) -> bool:
+        """Run one step of a node's tombstone collector, without its batching delay."""
+        with patch.object(TombstoneCollector, "is_hurried", lambda _: True):
+            return self.run(node.tombstone_collector.step())
+
     def reap(self) -> int:
         """Purge tombstones on all nodes until no more can go. Return how many are left."""
         up = [node for node in self.nodes.values() if node.alive]
         for _ in range(100):
-            with patch.object(TombstoneCollector, "is_hurried", lambda _: True):
-                busy = [self.run(node.tombstone_collector.step()) for node in up]
+            busy = [self.purge_once(node) for node in up]
             if not any(busy):
                 return sum(node.tombstone_collector.pending() for node in up)
         raise AssertionError("reaping does not come to an end")

@@ -131,7 +131,9 @@ class Ring:
         """
         ranking = self._rankings.touch(partition)
         if ranking is None:
-            ranking = self._members_for(partition, self._rank_hosts(partition))
+            owners = self._owners[partition]
+            fallbacks = self._rank_hosts(partition)[len(owners) :]
+            ranking = owners + self._members_for(partition, fallbacks)
             self._rankings[partition] = ranking
         return ranking
 

@@ -209,7 +209,7 @@ def one_owner_misses_the_purge(stage):
     stage.put("x", "old")
     stage.delete("x", "gone")
     stage.reach("1", TombstonePurge="234xy")
-    stage.cluster.run(stage.node("1").tombstone_collector.step())
+    stage.cluster.purge_once(stage.node("1"))
     stage.reach("y", "23")
     stage.create("y", "a")
     stage.reach("z", "12")
