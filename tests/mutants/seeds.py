@@ -18,7 +18,7 @@ KNOWN: dict[str, tuple[int, ...]] = {
     "dot-counted-from-context": (1,),
     "double-write-forgotten": (1,),
     "freeing-waits-for-the-ring": (2,),
-    "guard-ignores-unbuilt-fragments": (50,),
+    "guard-ignores-unbuilt-fragments": (102,),
     "handoff-to-another": (1,),
     "health-ignores-the-inventory": (5,),
     "held-copy-unread": (1,),
