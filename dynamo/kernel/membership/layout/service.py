@@ -118,6 +118,8 @@ class LayoutService:
     _storing_since: float | None = None
     """When this node began trying to persist a newer layout, or None."""
 
+    started_alone = False
+    """True if this process allocated an actor id with no peer to tell it of a lost disk."""
     _is_replacement: bool = False
     """True if this process started empty while a dead member of its name was being removed."""
 
@@ -151,8 +153,6 @@ class LayoutService:
         """A layout version, and when this node began waiting to propose its join under it."""
         self._offered: set[int] = set()
         """The lineage ids of the new clusters that this node was asked to vote for."""
-        self.started_alone = False
-        """True if this process allocated an actor id with no peer to tell it of a lost disk."""
         self._timer: IDelayedCall | None = None
         self._busy = self._fetching = self._stopped = self._poked = False
         self.layout = NONE
