@@ -65,7 +65,7 @@ def lower_priority() -> None:
 
 
 @contextmanager
-def balanced_store(cluster: Cluster, maxconn: int | None) -> Iterator[Store]:
+def balanced_store(cluster: Cluster, has_queue: bool) -> Iterator[Store]:
     """Start HAProxy, and yield its S3 port. It uses TLS only towards the nodes.
 
     HAProxy shares the nodes' CPUs, so it has one thread, small buffers and no log.
@@ -83,9 +83,8 @@ def balanced_store(cluster: Cluster, maxconn: int | None) -> Iterator[Store]:
     text = re.sub(r"tune.bufsize \d+", "nbthread 1", text)
     text = text.replace(":8080\n", f":{free_port()}\n").replace(CA_FILE, "cert.pem")
     text = text.replace(":9080\n", f":{store.port}\n")
-    if maxconn:
-        limits = f"    default-server maxconn {maxconn}\n    timeout queue 2s\n"
-        text = text.replace("\ndefaults\n", f"\ndefaults\n{limits}")
+    if has_queue:
+        text = re.sub(r"# (?=default-server maxconn|timeout queue)", "", text)
     (folder / "haproxy.cfg").write_text(text)
     balancer = Process("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"], store.port, folder)
     try:
@@ -157,14 +156,16 @@ class Benchmark:
     seconds: int
     tree: Path
 
-    async def run(self, parts: Sequence[str], rate: int | None) -> str:
+    async def run(self, parts: Sequence[str], rate: int | None, clients: int) -> str:
         nodes = self.store.servers
-        await self.load.run_closed_loop(CLIENTS, WARM_UP_S)
-        capacity = goodput(await self.load.run_closed_loop(CLIENTS, CAPACITY_S), CAPACITY_S)
+        burst = await self.load.run_closed_loop(clients, WARM_UP_S)
+        steady = await self.load.run_closed_loop(clients, CAPACITY_S)
+        capacity = goodput(steady, CAPACITY_S)
+        failed = sum(not each.is_ok for each in burst + steady)
         rate = rate or max(1, round(NORMAL_SHARE * capacity))
         texts = [
             f"{describe_machine()}. {len(nodes)} nodes{' with TLS' * nodes[0].tls} "
-            f"serve {capacity:.0f} requests/s to {CLIENTS} clients."
+            f"serve {capacity:.0f} requests/s to {clients} clients, with {failed} failures."
         ]
         say(texts[0])
         healthy = await self.load.run_open_loop(rate, self.seconds, delay_s=2)
@@ -236,14 +237,17 @@ def main() -> None:
     parser.add_argument(
         "--tls", action="store_true", help="from HAProxy to nodes, and between them"
     )
-    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--parts", nargs="*", choices=PARTS, default=PARTS)
     parser.add_argument("--seconds", type=int, default=35, help="the duration of each phase")
     parser.add_argument("--rate", type=int, help="the normal rate; default: 30 %% of the capacity")
-    parser.add_argument("--maxconn", type=int, help="limit HAProxy's connections to each node")
+    parser.add_argument("--queue", action="store_true", help="with --tls, enable HAProxy's queue")
+    parser.add_argument("--clients", type=int, default=CLIENTS, help="for measuring the capacity")
     parser.add_argument("--commit", help="measure the nodes of this commit")
     given = parser.parse_args()
-    if given.nodes < 3 or given.seconds < 1 or (given.rate or 0) < 0:
-        parser.error("--nodes must be at least 3, and --seconds and --rate must be positive.")
+    if given.nodes < 3 or min(given.seconds, given.clients, given.rate or 1) < 1:
+        parser.error("--nodes must be at least 3, and the other numbers must be positive.")
+    if given.queue and not given.tls:
+        parser.error("--queue needs --tls.")
     require_programs(["haproxy", "openssl"])
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
@@ -257,11 +261,12 @@ def main() -> None:
             tree=tree,
             enter=[lower_priority] * given.nodes,
         )
-        store = stack.enter_context(balanced_store(stack.enter_context(started), given.maxconn))
+        store = stack.enter_context(balanced_store(stack.enter_context(started), given.queue))
         wait_until_settled(store.servers)
         load = LoadGenerator(store.port, prepare_requests(store))
         gc.disable()  # Its pauses would count as latency.
-        text = asyncio.run(Benchmark(store, load, given.seconds, tree).run(given.parts, given.rate))
+        benchmark = Benchmark(store, load, given.seconds, tree)
+        text = asyncio.run(benchmark.run(given.parts, given.rate, given.clients))
     publish(text, given.page, "overload-tls" if given.tls else "overload")
 
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from pathlib import Path
 
 import pytest
 
 from dynamo.config.client_certificates import issue
+from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.features.s3.commands.balancers.discovery import UNKNOWN_NAME, find_upstreams
+from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from tests.support.scripted_node import member, run_command
 
 CONF = Path(__file__).parents[2] / "conf"
@@ -29,6 +32,12 @@ def test_a_cluster_without_s3_gets_no_s3_port(store, program):
     printed = run_command("connect", program, url=store.url).stdout
     assert (":8080" in printed, ":9080" in printed) == (True, False)
     assert run_command("connect", program, "--s3", "127.0.0.1:1", url=store.url).exit_code == 2
+
+
+def test_haproxy_waits_as_long_for_a_tls_handshake_as_for_a_response():
+    text = haproxy.render(Upstreams([Upstream("n1", "127.0.0.1:8001", "")], "localhost"))
+    response, *_ = re.findall(r"timeout server (\w+)", text)
+    assert re.findall(r"timeout connect (\w+)", text) == [response]
 
 
 def test_node_names_become_distinct_words():

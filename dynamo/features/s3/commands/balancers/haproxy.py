@@ -10,7 +10,8 @@ def render(upstreams: Upstreams) -> str:
     """Return a complete `haproxy.cfg`."""
     tls = _TLS % {"ca": CA_FILE, "name": upstreams.tls_name} if upstreams.tls_name else ""
     apis = {node.name: node.api for node in upstreams.nodes}
-    text = _HEAD % {"tls": tls}
+    connect_timeout = _TLS_CONNECT_TIMEOUT if tls else _CONNECT_TIMEOUT
+    text = _HEAD % {"tls": tls, "connect_timeout": connect_timeout}
     text += _REST % {
         "frontend": _FRONTEND,
         "repeatable": _render_acl("is_repeatable", REPEATABLE),
@@ -34,7 +35,17 @@ def _render_servers(addresses: dict[str, str], health: str) -> str:
     return "\n".join(lines)
 
 
-_TLS = "    default-server ssl verify required ca-file %(ca)s verifyhost %(name)s\n"
+_TLS = """\
+    default-server ssl verify required ca-file %(ca)s verifyhost %(name)s
+
+    # Each waiting request costs a TLS handshake. To withstand a sustained overload, queue them here
+    # instead. This also limits the concurrent downloads and event streams of each node.
+    # default-server maxconn 32
+    # timeout queue 2s
+"""
+
+_CONNECT_TIMEOUT = "2s"
+_TLS_CONNECT_TIMEOUT = "12s  # a burst delays handshakes, and repeating them would multiply it"
 
 _HEAD = """\
 # HAProxy in front of a cluster. `dynamo connect haproxy` prints this file for your nodes.
@@ -59,7 +70,7 @@ defaults
     option httplog
     option dontlognull
     option abortonclose
-    timeout connect 2s
+    timeout connect %(connect_timeout)s
     timeout http-request 20s
     timeout http-keep-alive 60s
     timeout client 75s
