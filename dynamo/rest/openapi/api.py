@@ -9,7 +9,6 @@ import attrs
 import msgspec
 from blake3 import blake3
 from klein import Klein
-from twisted.internet.defer import DeferredLock
 
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.request import Request
@@ -18,6 +17,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.openapi.document import MoreErrors, Security, build_document
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
+from dynamo.runtime.single_flight import SingleFlight
 from dynamo.runtime.worker_threads import Run
 
 
@@ -32,7 +32,7 @@ class OpenApi:
 
     security: Security | None = None
     more_errors: MoreErrors = attrs.field(factory=dict)
-    _building: DeferredLock = attrs.field(factory=DeferredLock, init=False)
+    _building: SingleFlight[None, tuple[str, bytes]] = attrs.field(factory=SingleFlight, init=False)
     _built: tuple[str, bytes] | None = attrs.field(default=None, init=False)
 
     app = ApiRoutes()
@@ -49,9 +49,8 @@ class OpenApi:
     )
     async def get_description(self, request: Request) -> Answer:
         """Get this description of the API."""
-        async with self._building:
-            if self._built is None:
-                self._built = await self.in_thread(self._build)
+        if self._built is None:
+            self._built = await self._building.run(None, lambda: self.in_thread(self._build))
         etag, body = self._built
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
         if is_known(request, etag):

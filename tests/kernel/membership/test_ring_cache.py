@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, gatherResults
 
 from dynamo.kernel.membership.layout.ring_cache import KEPT, RingCache
 from dynamo.kernel.ring.layout.layout import Layout
@@ -22,7 +22,8 @@ def test_the_rings_of_a_layout_are_built_once_and_in_advance() -> None:
         return jobs[-1][1]
 
     rings = RingCache(Ring((), 8, 2), in_thread)
-    ready = Deferred.fromCoroutine(rings.prepare(Layout(1, 1, (A,), (A, B), True)))
+    layout = Layout(1, 1, (A,), (A, B), True)
+    ready = gatherResults([Deferred.fromCoroutine(rings.prepare(layout)) for _ in range(30)])
     built = []
     for number in range(2):
         assert not ready.called

@@ -11,6 +11,7 @@ from functools import partial
 from dynamo.bounds import BoundedMap
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.runtime.single_flight import SingleFlight
 from dynamo.runtime.worker_threads import Run
 
 KEPT = 4
@@ -22,14 +23,20 @@ class RingCache:
     factor."""
 
     def __init__(self, empty_ring: Ring, in_thread: Run) -> None:
-        self._empty_ring, self._in_thread = empty_ring, in_thread
+        self._empty_ring = empty_ring
+        self._in_thread = in_thread
         self._built = BoundedMap[tuple[RingMember, ...], Ring](KEPT)
+        self._building = SingleFlight[tuple[RingMember, ...], Ring]()
 
     async def prepare(self, layout: Layout) -> None:
-        """Build a layout's rings off the reactor thread, so that `get` does not block."""
+        """Build a layout's rings off the reactor thread, so that `get` does not block.
+
+        Many peers announce a new layout at once, so concurrent callers share a build.
+        """
         for members in filter(None, (layout.members, layout.second_members)):
             if members not in self._built:
-                self._keep(members, await self._in_thread(partial(self._build, members)))
+                start = partial(self._in_thread, partial(self._build, members))
+                self._keep(members, await self._building.run(members, start))
 
     def get(self, members: tuple[RingMember, ...]) -> Ring:
         """Return the ring of these members. If it was not prepared, build it now."""

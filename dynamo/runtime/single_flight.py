@@ -1,0 +1,38 @@
+"""Lets concurrent callers share one computation.
+
+A `DeferredLock` around a cache would resume its waiters recursively, and so overflow the stack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+
+class SingleFlight(Generic[K, T]):
+    """The computations in progress, by key. Results are not cached."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[K, list[Deferred[T]]] = {}
+
+    def run(self, key: K, start: Callable[[], Deferred[T]]) -> Deferred[T]:
+        """Return the outcome of `start()`, or of the call that is already running for `key`.
+
+        Cancelling the Deferred does not affect the computation or the other callers.
+        """
+        result: Deferred[T] = Deferred()
+        waiting = self._waiting.setdefault(key, [])
+        waiting.append(result)
+        if len(waiting) == 1:
+            maybeDeferred(start).addBoth(self._deliver, key)
+        return result
+
+    def _deliver(self, outcome: T | Failure, key: K) -> None:
+        for result in self._waiting.pop(key):
+            result.callback(outcome)
