@@ -24,7 +24,7 @@ from bench.harness.report import format_table, make_parser, publish, say
 from bench.harness.s3_jobs import put_and_get
 from bench.harness.stores import balanced_store, enter_namespace
 
-LABELS = {"ours": "dynamo", "garage": "Garage", "minio": "MinIO"}
+LABELS = {"ours": "dynamo", "ours-tls": "dynamo, TLS", "garage": "Garage", "minio": "MinIO"}
 METHODS = ("PUT", "GET")
 CLIENTS = 128
 
@@ -62,7 +62,7 @@ def measure(name: str, size: int, rounds: int, seconds: int) -> Iterator[Round]:
                 f"PUT {put.cpu:.2f} ms of CPU at {1e3 / put.wall:.0f}/s, "
                 f"GET {get.cpu:.2f} ms at {1e3 / get.wall:.0f}/s, {result.failed_requests} failed"
             )
-            if name == "ours":
+            if name.startswith("ours"):
                 result.down_reports = len(list_down_reports(store.servers)) - reported
                 reported += result.down_reports
                 text += f", {result.down_reports} reports of a live node as down"
@@ -77,7 +77,7 @@ def format_results(results: Results) -> str:
             costs = ([each.cpu_ms[method] for each in rounds] for method in METHODS)
             cells = [f"{median(each):.1f} ({max(each):.1f})" for each in costs]
             failed = sum(each.failed_requests for each in rounds)
-            down = sum(each.down_reports or 0 for each in rounds) if name == "ours" else ""
+            down = sum(each.down_reports or 0 for each in rounds) if name.startswith("ours") else ""
             rows.append([LABELS[name], size, len(rounds), *cells, failed, down])
     head = ["CPU ms: median (worst)", "nodes", "rounds", *METHODS, "failed", "reported as down"]
     return f"{results.machine}.\n\n{format_table(head, rows)}"

@@ -8,13 +8,14 @@ from html import escape
 Panel = Mapping[str, Mapping[str, float]]
 """Values by group and series. Each panel has its own scale, which starts at zero."""
 
-COLORS = ("#0969da", "#8c959f", "#bf8700")
+COLORS = ("#0969da", "#54aeff", "#8c959f", "#bf8700")
 MARGIN = 16
 TOP = 72
 ROW = 20
 PANEL_WIDTH = 380
-BAR_LEFT = 132
-BAR_WIDTH = 195
+LABEL_LEFT = 72
+BAR_LEFT = 166
+BAR_WIDTH = 165
 
 
 def draw_bar_chart(title: str, series: Sequence[str], panels: Mapping[str, Panel]) -> str:
@@ -45,7 +46,7 @@ def _draw_panel(left: int, series: Sequence[str], panel: Panel) -> Iterator[str]
             x = left + BAR_LEFT
             y = top + index * ROW
             width = round(BAR_WIDTH * value / largest)
-            yield _draw_text(x - 60, y + 12, name)
+            yield _draw_text(left + LABEL_LEFT, y + 12, name)
             yield f'<rect x="{x}" y="{y}" width="{width}" height="15" fill="{COLORS[index]}"/>'
             yield _draw_text(x + width + 5, y + 12, f"{value:.1f}")
 
