@@ -22,7 +22,6 @@ from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import ReserveReply
 from dynamo.log import make_logger
-from dynamo.runtime.single_flight import SingleFlight
 
 log = make_logger()
 
@@ -47,7 +46,8 @@ class DotReserver:
 
     _keeps_marker: bool = False
 
-    _renewal: SingleFlight[None, None] = attrs.field(factory=SingleFlight)
+    _waiting: list[Deferred[Any]] = attrs.field(factory=list)
+    """Callers of `renew` that wait for the new actor epoch."""
 
     _last: int = 0
     """The highest counter that this process has reserved."""
@@ -184,7 +184,11 @@ class DotReserver:
 
     def renew(self) -> Deferred[Any]:
         """Start a new actor epoch and forget unused dots. The Deferred also fires if this fails."""
-        return self._renewal.run(None, lambda: Deferred.fromCoroutine(self._renew()))
+        done: Deferred[Any] = Deferred()
+        self._waiting.append(done)
+        if len(self._waiting) == 1:
+            Deferred.fromCoroutine(self._renew())
+        return done
 
     async def _renew(self) -> None:
         records = self.records
@@ -199,3 +203,7 @@ class DotReserver:
                 "Could not start a new vector clock actor epoch; will retry when needed: {why}",
                 why=error,
             )
+        finally:
+            waiting, self._waiting = self._waiting, []
+            for done in waiting:
+                done.callback(None)
