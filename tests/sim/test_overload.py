@@ -4,6 +4,8 @@ from collections import Counter
 
 import pytest
 
+from dynamo.kernel.quorum.poll import HEDGE_DELAY_S
+from dynamo.runtime.pause_detector import PAUSE_S
 from dynamo.sim.clients.http_client import HttpClient, request_bytes
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.reactor import Reactor
@@ -32,7 +34,7 @@ def offer_writes(cluster, rate, seconds):
         return sum(host.machine.cpu_s for host in world.hosts.values())
 
     before = cpu_s()
-    total = rate * seconds
+    total = round(rate * seconds)
     for number in range(total):
         world.schedule.spawn(write(number))
         cluster.run(1 / rate)
@@ -68,6 +70,18 @@ def test_a_slow_handshake_is_no_failure_if_the_whole_cluster_is_busy(is_busy):
     assert view.is_healthy("n2") == is_busy
     cluster.run(2)
     assert not view.is_healthy("n2")
+
+
+def test_nodes_that_catch_up_after_a_pause_do_not_wait_for_each_other():
+    cluster = Cluster(SIZE)
+    cluster.run(20)
+    for name in cluster.world.names:
+        cluster.pause(name)
+    cluster.run(PAUSE_S + 0.05)
+    for name in cluster.world.names:
+        cluster.resume(name)
+    latencies, _ = offer_writes(cluster, 10_000, 0.02)
+    assert max(latencies) < HEDGE_DELAY_S
 
 
 def test_messages_are_free_by_default():

@@ -29,7 +29,7 @@ async def read_and_merge(
         return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
 
     poll = Poll[str, ReadReply](replication.clock)
-    op = Read(*record_id, whole)
+    op = Read(*record_id, whole, is_nested=True)
     for name in names:
         poll.ask(name, replication.view.replica(name).call(op))
     await poll.wait(2 * replication.pace.delay_s(), has_wanted)

@@ -44,14 +44,11 @@ from dynamo.kernel.wire.message import (
     Reply,
 )
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply, Merge
+from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
 
 CLIENT_LANES = (READS, WRITES, SCANS, CHUNK_LISTS)
 """Request classes that affect client latency, and are therefore pipelined to distant peers."""
-
-CHUNKED_WRITES = Lane(1)
-"""The lane for records with chunks. They may wait for a flush, and so does their whole batch."""
 
 REFUSALS = (400, 413)
 """HTTP statuses with which a peer rejects a malformed or oversized batch."""
@@ -77,7 +74,7 @@ class RemoteReplica:
         since = op.since
         if since > FORWARDED_WRITES and UNKNOWN < self._protocol.version_of(self.name) < since:
             return self._call_older(op)
-        lane = CHUNKED_WRITES if isinstance(op, Merge) and op.record.chunk_lists() else op.lane
+        lane = op.select_lane()
         return (self._queues.get(lane) or self._add_queue(op, lane)).call(op)
 
     def _call_older(self, op: PeerRequest[Reply]) -> Deferred[Reply]:

@@ -16,7 +16,11 @@ from dynamo.kernel.wire.protocol import FORWARDED_WRITES
 
 @attrs.frozen(eq=False)
 class Lane:
-    """A request class with its own queue per peer, so that reads do not wait behind disk writes."""
+    """A request class with its own queue per peer, so that reads do not wait behind disk writes.
+
+    A handler must not await a request in its own lane. Two nodes could then each wait for a request
+    that is queued behind the batch that the other is handling.
+    """
 
     in_flight_max: int
     """Maximum number of concurrent batches per peer."""
@@ -78,6 +82,10 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
         super().__init_subclass__()
         for base in vars(cls).get("__orig_bases__", ()):
             (cls.reply_type,) = get_args(base)
+
+    def select_lane(self) -> Lane:
+        """Return the lane of this instance."""
+        return self.lane
 
     def has_client(self) -> bool:
         """Return True if this instance serves a client rather than background work."""

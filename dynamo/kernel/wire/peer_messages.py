@@ -25,6 +25,9 @@ CHUNK_LISTS = Lane(2)
 VERIFICATIONS = Lane(2)
 TREES = Lane(1)
 PULLS = Lane(2)
+NESTED_READS = Lane(1)
+CHUNKED_WRITES = Lane(1)
+"""The lane for records with chunks. They may wait for a flush, and so does their whole batch."""
 
 
 class ReadReply(PeerReply, frozen=True, tag=1):
@@ -60,6 +63,12 @@ class Read(PeerRequest[ReadReply], frozen=True, tag=1):
 
     brief: bool = False
     """Allow long chunk lists to be omitted even if `full` is set."""
+
+    is_nested: bool = False
+    """True if the reply to another peer request may be waiting for this read."""
+
+    def select_lane(self) -> Lane:
+        return NESTED_READS if self.is_nested else READS
 
     def has_client(self) -> bool:
         return not self.is_background
@@ -116,6 +125,9 @@ class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
     """If set, the peer stores the record as a hint for this owner."""
 
     is_background: bool = False
+
+    def select_lane(self) -> Lane:
+        return CHUNKED_WRITES if self.record.chunk_lists() else WRITES
 
     def has_client(self) -> bool:
         return not self.is_background
