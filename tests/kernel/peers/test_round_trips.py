@@ -18,6 +18,14 @@ def test_the_estimate_ignores_slow_responses_but_follows_a_route_change() -> Non
     assert estimate.seconds == 0.25
 
 
+def test_sustained_queueing_does_not_make_a_peer_distant() -> None:
+    estimate = RoundTripTime()
+    estimate.add_sample(0, 0.001)
+    for now in range(1, int(10 * PERIOD_S)):
+        estimate.add_sample(now, now + (0.05, 0.2, 0.5)[now % 3])
+        assert estimate.seconds == 0.001
+
+
 def test_round_trips_of_s3_requests() -> None:
     sites = DistantSites()
     count = sites.count_round_trips
