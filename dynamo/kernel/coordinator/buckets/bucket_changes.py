@@ -59,9 +59,6 @@ from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, Buck
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 
-REVALIDATE_TIMEOUT_S = 1.0
-"""Timeout for revalidating a locally known bucket while this node may be stale."""
-
 log = make_logger()
 
 
@@ -109,9 +106,7 @@ class BucketCoordinator:
             # The bucket may have been deleted and recreated. Without a majority, use the local
             # state, as any partitioned node does.
             try:
-                bucket = await self.register.latest(
-                    name, self.clock.seconds() + REVALIDATE_TIMEOUT_S
-                )
+                bucket = await self.register.revalidate(name)
             except QuorumNotMet:
                 await self.catch_up()
                 bucket = self.table.get(name)

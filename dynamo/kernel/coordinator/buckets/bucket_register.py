@@ -34,6 +34,7 @@ from dynamo.kernel.wire.peer_messages import (
     BucketRead,
     BucketsReply,
 )
+from dynamo.runtime.single_flight import SingleFlight
 
 NAMESPACE = b"buckets!"
 """A pseudo bucket id, used to hash bucket names onto the ring."""
@@ -43,6 +44,8 @@ STRAGGLER_TIMEOUT_S = 0.3
 """Seconds after which a bucket read or write proceeds without an unresponsive member."""
 READ_S = 2.0
 """Timeout of a majority read of bucket metadata."""
+REVALIDATE_TIMEOUT_S = 1.0
+"""Timeout for revalidating a locally known bucket while this node may be stale."""
 FIRST_ATTEMPT_S = 0.5
 """Initial timeout for a member to store bucket metadata. It doubles with each retry."""
 
@@ -59,6 +62,8 @@ class BucketRegister:
     stamps: StampClock
     """The hybrid clock. Replies advance it, so a recreated bucket is newer than its old files."""
     older: OlderMembers | None = None
+    _revalidations: SingleFlight[tuple[str, int], Bucket] = attrs.field(factory=SingleFlight)
+    _revalidations_sent: int = 0
 
     async def fit(self, known: Bucket, wanted: Bucket) -> Bucket:
         """Adapt the new state `wanted` to what members of older releases can store."""
@@ -96,6 +101,20 @@ class BucketRegister:
             if found.generation == latest.generation and INTENT in dict(found.changes):
                 return latest.intend(dict(found.changes)[INTENT])
         return latest
+
+    def revalidate(self, name: str) -> Deferred[Bucket]:
+        """Like `latest`, but the callers of one reactor iteration share the read.
+
+        None joins a read that has been sent, because it could miss a change that precedes the call.
+        """
+
+        async def read() -> Bucket:
+            await deferLater(self.clock, 0)  # type: ignore[arg-type]
+            self._revalidations_sent += 1
+            return await self.latest(name, self._now() + REVALIDATE_TIMEOUT_S)
+
+        key = (name, self._revalidations_sent)
+        return self._revalidations.run(key, lambda: Deferred.fromCoroutine(read()))
 
     async def list_latest(self, until: float) -> list[Bucket]:
         """Read the whole bucket table from a majority, sorted by name. Raises `QuorumNotMet`."""
