@@ -15,6 +15,15 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
 
 LIMIT_MIN = 32
+"""The lowest limit, which still lets many writes share the sync of a slow disk."""
+STARVED_LIMIT_MIN = 12
+STARVED_S = 10.0
+"""For this long after a process pause, the node counts as starved of CPU.
+
+Too many requests at once make a reactor iteration as long as a pause. After a pause, each request
+must check for missed changes, which would make the next iteration longer still.
+"""
+
 TARGET_S = 0.5
 STUCK_S = 3.0
 """A request no longer counts after this time."""
@@ -23,14 +32,25 @@ STUCK_S = 3.0
 class AdmissionLimit:
     """`running` holds all requests whose handlers have not finished.
 
-    `congestion_s` returns by how much load may currently delay a peer's response.
+    `congestion_s` returns by how much load may currently delay a peer's response, and
+    `since_pause_s` the time since the last process pause.
     """
 
-    def __init__(self, running: Container[Request], congestion_s: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        running: Container[Request],
+        congestion_s: Callable[[], float],
+        since_pause_s: Callable[[], float],
+    ) -> None:
+        self._since_pause_s = since_pause_s
         self._congestion_s = congestion_s
         self._running = running
         self._started: list[tuple[ref[Request], float]] = []
         self._completions: deque[float] = deque()
+
+    @property
+    def is_starved(self) -> bool:
+        return self._since_pause_s() < STARVED_S
 
     def add(self, request: Request, now: float) -> None:
         self._started.append((ref(request), now))
@@ -47,7 +67,7 @@ class AdmissionLimit:
 
     @property
     def _limit(self) -> int:
-        return max(LIMIT_MIN, len(self._completions))
+        return max(STARVED_LIMIT_MIN if self.is_starved else LIMIT_MIN, len(self._completions))
 
     def _remove_completed(self, now: float) -> None:
         recent = [each for each in self._started if each[1] > now - STUCK_S]

@@ -14,18 +14,18 @@ from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Overloaded
-from dynamo.http.admission_limit import AdmissionLimit
+from dynamo.http.admission_limit import STARVED_LIMIT_MIN, AdmissionLimit
 from dynamo.http.overload import OverloadDetector
 from dynamo.http.request import Request
 from dynamo.http.retries import add_outcome_header
 
 DIRECT_MAX = 64
-"""While fewer requests are running and none is waiting, requests bypass the queue."""
+"""A node that runs this many requests is busy, so new ones have to queue."""
 
 TURN_S = 0.01
 TURN_REQUESTS_MAX = 32
-"""One reactor iteration starts at most this many requests. It stops after `TURN_S`, unless fewer
-than `DIRECT_MAX` are running, because requests that start together share batches and commits."""
+"""One reactor iteration starts at most this many requests. It stops after `TURN_S`, but only on
+a busy node, because requests that start together share batches and commits."""
 
 CHECK_S = 0.025
 """The pause at the concurrency limit. The requests that start after it share batches."""
@@ -49,19 +49,24 @@ class AdmissionQueue:
         running: Collection[Request],
         timeout_s: float,
         congestion_s: Callable[[], float],
+        since_pause_s: Callable[[], float],
     ) -> None:
         self._clock = clock
         self._running = running
         self._detector = OverloadDetector(max(timeout_s, PATIENCE_MIN_S))
         self._is_scheduled = False
-        self._limit = AdmissionLimit(running, congestion_s)
+        self._limit = AdmissionLimit(running, congestion_s, since_pause_s)
         self.waiting: deque[tuple[Request, Start]] = deque()
         self.refused = 0
 
     @property
     def is_needed(self) -> bool:
         """True if a new request has to queue."""
-        return self._is_scheduled or len(self._running) >= DIRECT_MAX
+        return self._is_scheduled or self._is_busy()
+
+    def _is_busy(self) -> bool:
+        running = len(self._running)
+        return running >= DIRECT_MAX or (running >= STARVED_LIMIT_MIN and self._limit.is_starved)
 
     def add(self, request: Request, start: Start) -> None:
         """Call `start(request)` in a later reactor iteration, or refuse the request."""
@@ -79,7 +84,7 @@ class AdmissionQueue:
             self._drop_expired(now)
             for _ in range(min(len(self.waiting), free, TURN_REQUESTS_MAX)):
                 self._start_next(now)
-                if self._clock.seconds() - now >= TURN_S and len(self._running) >= DIRECT_MAX:
+                if self._clock.seconds() - now >= TURN_S and self._is_busy():
                     break
         finally:
             self._is_scheduled = bool(self.waiting)

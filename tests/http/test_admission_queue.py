@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.http.admission_limit import LIMIT_MIN
+from dynamo.http.admission_limit import LIMIT_MIN, STARVED_LIMIT_MIN, STARVED_S
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
 from dynamo.http.errors import answer_error
 from dynamo.http.request_body import BufferedBody
@@ -51,10 +51,12 @@ class Waiter:
 class Server:
     """A busy node, whose CPU serves `CAPACITY` requests per second."""
 
-    def __init__(self, client_timeout_s=inf, congestion_s=1):
+    def __init__(self, client_timeout_s=inf, congestion_s=1, since_pause_s=inf):
         self.clock = Schedule()
         self.running = set(range(DIRECT_MAX))
-        self.queue = AdmissionQueue(self.clock, self.running, 10, lambda: congestion_s)
+        self.queue = AdmissionQueue(
+            self.clock, self.running, 10, lambda: congestion_s, lambda: since_pause_s
+        )
         self.client_timeout_s = client_timeout_s
         self.waits = []
         self.waits_of_refused = []
@@ -121,10 +123,13 @@ def test_slow_requests_pause_the_queue_for_a_limited_time(is_long_poll):
 @pytest.mark.parametrize(
     ("latency_s", "congestion_s", "is_limited"), [(0.2, 1, False), (1, 0, False), (1, 1, True)]
 )
+@pytest.mark.parametrize(
+    ("since_pause_s", "limit"), [(STARVED_S, LIMIT_MIN), (1, STARVED_LIMIT_MIN)]
+)
 def test_concurrency_is_limited_only_while_congestion_slows_requests(
-    latency_s, congestion_s, is_limited
+    latency_s, congestion_s, is_limited, since_pause_s, limit
 ):
-    server = Server(congestion_s=congestion_s)
+    server = Server(congestion_s=congestion_s, since_pause_s=since_pause_s)
     server.running.clear()
     in_progress = []
 
@@ -135,7 +140,16 @@ def test_concurrency_is_limited_only_while_congestion_slows_requests(
 
     server.serve = serve
     server.offer(1000, 3)
-    assert (max(in_progress) == LIMIT_MIN) == (len(server.queue.waiting) > 1) == is_limited
+    assert (max(in_progress) == limit) == (len(server.queue.waiting) > 1) == is_limited
+
+
+@pytest.mark.parametrize(("since_pause_s", "is_needed"), [(1, True), (STARVED_S, False)])
+def test_requests_queue_earlier_after_a_pause(since_pause_s, is_needed):
+    server = Server(since_pause_s=since_pause_s)
+    server.running.intersection_update(range(STARVED_LIMIT_MIN))
+    assert server.queue.is_needed == is_needed
+    server.running.pop()
+    assert not server.queue.is_needed
 
 
 class Routes:

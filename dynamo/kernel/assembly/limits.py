@@ -59,7 +59,9 @@ class SharedLimits:
             self.clients.after_pauses = return_free_memory
         self.running: set[Request] = set()
         """Client requests whose handlers have not finished."""
-        self._queue = AdmissionQueue(reactor, self.running, limits.request_timeout, congestion_s)
+        self._queue = AdmissionQueue(
+            reactor, self.running, limits.request_timeout, congestion_s, env.pauses.since_pause
+        )
         self._ignored = IgnoredOptions(reactor)
         self._connections = {
             "api": Connections(reactor, min(limits.connections, open_files - kept)),
