@@ -65,7 +65,7 @@ def lower_priority() -> None:
 
 
 @contextmanager
-def balanced_store(cluster: Cluster, has_queue: bool) -> Iterator[Store]:
+def balanced_store(cluster: Cluster) -> Iterator[Store]:
     """Start HAProxy, and yield its S3 port. It uses TLS only towards the nodes.
 
     HAProxy shares the nodes' CPUs, so it has one thread, small buffers and no log.
@@ -83,8 +83,6 @@ def balanced_store(cluster: Cluster, has_queue: bool) -> Iterator[Store]:
     text = re.sub(r"tune.bufsize \d+", "nbthread 1", text)
     text = text.replace(":8080\n", f":{free_port()}\n").replace(CA_FILE, "cert.pem")
     text = text.replace(":9080\n", f":{store.port}\n")
-    if has_queue:
-        text = re.sub(r"# (?=default-server maxconn|timeout queue)", "", text)
     (folder / "haproxy.cfg").write_text(text)
     balancer = Process("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"], store.port, folder)
     try:
@@ -240,14 +238,11 @@ def main() -> None:
     parser.add_argument("--parts", nargs="*", choices=PARTS, default=PARTS)
     parser.add_argument("--seconds", type=int, default=35, help="the duration of each phase")
     parser.add_argument("--rate", type=int, help="the normal rate; default: 30 %% of the capacity")
-    parser.add_argument("--queue", action="store_true", help="with --tls, enable HAProxy's queue")
     parser.add_argument("--clients", type=int, default=CLIENTS, help="for measuring the capacity")
     parser.add_argument("--commit", help="measure the nodes of this commit")
     given = parser.parse_args()
     if given.nodes < 3 or min(given.seconds, given.clients, given.rate or 1) < 1:
         parser.error("--nodes must be at least 3, and the other numbers must be positive.")
-    if given.queue and not given.tls:
-        parser.error("--queue needs --tls.")
     require_programs(["haproxy", "openssl"])
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
@@ -261,7 +256,7 @@ def main() -> None:
             tree=tree,
             enter=[lower_priority] * given.nodes,
         )
-        store = stack.enter_context(balanced_store(stack.enter_context(started), given.queue))
+        store = stack.enter_context(balanced_store(stack.enter_context(started)))
         wait_until_settled(store.servers)
         load = LoadGenerator(store.port, prepare_requests(store))
         gc.disable()  # Its pauses would count as latency.

@@ -5,6 +5,12 @@ from __future__ import annotations
 from dynamo.features.s3.commands.balancers.routes import REPEATABLE, SLOW
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstreams
 
+SLOW_HANDSHAKE_MS = 250
+
+WAITING_MIN = 1024
+WAITING_PER_NODE = 64
+"""While TLS handshakes are slow, this many requests may await a response."""
+
 
 def render(upstreams: Upstreams) -> str:
     """Return a complete `haproxy.cfg`."""
@@ -12,7 +18,13 @@ def render(upstreams: Upstreams) -> str:
     apis = {node.name: node.api for node in upstreams.nodes}
     connect_timeout = _TLS_CONNECT_TIMEOUT if tls else _CONNECT_TIMEOUT
     text = _HEAD % {"tls": tls, "connect_timeout": connect_timeout}
+    shedding = ""
+    if tls:
+        text += _COUNTERS
+        limit = max(WAITING_MIN, WAITING_PER_NODE * len(apis))
+        shedding = _SHEDDING % {"limit": limit, "slow_ms": SLOW_HANDSHAKE_MS}
     text += _REST % {
+        "shedding": _REST_EXEMPT + shedding if tls else "",
         "frontend": _FRONTEND,
         "repeatable": _render_acl("is_repeatable", REPEATABLE),
         "slow": _render_acl("is_slow", SLOW),
@@ -20,7 +32,11 @@ def render(upstreams: Upstreams) -> str:
         "tracking": _render_servers(apis, "track nodes/{name}"),
     }
     if s3 := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
-        text += _S3 % {"frontend": _FRONTEND, "tracking": _render_servers(s3, "track nodes/{name}")}
+        text += _S3 % {
+            "frontend": _FRONTEND,
+            "shedding": _S3_EXEMPT + shedding if tls else "",
+            "tracking": _render_servers(s3, "track nodes/{name}"),
+        }
     return text
 
 
@@ -37,11 +53,37 @@ def _render_servers(addresses: dict[str, str], health: str) -> str:
 
 _TLS = """\
     default-server ssl verify required ca-file %(ca)s verifyhost %(name)s
+"""
 
-    # Each waiting request costs a TLS handshake. To withstand a sustained overload, queue them here
-    # instead. This also limits the concurrent downloads and event streams of each node.
-    # default-server maxconn 32
-    # timeout queue 2s
+_COUNTERS = """
+backend dynamo_counters
+    stick-table type string size 8 store conn_cur
+"""
+
+_REST_EXEMPT = """
+    acl is_exempt path_reg '^/(healthz$|readyz$|metrics$|v1/(?!buckets/))'
+    acl is_exempt path_reg '^/v1/buckets/[^/]+/changes/?$'
+"""
+
+_S3_EXEMPT = """
+    acl is_exempt path_beg /minio/health/
+"""
+
+_SHEDDING = """\
+    # Each waiting request costs a TLS handshake. For a minute after a slow one, limit the requests
+    # that await a response. Downloads and event streams count only until their headers arrive.
+    http-request track-sc1 str(started) table dynamo_counters unless is_exempt
+    http-request set-var(txn.answered) int(0)
+    http-request set-var(txn.answered) str(answered),table_conn_cur(dynamo_counters)
+    acl is_full sc1_conn_cur,sub(txn.answered) gt %(limit)d
+    acl is_congested date,sub(proc.slow_handshake_at) lt 60
+    http-request return status 503 hdr Retry-After 1 content-type text/plain string \
+"The load balancer is overloaded. Try again in a moment." if is_full is_congested
+    http-response track-sc2 str(answered) table dynamo_counters if { sc1_tracked }
+    http-response set-var-fmt(txn.connect_ms) %%Tc
+    acl is_slow_handshake var(txn.connect_ms) -m int ge %(slow_ms)d
+    http-response set-var(proc.slow_handshake_at) date if is_slow_handshake
+
 """
 
 _CONNECT_TIMEOUT = "2s"
@@ -123,7 +165,7 @@ backend nodes
     retry-on conn-failure empty-response response-timeout 503
 %(slow)s
     http-request set-timeout server 75s if is_slow
-%(checked)s
+%(shedding)s%(checked)s
 
 # Streamed uploads and administrative changes are sent only once. Each opens a new connection, so
 # that it can still move to another node if that fails.
@@ -150,7 +192,7 @@ backend s3
     http-request set-timeout server 75s if { req.hdr(x-amz-copy-source) -m found }
     http-request set-timeout server 75s if { query -i -m sub x-amz-copy-source }
     http-request set-timeout server 75s if METH_POST { query -m sub delete uploadId }
-%(tracking)s
+%(shedding)s%(tracking)s
 
 backend s3_once
     option http-server-close

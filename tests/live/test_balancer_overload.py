@@ -1,0 +1,98 @@
+"""Tests of HAProxy's limit on waiting requests, with a scripted TLS server in place of nodes."""
+
+import ssl
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Event, Semaphore, Thread
+
+import pytest
+import pytest_twisted
+
+from dynamo.features.s3.commands.balancers import haproxy
+from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
+from tests.support.balancers import Balancer
+from tests.support.processes import ASK_S, START_S
+
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux", "haproxy")]
+
+REST = 8080
+S3 = 9080
+LIMIT = 3
+
+
+class StallingHandler(BaseHTTPRequestHandler):
+    """Stalls before the part of the response that the header `Stall` names."""
+
+    def do_GET(self):
+        with suppress(OSError):
+            self.stall("headers")
+            self.send_response_only(200)
+            self.send_header("Content-Length", "1")
+            self.end_headers()
+            self.stall("body")
+            self.wfile.write(b"x")
+
+    def stall(self, part):
+        if self.headers["Stall"] == part:
+            self.server.stalled.release()
+            self.server.released.wait(START_S)
+
+
+class StallingServer(ThreadingHTTPServer):
+    def __init__(self, balancer, stack):
+        super().__init__(("127.0.0.1", 0), StallingHandler)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(balancer.folder / "balancer.pem")
+        self.socket = context.wrap_socket(self.socket, True, do_handshake_on_connect=False)
+        self.balancer = balancer
+        self.stalled = Semaphore(0)
+        self.released = Event()
+        self._stack = stack
+
+    def send(self, port, path="/b/k", stall=""):
+        connection = HTTPConnection("127.0.0.1", self.balancer.ports[port], ASK_S)
+        self._stack.enter_context(closing(connection))
+        connection.request("GET", path, headers={"Stall": stall})
+        assert not stall or self.stalled.acquire(timeout=ASK_S)
+        return connection
+
+
+@pytest.fixture
+def server(tmp_path):
+    with ExitStack() as stack:
+        made = stack.enter_context(StallingServer(Balancer("haproxy", tmp_path), stack))
+        Thread(target=made.serve_forever, args=(0.05,), daemon=True).start()
+        yield made
+        made.released.set()
+        made.balancer.stop()
+        made.shutdown()
+
+
+@pytest.mark.parametrize("port", [REST, S3])
+@pytest.mark.parametrize(("slow_ms", "excess"), [(0, (503, "1")), (60_000, (200, None))])
+@pytest_twisted.ensureDeferred
+async def test_waiting_requests_are_limited_only_after_a_slow_handshake(
+    server, monkeypatch, port, slow_ms, excess
+):
+    monkeypatch.setattr(haproxy, "WAITING_MIN", LIMIT)
+    monkeypatch.setattr(haproxy, "WAITING_PER_NODE", 1)
+    monkeypatch.setattr(haproxy, "SLOW_HANDSHAKE_MS", slow_ms)
+    address = f"127.0.0.1:{server.server_port}"
+    await server.balancer.start(
+        haproxy.render(Upstreams([Upstream("n1", address, address)], "localhost"))
+    )
+    downloads = []
+    for _ in range(LIMIT + 1):
+        downloads.append(server.send(port, stall="body").getresponse())
+        server.send(REST, "/v1/buckets/b/changes?wait=60", "headers")
+    waiting = [server.send(port, stall="headers") for _ in range(LIMIT)]
+
+    response = server.send(port).getresponse()
+    assert (response.status, response.headers["Retry-After"]) == excess
+    for exempt in ((REST, "/readyz"), (REST, "/v1/cluster"), (S3, "/minio/health/live")):
+        assert server.send(*exempt).getresponse().status == 200
+
+    server.released.set()
+    assert {each.read() for each in downloads + [each.getresponse() for each in waiting]} == {b"x"}
+    assert server.send(port).getresponse().status == 200
