@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, NotReady, PeerUnreachable, QuorumNotMet
@@ -26,7 +25,8 @@ from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
 from dynamo.kernel.quorum.poll import HEDGE_DELAY_S, Poll
-from dynamo.kernel.replica.read_dependencies import BLOCKED_RETRY_S, may_be_up
+from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import BegunRead
 from dynamo.kernel.wire import peer_messages
@@ -208,8 +208,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         """
         read, clock = self, self.clock
         until = min(self._until, clock.seconds() + self._quorum.timeout)
-        while read.is_blocked and clock.seconds() + 2 * BLOCKED_RETRY_S < until:
-            await deferLater(clock, BLOCKED_RETRY_S)  # type: ignore[arg-type]
+        while read.is_blocked and clock.seconds() + 2 * INTERVAL_MIN_S < until:
+            await self._replication.retry_budget.wait(until)
             read = QuorumRead(
                 self._replication,
                 *self._record_id,

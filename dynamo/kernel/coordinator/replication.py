@@ -31,6 +31,7 @@ from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
 from dynamo.kernel.quorum.hedging import HedgeTimer
 from dynamo.kernel.quorum.poll import HEDGE_DELAY_S, HedgedRequest, Poll
+from dynamo.kernel.quorum.retry_budget import RetryBudget
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.transfer import deliver_record, notify_with_retries
 from dynamo.kernel.ring.preference_list import PreferenceList, Target
@@ -63,11 +64,13 @@ class ReplicationContext:
     pace: HedgeTimer = attrs.field(init=False)
     """The shared timer for hedged requests."""
     fallback_timer: HedgeTimer = attrs.field(init=False)
+    retry_budget: RetryBudget = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.preferences = PreferenceCache(self.view)
         self.pace = HedgeTimer(self.clock, HEDGE_DELAY_S)
         self.fallback_timer = HedgeTimer(self.clock, FALLBACK_AFTER_S, self.view)
+        self.retry_budget = RetryBudget(self.clock)
 
     def inquire(
         self, names: Sequence[str], request: PeerRequest[Reply], needed: int = 1

@@ -48,8 +48,6 @@ FETCH_TIMEOUT_S = 2.0
 READS_AT_ONCE = 32
 """Concurrency of one listing's quorum reads of corrupt records."""
 
-RETRY_S = 0.1
-"""Retry interval while too few nodes are available."""
 RETRY_FOR_S = 1.0
 """Time after which a listing fails if too few nodes are available."""
 
@@ -91,7 +89,8 @@ class Scanner:
 
         avoided: set[str] = set()
         hint_holders: set[str] = set()
-        began, retry_for_s = self.clock.seconds(), min(quorum.timeout, RETRY_FOR_S)
+        began = self.clock.seconds()
+        retry_for_s = min(quorum.timeout, RETRY_FOR_S)
         while True:
             nodes = self._cover(quorum, frozenset(avoided), first)
             if nodes is None:
@@ -101,7 +100,7 @@ class Scanner:
                     raise QuorumNotMet("listing", 0, quorum.r, why)
                 # A node that has just started may store hints, so others briefly wait for its
                 # handshake.
-                await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
+                await self.reader.replication.retry_budget.wait(began + retry_for_s)
                 avoided.clear()
                 hint_holders.clear()
                 continue

@@ -27,9 +27,6 @@ from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
 
-BLOCKED_RETRY_S = 0.1
-"""The retry delay for a replica whose response depends on an unreachable member."""
-
 
 @attrs.define(eq=False)
 class ReadDependencies:
