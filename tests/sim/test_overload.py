@@ -84,6 +84,17 @@ def test_nodes_that_catch_up_after_a_pause_do_not_wait_for_each_other():
     assert max(latencies) < HEDGE_DELAY_S
 
 
+def test_a_completed_handshake_leaves_no_timer():
+    cluster = Cluster(2)
+    cluster.run(10)
+    reactor = cluster.world.hosts["n1"].reactor
+    before = len(reactor.getDelayedCalls())
+    for _ in range(20):
+        cluster.world.node("n1").view.ask_again("n2")
+        cluster.run(0.02)
+    assert len(reactor.getDelayedCalls()) < before + 10
+
+
 def test_messages_are_free_by_default():
     cluster = Cluster(1)
     cluster.put("key", "body")

@@ -14,6 +14,7 @@ from hyperlink import EncodedURL
 from OpenSSL import SSL
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError, ConnectingCancelledError
+from twisted.internet.interfaces import IReactorTime
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
@@ -33,6 +34,35 @@ UNRESPONSIVE_S = 1.0
 the whole cluster is that slow."""
 
 Body = bytes | WholeBody
+
+
+class _ExtensibleTimeout:
+    """Calls `late` after `seconds`, or after `patience_s()` if that is longer by then."""
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        seconds: float,
+        patience_s: Callable[[], float],
+        late: Callable[[], None],
+    ) -> None:
+        began = clock.seconds()
+
+        def expire_unless_busy() -> None:
+            left_s = began + patience_s() - clock.seconds()
+            if left_s > 0:
+                self._timer = clock.callLater(left_s, late)
+            else:
+                late()
+
+        self._timer = clock.callLater(seconds, expire_unless_busy)
+
+    def active(self) -> bool:
+        return self._timer.active()
+
+    def cancel(self) -> None:
+        if self._timer.active():
+            self._timer.cancel()
 
 
 class PeerLink:
@@ -126,23 +156,15 @@ class PeerLink:
             )
         return headers
 
-    def _start_timer(self, seconds: float, late: Callable[[], None]) -> Timeout:
+    def _start_timer(
+        self, seconds: float, late: Callable[[], None]
+    ) -> Timeout | _ExtensibleTimeout:
         """Call `late` after `seconds`. Load extends all timeouts except the default one."""
         if seconds != self._client.timeout:
-            timeout = Timeout(self._clock.seconds() + seconds, late)
-            self._clock.callLater(seconds, self._expire_unless_busy, timeout, self._clock.seconds())
-            return timeout
+            return _ExtensibleTimeout(self._clock, seconds, self._me.patience_s, late)
         if self._timeouts is None:
             self._timeouts = TimeoutQueue(self._clock, seconds)
         return self._timeouts.start_timeout(late)
-
-    def _expire_unless_busy(self, timeout: Timeout, began: float) -> None:
-        if timeout.active():
-            left_s = began + self._me.patience_s() - self._clock.seconds()
-            if left_s > 0:
-                self._clock.callLater(left_s, timeout.fire)
-            else:
-                timeout.fire()
 
     def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:
         """Convert an error to a `PeerFault`, and report it to the failure detector if relevant."""
