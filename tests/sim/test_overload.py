@@ -88,11 +88,11 @@ def test_a_completed_handshake_leaves_no_timer():
     cluster = Cluster(2)
     cluster.run(10)
     reactor = cluster.world.hosts["n1"].reactor
-    before = len(reactor.getDelayedCalls())
+    before = len(cluster.world.schedule.pending(reactor))
     for _ in range(20):
         cluster.world.node("n1").view.ask_again("n2")
         cluster.run(0.02)
-    assert len(reactor.getDelayedCalls()) < before + 10
+    assert len(cluster.world.schedule.pending(reactor)) < before + 10
 
 
 def test_messages_are_free_by_default():
