@@ -248,7 +248,16 @@ class ClusterView(Protocol):
     async def catch_up(self) -> None:
         """Refresh stale bucket metadata, access keys and layout from the other members.
 
-        Members that do not respond within a second are skipped.
+        Members that do not respond within a second are skipped, so this is not enough to authorize.
+        """
+
+    def may_lack_permissions(self) -> bool:
+        """Return True if `require_permissions` must precede an authorization."""
+
+    async def require_permissions(self) -> None:
+        """Wait until no reachable member can have newer access keys and permissions.
+
+        Raises `NotReady` if that takes too long. Without a reachable member, it returns.
         """
 
     def report_request(self, name: str, ok: bool) -> None:

@@ -143,7 +143,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.handshake:Handshakes._shake_hands",
-                "differs = hello.buckets != self._buckets.digest()",
+                "differs = not self._buckets.has_digest(hello.buckets)",
                 "differs = False",
             ),
         ),

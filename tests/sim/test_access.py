@@ -14,6 +14,7 @@ from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, World
+from tests.support.aged import job_tombstones
 from tests.support.simulated import finish, make_bucket, pause_sweeps, start_world
 
 pytestmark = pytest.mark.long
@@ -114,6 +115,28 @@ def test_a_node_that_was_down_never_serves_a_key_that_was_revoked_meanwhile(slee
         world.run_for(0.05)
         answers.append(cluster.ask("n4"))
     assert set(answers) <= ({REFUSED} if sleeps else {UNAVAILABLE, REFUSED})
+
+
+@pytest.mark.parametrize(("delay_s", "first"), [(0.2, REFUSED), (0.7, UNAVAILABLE)])
+def test_a_paused_node_never_serves_a_revoked_key_however_long_it_catches_up(
+    delay_s, first
+) -> None:
+    """It has missed many changes, and the other nodes are distant."""
+    cluster = KeyCluster(6)
+    world = cluster.world
+    machine = world.hosts["n4"].machine
+    machine.pause()
+    world.run_for(20)
+    history = job_tombstones(200)
+    for name in ("n1", "n2", "n3"):
+        world.node(name).buckets.merge(history)
+        for path in world.network.paths_both_ways([machine.ip], [world.hosts[name].machine.ip]):
+            path.latency += delay_s
+    cluster.revoke()
+    world.schedule.callLater(1, machine.resume)
+    assert cluster.ask("n4") == first
+    assert REFUSED in (answers := {cluster.ask("n4") for _ in range(4)})
+    assert SERVED not in answers
 
 
 def test_skewed_node_validates_presigned_urls_and_keys_like_its_peers() -> None:

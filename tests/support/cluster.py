@@ -230,7 +230,7 @@ class TestCluster:
         node = self.start(name, wipe=True)
         node.view.believed = dict(old.view.believed)
         self.wait(node.node_state.save(f"{old.actor}~2", f"test/{self.partitions}", refill=True))
-        self.wait(node.buckets.merge(list(old.buckets.states.values())))
+        self.wait(node.buckets.merge(old.buckets.scan(old.buckets.engine.view())))
         return node
 
     # Time.

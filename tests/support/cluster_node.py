@@ -250,7 +250,7 @@ class ScriptedView:
     def may_be_stale(self) -> bool:
         return self.has_slept
 
-    may_lack_writes = may_be_stale
+    may_lack_writes = may_lack_permissions = may_be_stale
 
     def patience_s(self) -> float:
         return 0.0
@@ -268,6 +268,8 @@ class ScriptedView:
                     continue
                 assert isinstance(reply, BucketsReply)
                 await self._cluster.nodes[self.name].buckets.merge(reply.buckets)
+
+    require_permissions = catch_up
 
     def report_request(self, name: str, ok: bool) -> None: ...
 

@@ -55,6 +55,7 @@ def back_up_and_restore(send: Send) -> None:
 
     (saved,) = msgspec.msgpack.decode(send("GET", "/v1/backup/catalog", b""), type=Catalog).buckets
     source = saved.name, saved.id
+    post("catalog", protocol.CatalogWanted())
     post("changes", protocol.ChangesWanted(*source))
     (record,) = post("listing", protocol.ListingWanted(*source), protocol.ListedRecords).records
     name, (version,) = (record.key, record.version_id), record.versions

@@ -46,7 +46,7 @@ class AccessGate:
         if need == "greeting":
             request.access = LimitedAccess(self.state, self._known_client(request), request)
             return None
-        if self.view.may_be_stale():
+        if self.view.may_lack_permissions():
             return self._check_later(request, arguments)
         rest = self._check_now(request, arguments)
         if rest is None and "bucket" in arguments:
@@ -67,8 +67,8 @@ class AccessGate:
 
         `host_bucket` is the bucket in a virtual-hosted-style request.
         """
-        if self.view.may_be_stale():
-            await self.view.catch_up()
+        if self.view.may_lack_permissions():
+            await self.view.require_permissions()
         self.authenticate(request, host_bucket, s3_action).require_usable_key()
 
     def authenticate(
@@ -86,7 +86,7 @@ class AccessGate:
         return access
 
     async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
-        await self.view.catch_up()
+        await self.view.require_permissions()
         if (rest := self._check_now(request, arguments)) is not None:
             await rest
         elif "bucket" in arguments:

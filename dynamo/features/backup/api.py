@@ -52,8 +52,18 @@ class BackupApi:
         """Export all buckets, settings, access keys and permissions, including secrets."""
         access_of(request).require_permanent("back up or restore the cluster")
         read_query(request, NO_PARAMETERS)
+        return await self._export(request, None)
+
+    @app.route("/v1/backup/catalog", methods=["POST"])
+    @describe("Backups", body=_BYTES, answers=_ANSWERS)
+    async def read_catalog_changes(self, request: Request) -> Answer:
+        """Export the same, but of the revocations only some that a backup lacks."""
+        access_of(request).require_permanent("back up or restore the cluster")
+        return await self._export(request, await _read(request, protocol.CatalogWanted))
+
+    async def _export(self, request: Request, wanted: protocol.CatalogWanted | None) -> Answer:
         request.audit_note = AuditNote(is_change=True)
-        catalog = await self.catalog.read()
+        catalog = await self.catalog.read(wanted)
         if catalog.sealing_keys and request.access.kind != "admin" and not request.is_local():
             raise AccessDenied(
                 "access_denied",

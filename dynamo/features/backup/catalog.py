@@ -30,11 +30,13 @@ from dynamo.features.backup.rules.manifest import (
 from dynamo.features.backup.rules.protocol import (
     BucketToFinish,
     BucketToRestore,
+    CatalogWanted,
     EntriesToRestore,
     OfBucket,
     Outcome,
 )
 from dynamo.features.backup.rules.restoring import ACTIVE, RESTORING
+from dynamo.features.backup.table_reader import read_table
 from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
 from dynamo.features.encryption.sealing_keys import SEALING, SealingKeys
 from dynamo.features.feed.rules.changes import Feed
@@ -77,11 +79,17 @@ class ClusterCatalog:
     cluster: str
     requires_keys: bool
 
-    async def read(self) -> Catalog:
-        """Return the catalog from a majority of the members. Raises `QuorumNotMet`."""
+    async def read(self, wanted: CatalogWanted | None = None) -> Catalog:
+        """Return the catalog from a majority of the members. Raises `QuorumNotMet`.
+
+        Without `wanted`, it has no segments, and includes all revocations.
+        """
         coordinator = self.coordinator
         coordinator.replicas.require_joined()
-        states = await coordinator.buckets.register.list_latest(self._deadline())
+        await coordinator.buckets.register.merge_majority(self._deadline())
+        table = coordinator.buckets.table
+        export = await read_table(table, coordinator.clock, wanted)
+        states = export.states
         buckets = [state for state in states if state.exists and not state.is_entry]
         live = [state for state in states if state.exists and state.is_entry]
         entries, totals = _sort_entries(live), await coordinator.totals.of(buckets)
@@ -92,9 +100,8 @@ class ClusterCatalog:
                 versions = total.versions if isinstance(total, VersionedTotal) else total.objects
                 each = replace(each, versions=versions, size=total.bytes)
             saved.append(each)
-        for state in states:  # Skip deleted buckets' entries: another cluster may reuse their ids.
-            for generation in range(1, 0 if state.is_entry else state.deleted_generations + 1):
-                entries.pop(Bucket(state.name, generation).bucket_id, None)
+        # Skip deleted buckets' entries: another cluster may reuse their ids.
+        entries = {each: entries[each] for each in entries if table.deleted_name(each) is None}
         contents = {state.name: state.properties.entry for state in live}
         sealing = [self.sealing.unwrap(v) for n, v in contents.items() if n.startswith(SEALING)]
         layout = coordinator.view.layout
@@ -106,7 +113,8 @@ class ClusterCatalog:
             entries=tuple(entry for some in entries.values() for entry in some),
             first_key=contents.get(FIRST, b"").decode(),
             sealing_keys=tuple(dict.fromkeys(sealing)),
-            permissions=read_permissions(states, requires_keys=self.requires_keys),
+            permissions=read_permissions(states, table, requires_keys=self.requires_keys),
+            segments=export.segments,
         )
 
     async def find(self, wanted: OfBucket) -> Bucket:

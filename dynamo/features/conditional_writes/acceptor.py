@@ -135,8 +135,8 @@ class Acceptor:
         records, bucket_id, key = self.records, proposal.bucket_id, proposal.key
 
         def job(txn: Transaction, effects: CommitEffects) -> int:
-            if bucket_id in records.buckets.gone:
-                raise NoSuchBucket(records.buckets.gone[bucket_id])
+            if (name := records.buckets.gone.get(bucket_id)) is not None:
+                raise NoSuchBucket(name)
             old = proposal_rows.read_proposal(txn, bucket_id, key)
             decided = decided_ballot(load_owned(txn, bucket_id, key))
             if decided >= proposal.ballot:

@@ -91,7 +91,7 @@ class FragmentCollector(Task):
     def why_waiting(self) -> str:
         """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
         records = self.plans.records
-        deleted = (self.plans.watched.keys() & records.buckets.gone.keys()) - self._unneeded
+        deleted = filter(records.buckets.gone.includes, self.plans.watched.keys() - self._unneeded)
         if any(any(fragment_rows.rows_under(records.engine.view(), each)) for each in deleted) and (
             why := self.rounds.why_waiting(self.plans.all_members(), needs_steady_ring=False)
         ):

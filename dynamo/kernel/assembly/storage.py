@@ -64,7 +64,7 @@ class StorageParts:
         self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
         self.layout_store.load()
         self.buckets = BucketTable(self.engine, self.committer)
-        self.buckets.load()
+        self.buckets.load(self.node_state.incarnation)
         self.buckets.use_default_copies(settings.replication.n)
         copies_of = partial(self.buckets.copies_of, default=settings.replication.n)
         self.merkle_index = MerkleIndex(settings.cluster.partitions, copies_of)

@@ -10,32 +10,29 @@ still rejected.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from functools import partial
 from typing import Protocol
 
 import attrs
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, TimeoutError, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import (
     DynamoError,
     NotReady,
-    Overloaded,
     PeerBroke,
     PeerUnreachable,
-    StorageFault,
 )
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.peer_health import Observation, PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
-from dynamo.kernel.model.bucket import Bucket, first_page
+from dynamo.kernel.replica.bucket_sync import BucketSync
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import BucketList, BucketMerge
+from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 
@@ -53,8 +50,6 @@ BLOCKED_POLL_S = 5.0
 """Handshake interval while a member blocks a ring change, or bucket metadata is unpersisted."""
 CONCURRENCY = 64
 """Maximum concurrent handshakes, which bounds connections at startup in a large cluster."""
-STORE_S = 0.3
-"""Seconds after which new bucket metadata takes effect even if it is not persisted yet."""
 
 log = make_logger()
 
@@ -129,6 +124,7 @@ class Handshakes:
         stale."""
         for peer in self._peers.by_name.values():
             peer.missed += 1
+            peer.is_merged = False
             if peer.health.is_asked:
                 self._peers.unmet.add(peer.member.name)
                 self.begin(peer)
@@ -162,11 +158,19 @@ class Handshakes:
             hello = await self._hello(peer)
             await self._host.learn_layout(peer.replica, hello)
             await self._protocol.update_from_hello(peer.member, hello)
-            differs = hello.buckets != self._buckets.digest()
-            lacked = await self._fetch_buckets(peer.replica) if differs else []
+            has_ranges = hello.versions[1] >= BUCKET_RANGES
+            note_update = partial(self._peers.ahead.add, name)
+            sync = BucketSync(self._buckets, peer.replica, self._clock, has_ranges, note_update)
+            differs = not self._buckets.has_digest(hello.buckets)
+            if differs:
+                self._peers.differing.add(name)
+                await sync.pull()
+            self._peers.ahead.discard(name)
+            self._peers.differing.discard(name)
             if peer.missed == missed:
+                peer.is_merged = peer.appeared == appeared
                 self._host.caught_up_with(name)
-            await _send_buckets(peer.replica, lacked)
+            await sync.push()
             peer.info, peer.silent, peer.failure = hello, False, ""
             self._peers.revise(peer)
             if peer.appeared == appeared:
@@ -179,6 +183,7 @@ class Handshakes:
             again = RETRY_S if peer.is_running else None
         finally:
             peer.asking = None
+            self._peers.ahead.discard(name)
             # If this node was suspected meanwhile, the member may have stored more hints.
             peer.asked = peer.missed == missed
             # If the member came back during the handshake, that is repeated too.
@@ -203,6 +208,7 @@ class Handshakes:
         try:
             hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
+            self._peers.differing.discard(peer.member.name)
             if peer.appeared != appeared:
                 peer.suspected_until = 0.0  # The request predates the member's return.
             elif peer.is_running:
@@ -220,6 +226,8 @@ class Handshakes:
         self._peers.apply(
             peer, Observation.FOUND_OUTDATED if peer.outdated else Observation.RESPONDED
         )
+        if peer.problem or peer.outdated:
+            self._peers.differing.discard(peer.member.name)
         if peer.problem:
             raise PeerBroke(peer.member.name, peer.problem)
         if peer.outdated:
@@ -284,36 +292,3 @@ class Handshakes:
     def _again(self, peer: PeerState) -> None:
         if self._peers.by_name.get(peer.member.name) is peer and peer.is_running:
             self.begin(peer)
-
-    async def _fetch_buckets(self, replica: Replica) -> list[Bucket]:
-        """Merge a member's bucket table into ours. Return the local entries that it lacks."""
-        after, done, theirs = "", False, dict[str, Bucket]()
-        while not done:
-            reply = await replica.call(BucketList(after))
-            if reply.buckets:
-                if reply.buckets[-1].name <= after:
-                    raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
-                await self._merge_buckets(reply.buckets)
-                theirs.update((state.name, state) for state in reply.buckets)
-                after = reply.buckets[-1].name
-            done = reply.done or not reply.buckets
-        ours = sorted(self._buckets.states.items())
-        return [state for name, state in ours if theirs.get(name) != state]
-
-    async def _merge_buckets(self, states: Sequence[Bucket]) -> None:
-        pairs = ((state, self._buckets.stored(state.name)) for state in states)
-        updates = [state for state, held in pairs if state != held and held.merge(state) != held]
-        try:
-            if updates:
-                await self._buckets.merge(updates).addTimeout(STORE_S, self._clock)
-        except (StorageFault, Overloaded, TimeoutError):
-            self._buckets.hold(updates)
-
-
-async def _send_buckets(replica: Replica, states: list[Bucket]) -> None:
-    """Send bucket metadata to a member, ignoring its storage errors."""
-    with suppress(StorageFault):
-        while states:
-            page = first_page(states)
-            await replica.call(BucketMerge(page))
-            states = states[len(page) :]

@@ -7,6 +7,9 @@ clients, because its buckets and access keys are outdated.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from math import inf
+
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
@@ -21,6 +24,9 @@ from dynamo.text.phrases import format_names
 
 REFRESH_S = 1.0
 """Maximum time that a request waits for this node to refresh its metadata."""
+
+HEARD_S = 2.0
+"""Seconds after its last datagram for which a member counts as reachable."""
 
 
 @attrs.define(eq=False)
@@ -82,6 +88,22 @@ class LocalHealth:
             f"{self.name} may have missed changes of buckets and keys, and gets no answer about "
             f"them over TCP from {where}{why}."
         )
+
+    def list_unmerged(self, layout: Layout, heard: Mapping[str, float]) -> list[str]:
+        """Return the reachable members that have, or may have, newer permissions than this node.
+
+        Each acknowledged change is on a majority, so merging a majority's tables rules out the
+        latter. `heard` has the time of each member's last datagram.
+        """
+        peers = self.peers
+        if peers.ahead or not (peers.differing or peers.unmet):
+            return sorted(peers.ahead)
+        merged = {self.name, *(name for name, peer in peers.by_name.items() if peer.is_merged)}
+        if len(merged.intersection(layout.hosts)) >= majority(len(layout.hosts)):
+            return []
+        since = self.clock.seconds() - HEARD_S
+        pending = {name for name in peers.unmet if heard.get(name, -inf) > since}
+        return sorted((peers.differing | pending) - merged)
 
     def complainers(self, lasting_s: float = 0.0) -> list[str]:
         """Return the members that have reported this node unreachable for at least `lasting_s`."""

@@ -14,8 +14,10 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.task import deferLater
 
 from dynamo.bounds import BoundedMap
+from dynamo.errors import NotReady
 from dynamo.kernel.gossip.congestion import compute_patience_s
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
 from dynamo.kernel.gossip.seeds import Seeds
@@ -64,11 +66,12 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.directory.identity import describe_replacement
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
+from dynamo.kernel.wire.protocol import BUCKET_RANGES, CONDITIONAL_WRITES, RESERVED_DOTS, UNKNOWN
 from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.worker_threads import Run
+from dynamo.text.phrases import format_names
 
 EVENTS_KEPT = 100
 """Number of recent membership events retained."""
@@ -76,6 +79,9 @@ APPEARED = frozenset(("joined", "returned", "replaced"))
 """Gossip events after which a member needs a new handshake."""
 CATCH_UP_S = 5.0
 """Seconds after a process pause during which missed writes may still arrive."""
+PERMISSIONS_S = 5.0
+"""Seconds after which a request that waits for newer permissions is refused."""
+PERMISSIONS_POLL_S = 0.05
 STRANGERS_KEPT = 16
 NOWHERE = "unknown.invalid:1"
 """An unroutable placeholder address for members not yet known to gossip."""
@@ -286,6 +292,25 @@ class Membership:
                 return
             await self._handshake_with(sorted(self.peers.unmet), left)
 
+    def may_lack_permissions(self) -> bool:
+        return self.may_be_stale() or bool(self._list_unmerged())
+
+    async def require_permissions(self) -> None:
+        deadline = self._clock.seconds() + PERMISSIONS_S
+        await self.catch_up()
+        while names := self._list_unmerged():
+            if self._clock.seconds() >= deadline:
+                raise NotReady(
+                    f"{self.name} is still fetching changes of buckets and access keys from "
+                    f"{format_names(names)}. Try again, or use another node."
+                )
+            await deferLater(self._clock, PERMISSIONS_POLL_S)  # type: ignore[arg-type]
+            if self._since_stale_s() < PERMISSIONS_POLL_S:  # The process was paused meanwhile.
+                await self.catch_up()
+
+    def _list_unmerged(self) -> list[str]:
+        return self.own.list_unmerged(self.layout, self.gossip.heard)
+
     def report_request(self, name: str, ok: bool) -> None:
         peer = self.peers.by_name.get(name)
         if peer is None:
@@ -376,8 +401,10 @@ class Membership:
             self.layouts.check_soon()
         moved = TransferReport() if self._mover is None else self._mover.moving()
         moved = replace(moved, blocker=self.blocker(self.name))
+        is_older = UNKNOWN < self.protocol.version_of(asker) < BUCKET_RANGES
         return replace(
             self.identity.info(asker),
+            buckets=self._buckets.digest(for_older_release=is_older),
             moved=moved,
             flooded=self.gossip.is_flooded,
             testimony=self.admission.testimonies.get(asker, NO_TESTIMONY),
@@ -566,7 +593,8 @@ class Membership:
         return self.readiness.may_propose()
 
     def copy_counts(self) -> frozenset[int]:
-        return self._buckets.copy_counts(self.ring.copies) if self._buckets.states else frozenset()
+        has_states = not self._buckets.is_empty
+        return self._buckets.copy_counts(self.ring.copies) if has_states else frozenset()
 
     def complete_layout(self, layout: Layout) -> Layout:
         # The first release does not list removed members: it skips any leaving member that is down.

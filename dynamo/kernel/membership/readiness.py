@@ -163,7 +163,7 @@ class Readiness:
         elif self._swim.joined and not self.trouble and self._peers.can_allocate_actor():
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
-            lost = self._layouts.layout.knows(self._name) and bool(self._identity.buckets.states)
+            lost = self._layouts.layout.knows(self._name) and not self._identity.buckets.is_empty
             if not self._actors.is_allocating:
                 self._layouts.started_alone = not self._peers.infos()
                 drawn = Deferred.fromCoroutine(self._actors.draw(self._peers.infos(), refill=lost))

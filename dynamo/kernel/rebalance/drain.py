@@ -29,7 +29,7 @@ from dynamo.kernel.replica.record_verification import RECORDS_MAX
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import record_rows, row_keys, tombstone_index
-from dynamo.kernel.storage.records.record_rows import TABLES
+from dynamo.kernel.storage.records.record_rows import HELD, TABLES
 from dynamo.kernel.wire.peer_messages import Merge
 from dynamo.runtime.outcomes import all_results
 
@@ -77,7 +77,9 @@ class Drain:
     def __attrs_post_init__(self) -> None:
         records = self.context.records
         self._total = records.totals()[0] + tombstone_index.count(records.engine.view())
-        self._plan_scan(records.buckets.gone)
+        gone = records.buckets.gone
+        held = filter(gone.includes, row_keys.list_bases(records.engine.view(), HELD))
+        self._plan_scan({*gone.uncleaned, *held})
 
     def _plan_scan(self, bucket_ids: Iterable[bytes]) -> None:
         self._cursors = [(table, each, b"") for each in sorted(bucket_ids) for table in TABLES]

@@ -25,6 +25,7 @@ from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, Re
 from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.wire.peer_messages import TreeRoots
+from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_results
 
@@ -259,7 +260,8 @@ class AntiEntropy(Task):
         See `TreeRoots` for `unrepaired`.
         """
         view, merkle_index = self.context.view, self.context.records.merkle_index
-        basis = self.context.trees.basis()
+        is_older = view.protocol.version_of(peer) < BUCKET_RANGES
+        basis = self.context.trees.basis(for_older_release=is_older)
         op = TreeRoots(
             view.name,
             view.ring.partitions,

@@ -92,8 +92,8 @@ class BucketCleanup(Task):
             row = SCANNED + gone.bucket_id
             if self.records.engine.view().get("meta", row) is not None:
                 await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)
+            await self.records.buckets.end_cleanup(gone.bucket_id)
             self._advance()
-            self.records.buckets.freed[gone.name] += 1
             self.freed += 1
         return True
 
@@ -130,7 +130,12 @@ class BucketCleanup(Task):
 
     def _find_deleted(self) -> None:
         table, moment = self.records.buckets, 0
-        found = [(bucket_id, name, 0) for bucket_id, name in table.gone.items()]
+        self._seen = {
+            bucket_id: generation
+            for bucket_id, generation in self._seen.items()
+            if bucket_id in table.gone.uncleaned or bucket_id in table.retained
+        }
+        found = [(bucket_id, name, 0) for bucket_id, name in table.gone.uncleaned.items()]
         found += [(i, each.bucket.name, each.generation) for i, each in table.retained.items()]
         for bucket_id, name, generation in found:
             if self._seen.get(bucket_id) != generation:

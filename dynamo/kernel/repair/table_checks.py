@@ -40,6 +40,7 @@ CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
     "changes": lambda _, data: key_index.CHANGED.decode(data),
     "graves": _check_tombstone_entry,
     "aside": RowSeal("aside").unseal,
+    "bucket_index": RowSeal("bucket_index").unseal,
 }
 """For each table, a function that raises `Corrupt` for a damaged row."""
 
@@ -66,12 +67,14 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Che
                 rebuilder.look_at(row[: row_keys.BASE_BYTES], row)
         elif table == "trees":
             records.merkle_index.reset()
+        elif table == "bucket_index" and records.buckets.is_indexed:
+            records.buckets.drop_index(Corrupt("A row of it is damaged."))
         elif table == "buckets" and (
-            state := records.buckets.states.get(row.decode(errors="replace"))
+            state := records.buckets.read(records.engine.view(), row.decode(errors="replace"))
         ):
             await records.buckets.merge([state])
     if table == "buckets":
-        await records.buckets.reload_skipped()
+        await records.buckets.reload_damaged()
     return page
 
 

@@ -14,10 +14,10 @@ from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succe
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageFull
-from dynamo.kernel.model.bucket import first_page
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.latency import PeerLatency
+from dynamo.kernel.replica.bucket_sync import list_difference, list_page
 from dynamo.kernel.replica.chunk_verification import answer_verify
 from dynamo.kernel.replica.dead_range_search import DeadRangeSearch
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -63,6 +63,7 @@ class LocalReplica:
             peer_messages.BucketRead: self._bucket_read,
             peer_messages.BucketMerge: self._bucket_merge,
             peer_messages.BucketList: self._bucket_list,
+            peer_messages.BucketDifference: partial(list_difference, self._buckets),
             peer_messages.BucketSizes: self._bucket_sizes,
             peer_messages.ChunksMissing: self._chunks_missing,
             peer_messages.ChunkListRead: partial(self._when_loaded, self._chunk_list),
@@ -260,9 +261,7 @@ class LocalReplica:
         return merged.addCallback(lambda held: peer_messages.BucketsReply(tuple(held)))
 
     def _bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
-        names = sorted(n for n in self._buckets.states if n > op.after)
-        page = first_page(self._buckets.states[n] for n in names)
-        return peer_messages.BucketsReply(page, len(page) == len(names))
+        return list_page(self._buckets, op.after)
 
     def _bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
         is_complete, records = not self._read_dependencies.has_missed_writes, self._records

@@ -62,14 +62,19 @@ class TreeResponder:
             peer_messages.Pull: self._pull,
         }
 
-    def basis(self) -> str:
+    def basis(self, *, for_older_release: bool) -> str:
         """Return a fingerprint of the bucket states, which decide what the trees cover."""
-        return f"{self.buckets.digest()}/{self.buckets.default_copies}"
+        digest = self.buckets.digest(for_older_release=for_older_release)
+        return f"{digest}/{self.buckets.default_copies}"
+
+    def _has_basis(self, basis: str) -> bool:
+        digest, _, copies = basis.partition("/")
+        return copies == str(self.buckets.default_copies) and self.buckets.has_digest(digest)
 
     def note_comparison(self, pair: Pair, equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
         # Equal trees prove nothing if one of them does not have all keys yet.
-        if not self.buckets.spreading or basis == self.basis():
+        if not self.buckets.spreading or self._has_basis(basis):
             self.exchanges.record_comparison(pair, self.wall_clock(), equal)
 
     def last_compared(self, bucket_id: bytes, key: bytes) -> float | None:
@@ -112,7 +117,7 @@ class TreeResponder:
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
         roots, incomplete = [], []
-        if op.basis and op.basis != self.basis():
+        if op.basis and not self._has_basis(op.basis):
             return _no_roots(op)
         for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
             self._check(partition)

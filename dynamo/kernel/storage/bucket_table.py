@@ -1,32 +1,35 @@
 """The states of all buckets, fully replicated on every node.
 
-The table is loaded at startup and cached in memory. Changes take effect once committed.
+The *resident* states are loaded at startup and cached in memory. Tombstones and the permissions of
+purged buckets are read from disk when they are asked for (`dynamo.kernel.storage.buckets.index`).
+Changes take effect once committed.
 """
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import Corrupt, NoSuchBucket
+from dynamo.errors import Corrupt, DynamoError, NoSuchBucket, StorageFault
+from dynamo.kernel.merkle import MASK
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket, describe_name
 from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
-from dynamo.kernel.storage.disk.engine import Engine, Transaction, after_prefix
+from dynamo.kernel.model.formats.entries import bucket_id_of_permission
+from dynamo.kernel.storage.buckets import digests, index
+from dynamo.kernel.storage.buckets.merge_job import SPREADING, BucketMergeJob, MergeOutcome
+from dynamo.kernel.storage.buckets.purged import PurgedBuckets
+from dynamo.kernel.storage.buckets.summary import TableSummary, summarize
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_prefix
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.row_codec import BUCKET, FORMAT, STATE
-from dynamo.kernel.storage.state.store_format import mark_retaining
+from dynamo.kernel.storage.row_codec import STATE
 from dynamo.log import make_logger
-
-SPREADING = b"spreading:"
-"""Key prefix in `meta`, followed by a bucket id, for buckets that are being re-replicated. The
-value is the previous replication factor."""
 
 COPIES = b"copies"
 """The key in `meta` of the last configured default replication factor."""
@@ -37,9 +40,6 @@ SMALL_BYTES = 4096
 All members must store a change, so one full disk would otherwise block bucket operations. The
 reserve fits ten thousand such states and still allows deletes.
 """
-
-_COMMON_FIELDS = Bucket.__struct_fields__.index("data_generation")
-"""The number of bucket fields in releases before 0.5.0."""
 
 log = make_logger()
 
@@ -53,6 +53,7 @@ class BucketTable:
     committer: GroupCommitter
 
     states: dict[str, Bucket] = attrs.field(factory=dict)
+    """The resident states, by name."""
 
     by_id: dict[bytes, Bucket] = attrs.field(factory=dict)
     """The buckets whose data is stored and repaired, by bucket id: `live` and `retained` ones."""
@@ -66,23 +67,21 @@ class BucketTable:
     retaining: set[str] = attrs.field(factory=set)
     """The names with retained or undeleted buckets (`Bucket.is_retaining`)."""
 
-    gone: dict[bytes, str] = attrs.field(factory=dict)
-    """The names of purged buckets, by bucket id."""
+    gone: PurgedBuckets = attrs.Factory(
+        lambda self: PurgedBuckets(self.engine, self.by_id), takes_self=True
+    )
 
     doubtful: set[bytes] = attrs.field(factory=set)
     """Ids of buckets that an earlier deletion may still apply to (`Bucket.is_in_doubt`)."""
 
     sizes: Counter[bytes] = attrs.field(factory=Counter)
-    """The memory used by each bucket and its permissions, by bucket id, even after deletion."""
+    """The memory used by each bucket and its permissions, by bucket id."""
 
     default_copies: int = 0
     """The default replication factor."""
 
     spreading: dict[bytes, int] = attrs.field(factory=dict)
     """The previous replication factor of each bucket that is being re-replicated, by id."""
-
-    freed: Counter[str] = attrs.field(factory=Counter)
-    """By bucket name, the number of deleted generations that this process has cleaned up."""
 
     copies_watchers: list[Callable[[bytes], object]] = attrs.field(factory=list)
     """Called with a bucket's id when its new replication factor takes effect on this node."""
@@ -93,25 +92,133 @@ class BucketTable:
     unstored: dict[str, Bucket] = attrs.field(factory=dict)
     """Bucket states that are in effect but could not be committed yet (see `hold`)."""
 
-    _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
-    _skipped: set[bytes] = attrs.field(factory=set)
-    _digest: str = ""
+    damaged: set[str] = attrs.field(factory=set)
+    """The names whose rows are corrupt, and which peers have to restore."""
 
-    def load(self) -> None:
-        """Load all bucket states from disk. Corrupt ones are skipped; peers will restore them."""
-        for row, data in self.engine.view().scan("buckets", b""):
-            try:
-                self._take(STATE.decode(row, data))
-            except Corrupt as error:
-                self._skipped.add(row)
-                thing = describe_name(row.decode("utf-8", "replace"))
-                log.error(
-                    "The state of {thing} is corrupt. It will be restored from peers: {e}",
-                    thing=thing,
-                    e=error,
-                )
+    _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
+    _superseded: dict[str, Bucket] = attrs.field(factory=dict)
+    """Tombstones that a commit is replacing. Its row is readable before it takes effect."""
+
+    _is_rescanning: bool = False
+    _digest_sum: int = 0
+    _sequential_digest: tuple[int | None, str] = (None, "")
+    """The digest for older releases, and the `_digest_sum` for which it is valid."""
+
+    @property
+    def is_indexed(self) -> bool:
+        """False while the index is missing, after corruption or a start on a full disk."""
+        return self.gone.unindexed is None
+
+    @property
+    def is_empty(self) -> bool:
+        """True if the table has not even a tombstone."""
+        return not self._digest_sum
+
+    def load(self, incarnation: int = 0) -> None:
+        """Load the resident states, given the stored SWIM incarnation. Corrupt ones are skipped."""
+        try:
+            if not (index.is_valid(self.engine, incarnation) and self._load_indexed()):
+                index.rebuild(self.engine, incarnation)
+                self._load_indexed()
+        except StorageFault as error:
+            with suppress(StorageFault):
+                index.clear(self.engine)
+            self._load_unindexed(error)
         rows = self.engine.view().scan("meta", SPREADING, after_prefix(SPREADING))
         self.spreading = {row[len(SPREADING) :]: int.from_bytes(was) for row, was in rows}
+
+    def _load_indexed(self) -> bool:
+        """Load what the index lists. Return False if a row is corrupt or missing."""
+        view = self.engine.view()
+        try:
+            names = index.list_resident(view)
+            uncleaned = index.read_uncleaned(view)
+            self._digest_sum = index.BY_NAME.read_sum(view).digest
+        except Corrupt:
+            return False
+        self.gone.unindexed = None
+        for bucket_id, name in uncleaned.items():
+            self.gone.add(bucket_id, name, may_have_records=True)
+        for name in names:
+            if state := STATE.decode_intact(name.encode(), view.get("buckets", name.encode())):
+                self._take(state)
+            else:
+                self._report_damage(name)
+        return not self.damaged
+
+    def _load_unindexed(self, why: Exception) -> None:
+        resident = []
+
+        def read_all() -> Iterator[Bucket]:
+            for row, data in self.engine.view().scan("buckets", b""):
+                if state := self._decode(row, data):
+                    if index.needs_memory(state):
+                        resident.append(state)
+                    yield state
+                else:
+                    self._report_damage(row.decode(errors="replace"))
+
+        self._go_unindexed(summarize(read_all()), why)
+        for state in resident:
+            self._take(state)
+
+    def drop_index(self, why: Corrupt) -> None:
+        """Derive the digest and the purged ids from the intact rows, and stop using the index."""
+
+        @frees_space
+        def job(txn: Transaction) -> TableSummary:
+            index.invalidate(txn)
+            rows = txn.scan("buckets", b"")
+            return summarize(filter(None, (self._decode(*each) for each in rows)))
+
+        def end(_: object) -> None:
+            self._is_rescanning = False
+
+        if not self._is_rescanning:
+            self._is_rescanning = True
+            rescanned = self.committer.submit(job, lambda summary: self._go_unindexed(summary, why))
+            rescanned.addErrback(lambda failure: failure.trap(DynamoError)).addBoth(end)
+
+    def _go_unindexed(self, summary: TableSummary, why: Exception) -> None:
+        log.warn(
+            "The index of buckets and keys is not used until the next start, which rebuilds it. "
+            "Until then, deleted ones cost memory and time: {why}",
+            why=why,
+        )
+        view = self.engine.view()
+        self._digest_sum = summary.digest
+        self.gone.unindexed = summary.purged
+        for bucket_id, name in summary.purged.items():
+            self.gone.add(bucket_id, name, may_have_records=index.has_records(view, bucket_id))
+
+    def read(self, view: View, name: str) -> Bucket | None:
+        """Return a state in a snapshot, or None if it is missing or lost to corruption."""
+        row = name.encode()
+        data = view.get("buckets", row)
+        return None if data is None else self._verify(row, data)
+
+    def scan(self, view: View, after: str = "") -> Iterator[Bucket]:
+        """Yield the states after a name in order, tombstones included."""
+        for row, data in view.scan("buckets", after.encode() + b"\0"):
+            if state := self._verify(row, data):
+                yield state
+
+    def _decode(self, row: bytes, data: bytes) -> Bucket | None:
+        return STATE.decode_intact(row, data) or self.states.get(row.decode(errors="replace"))
+
+    def _verify(self, row: bytes, data: bytes) -> Bucket | None:
+        """Decode a row. A lost state leaves the digest, so that handshakes restore it."""
+        state = self._decode(row, data)
+        if state is None and (name := row.decode(errors="replace")) not in self.damaged:
+            self._report_damage(name)
+            self.drop_index(Corrupt("A state that it lists is lost."))
+        return state
+
+    def _report_damage(self, name: str) -> None:
+        if name not in self.damaged:
+            self.damaged.add(name)
+            why = "The state of {thing} is corrupt. It will be restored from peers."
+            log.error(why, thing=describe_name(name))
 
     def use_default_copies(self, copies: int) -> None:
         """Set the default replication factor. Call this once, after `load`.
@@ -132,15 +239,15 @@ class BucketTable:
             sole_outcome(self.engine.commit([frees_space(job)]))
             self.spreading.update({bucket.bucket_id: before for bucket in grown})
 
-    async def reload_skipped(self) -> None:
-        """Load the states that were corrupt at startup, if the drive had only misread them."""
-        for row in sorted(self._skipped):
-            if state := STATE.decode_intact(row, self.engine.view().get("buckets", row)):
+    async def reload_damaged(self) -> None:
+        """Load the states that were found corrupt, if the drive had only misread them."""
+        for name in sorted(self.damaged):
+            if state := self.read(self.engine.view(), name):
                 await self.merge([state])
-                self._skipped.discard(row)
+                self.drop_index(Corrupt("The disk has misread a state."))
 
     def watch_entries(self, changed: Callable[[Bucket], object]) -> None:
-        """Call `changed` for each replicated entry, such as an access key, now and on updates."""
+        """Call `changed` for each resident entry, such as an access key, now and on updates."""
         self._entry_watchers.append(changed)
         for state in (self.states | self.unstored).values():
             if state.is_entry:
@@ -150,32 +257,53 @@ class BucketTable:
         for changed in self._entry_watchers:
             changed(state)
 
-    def digest(self) -> str:
-        """Return a hash of all bucket states, for comparison between nodes."""
-        if not self._digest:
-            whole = hashlib.blake2b(digest_size=8)
-            for name in sorted(self.states):
-                whole.update(_digested(self.states[name]))
-            self._digest = whole.hexdigest()
-        return self._digest
+    def digest(self, *, for_older_release: bool = False) -> str:
+        """Return a hash of all states. That for a release before 0.7.0 costs a full scan."""
+        if not for_older_release:
+            return digests.format_sum(self._digest_sum)
+        if self._sequential_digest[0] != self._digest_sum:
+            digest = digests.digest_sequentially(self.engine.view(), self.states)
+            self._sequential_digest = (self._digest_sum, digest)
+        return self._sequential_digest[1]
+
+    def has_digest(self, digest: str) -> bool:
+        """Return True if a member of any release that sent this digest has the same states."""
+        return digest == self.digest(for_older_release=not digests.is_sum(digest))
 
     def get(self, name: str) -> Bucket:
         """Return the state of a bucket. An unknown bucket has generation 0."""
-        return self.unstored.get(name) or self.states.get(name) or Bucket(name)
+        return self.unstored.get(name) or self.states.get(name) or self.stored(name)
 
     def stored(self, name: str) -> Bucket:
         """Return a bucket's committed state, ignoring `unstored`."""
-        return self.states.get(name) or Bucket(name)
+        state = self.states.get(name) or self._superseded.get(name)
+        return state or self.read(self.engine.view(), name) or Bucket(name)
 
-    def deleted_name(self, bucket_id: bytes) -> str | None:
+    def list_permissions(self, bucket_id: bytes) -> list[Bucket]:
+        """Return the permission entries of a bucket, even of a purged one, sorted by name."""
+        names = {state.name for state in index.scan_permissions(self.engine.view(), bucket_id)}
+        names.update(name for name in self.unstored if bucket_id_of_permission(name) == bucket_id)
+        return [state for state in map(self.get, sorted(names)) if state.exists]
+
+    def name_of(self, bucket_id: bytes) -> str | None:
+        """Return the name of a live or deleted bucket, or None if the id is unknown."""
+        bucket = self.by_id.get(bucket_id)
+        return self.gone.get(bucket_id) if bucket is None else bucket.name
+
+    def deleted_name(self, bucket_id: bytes, view: View | None = None) -> str | None:
         """Return the name of a retained or purged bucket, and None for any other id."""
         retained = self.retained.get(bucket_id)
-        return self.gone.get(bucket_id) if retained is None else retained.bucket.name
+        return self.gone.get(bucket_id, view) if retained is None else retained.bucket.name
 
-    def refuse_deleted(self, bucket_id: bytes) -> None:
-        """Raise `NoSuchBucket` if the bucket is deleted."""
-        if (name := self.deleted_name(bucket_id)) is not None:
+    def refuse_deleted(self, bucket_id: bytes, view: View | None = None) -> None:
+        """Raise `NoSuchBucket` if the bucket is deleted. A job passes its transaction as `view`."""
+        if (name := self.deleted_name(bucket_id, view)) is not None:
             raise NoSuchBucket(name)
+
+    def end_cleanup(self, bucket_id: bytes) -> Deferred[None]:
+        """Record that this node has freed all records of a purged bucket."""
+        job = frees_space(lambda txn: index.mark_cleaned(txn, bucket_id))
+        return self.committer.submit(job, lambda _: self.gone.mark_cleaned(bucket_id))
 
     def hold(self, incoming: Iterable[Bucket]) -> None:
         """Apply uncommitted bucket states to client requests, without freeing or moving data."""
@@ -199,7 +327,11 @@ class BucketTable:
     def expects_files(self, bucket_id: bytes) -> bool:
         """Return True if cleaning up a deleted predecessor may still move files to this bucket."""
         bucket = self.by_id.get(bucket_id)
-        return bucket is not None and self.freed[bucket.name] < bucket.deleted_generations
+        if bucket is None:
+            return False
+        retained = self.states.get(bucket.name, bucket).retained
+        is_successor = any(each.generation < bucket.generation for each in retained)
+        return is_successor or self.gone.has_uncleaned(bucket.name)
 
     def copies_wanted(self, default: int) -> int:
         """Return the highest replication factor of any bucket."""
@@ -217,44 +349,35 @@ class BucketTable:
         small states and votes on retained buckets.
         """
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
-        grown: dict[bytes, int] = {}
+        for bucket in incoming:
+            if bucket.name not in self.states and index.needs_memory(bucket):
+                self._superseded[bucket.name] = self.stored(bucket.name)
+        merge = BucketMergeJob(incoming, self.states, self.spreading, self.default_copies)
 
-        def job(txn: Transaction) -> list[Bucket]:
-            held = []
-            grown.clear()
-            for bucket in incoming:
-                row = bucket.name.encode()
-                old, whole = self._stored(txn, row, bucket.name)
-                new = old.merge(bucket)
-                if new != old or not whole:
-                    txn.put("buckets", row, STATE.encode(row, new))
-                if new.is_retaining or old.is_retaining:
-                    mark_retaining(txn, row, new.is_retaining)
-                earlier = old.stored_buckets()
-                for bucket_id, stored in new.stored_buckets().items():
-                    before = self._copies(earlier.get(bucket_id, stored))
-                    if before != self._copies(stored):
-                        # After two consecutive increases, only the original owners have the files.
-                        before = min(before, self.spreading.get(bucket_id, before))
-                        txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
-                        grown[bucket_id] = before
-                held.append(new)
-            return held
-
-        def take(held: list[Bucket]) -> list[Bucket]:
-            for bucket in held:
-                self._take(bucket)
-                for watcher in self.watchers:
-                    watcher(bucket)
-            for bucket_id, before in grown.items():
-                self.spreading[bucket_id] = before
-                for changed in self.copies_watchers:
-                    changed(bucket_id)
-            return held
+        def job(txn: Transaction) -> MergeOutcome:
+            return merge.run(txn, is_indexed=self.is_indexed)
 
         if all(size_of(bucket) <= SMALL_BYTES or self._may_purge(bucket) for bucket in incoming):
             frees_space(job)
-        return self.committer.submit(job, take)
+        return self.committer.submit(job, self._apply)
+
+    def _apply(self, outcome: MergeOutcome) -> list[Bucket]:
+        """Let a committed merge take effect."""
+        self._digest_sum = (self._digest_sum + outcome.digest_change) & MASK
+        for old, new in outcome.states:
+            self._superseded.pop(new.name, None)
+            self.damaged.discard(new.name)
+            self._purge(old, new)
+            self._take(new)
+            for watcher in self.watchers:
+                watcher(new)
+        for bucket_id, before in outcome.spreading.items():
+            self.spreading[bucket_id] = before
+            for changed in self.copies_watchers:
+                changed(bucket_id)
+        if outcome.corruption is not None:
+            self.drop_index(outcome.corruption)
+        return [new for _, new in outcome.states]
 
     def end_spreading(self, bucket_id: bytes) -> Deferred[None]:
         """Record that a bucket's re-replication to this node is complete."""
@@ -266,41 +389,52 @@ class BucketTable:
         stored = self.stored(bucket.name)
         return bool(stored.retained) and size_of(bucket) <= size_of(stored)
 
-    def _copies(self, bucket: Bucket) -> int:
-        return bucket.properties.n or self.default_copies
+    def _purge(self, old: Bucket, new: Bucket) -> None:
+        """Note the generations that a change purges, and unload their permissions."""
+        for bucket_id in index.list_purged_ids(old, new):
+            view = self.engine.view()
+            has_records = bucket_id in self.by_id or index.has_records(view, bucket_id)
+            self.gone.add(bucket_id, new.name, may_have_records=has_records)
+            self.by_id.pop(bucket_id, None)
+            self.retained.pop(bucket_id, None)
+            if bucket_id in self.sizes:
+                self._reload_permissions(bucket_id)
 
-    def _stored(self, txn: Transaction, row: bytes, name: str) -> tuple[Bucket, bool]:
-        """Return (stored state, True), or (cached state, False) if the row is corrupt."""
-        try:
-            return STATE.read(txn, row) or Bucket(name), True
-        except Corrupt:
-            return self.stored(name), False
+    def _reload_permissions(self, bucket_id: bytes) -> None:
+        for permission in list(index.scan_permissions(self.engine.view(), bucket_id)):
+            self._take(permission)
 
     def _take(self, bucket: Bucket) -> None:
+        """Update the memory for a committed state."""
         old = self.states.get(bucket.name)
         if old is not None:
             bucket = old.merge(bucket)
             self._count(old, -size_of(old))
-        self._count(bucket, size_of(bucket))
-        self.states[bucket.name] = bucket
-        self._digest = ""
+        is_orphaned = self._is_orphaned(bucket)
+        if index.needs_memory(bucket) and not is_orphaned:
+            self._count(bucket, size_of(bucket))
+            self.states[bucket.name] = bucket
+        elif old is not None:
+            del self.states[bucket.name]
         if bucket.name in self.unstored:
             self.hold([bucket.merge(self.unstored.pop(bucket.name))])
-        if bucket.is_entry:
-            self._entry_changed(self.get(bucket.name))
+        if is_orphaned:
+            self._entry_changed(msgspec.structs.replace(bucket, deleted=True))
+        elif bucket.is_entry:
+            self._entry_changed(self.unstored.get(bucket.name, bucket))
         else:
             self._index(old or Bucket(bucket.name), bucket)
+
+    def _is_orphaned(self, state: Bucket) -> bool:
+        """Return True for a permission in a purged bucket, which its watchers see as deleted."""
+        bucket_id = bucket_id_of_permission(state.name)
+        return bool(bucket_id and bucket_id in self.gone)
 
     def _index(self, old: Bucket, bucket: Bucket) -> None:
         """Update the indexes by bucket id. The commit thread reads them concurrently, so a stored
         bucket must never appear in `gone`."""
         stored = bucket.stored_buckets()
-        ended = range(old.deleted_generations + 1, bucket.deleted_generations + 1)
-        for bucket_id in [*old.stored_buckets(), *(Bucket(old.name, g).bucket_id for g in ended)]:
-            if bucket_id not in stored:
-                self.gone[bucket_id] = bucket.name
-                self.by_id.pop(bucket_id, None)
-                self.retained.pop(bucket_id, None)
+        revived = [each for each in stored if bucket.is_retaining and each not in self.by_id]
         self.by_id.update(stored)
         self.retained.update({each.bucket.bucket_id: each for each in bucket.retained})
         self.live.pop(old.bucket_id, None)
@@ -310,8 +444,9 @@ class BucketTable:
             self.retained.pop(bucket.bucket_id, None)
             if bucket.is_in_doubt:
                 self.doubtful.add(bucket.bucket_id)
-        for bucket_id in stored:
-            self.gone.pop(bucket_id, None)  # Only a deletion by an older release puts it there.
+        for bucket_id in revived:  # A deletion by an older release may have purged them.
+            self.gone.discard(bucket_id)
+            self._reload_permissions(bucket_id)
         (self.retaining.add if bucket.is_retaining else self.retaining.discard)(bucket.name)
 
     def _count(self, state: Bucket, size: int) -> None:
@@ -320,10 +455,3 @@ class BucketTable:
             self.sizes[bucket_id] += size
             if not self.sizes[bucket_id]:
                 del self.sizes[bucket_id]
-
-
-def _digested(state: Bucket) -> bytes:
-    """Encode a bucket state for hashing, compatibly with older releases where they can exist."""
-    if state.is_retaining:
-        return BUCKET.encode(state)
-    return FORMAT + msgspec.msgpack.encode(msgspec.structs.astuple(state)[:_COMMON_FIELDS])

@@ -6,6 +6,10 @@ attributes.
 
 from __future__ import annotations
 
+from typing import Annotated
+
+import msgspec
+
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.dead_keys import DeadRule
@@ -14,6 +18,7 @@ from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import (
     BRIEF_READS,
+    BUCKET_RANGES,
     REDUNDANCY_REPORTS,
     RELEASE_0_6,
     RELEASE_0_7,
@@ -363,6 +368,31 @@ class BucketList(PeerRequest[BucketsReply], frozen=True, tag=7):
     after: str = ""
 
 
+class BucketDifferenceReply(PeerReply, frozen=True, tag=22):
+    ranges: tuple[tuple[str, int], ...] = ()
+    """The prefixes and digests of the smaller ranges, if the range is too large to list."""
+
+    buckets: tuple[Bucket, ...] = ()
+    following: bytes = b""
+    """The `start` of the next page, or b"" after the last one."""
+
+    is_indexed: bool = True
+    """False if the peer cannot compare ranges, so that `BucketList` is needed."""
+
+
+class BucketDifference(PeerRequest[BucketDifferenceReply], frozen=True, tag=22):
+    """Ask for the states that the sender lacks in a range of name hashes."""
+
+    lane = READS
+    since = BUCKET_RANGES
+
+    prefix: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{0,8}\Z")]
+    digests: tuple[int, ...] | None
+    """The digests of the sender's states in the range, or None if they are too many."""
+
+    start: bytes = b""
+
+
 class BucketClaimReply(PeerReply, frozen=True, tag=6):
     coordinator: str
     bucket: Bucket
@@ -630,6 +660,7 @@ MESSAGES = (
     BucketRead,
     BucketMerge,
     BucketList,
+    BucketDifference,
     BucketClaim,
     BucketSizes,
     BucketForward,
@@ -651,6 +682,7 @@ MESSAGES = (
     ScanReply,
     DeadRangeReply,
     BucketsReply,
+    BucketDifferenceReply,
     BucketClaimReply,
     BucketSizesReply,
     ChunksReply,

@@ -76,6 +76,9 @@ NUMBERED_PURGES = RELEASE_0_7
 EVICTIONS = RELEASE_0_7
 """The protocol version that added removing members that may rejoin (`Layout.evicted`)."""
 
+BUCKET_RANGES = RELEASE_0_7
+"""The protocol version that added comparing bucket tables range by range."""
+
 SPEAKS = (FORWARDED_WRITES, RELEASE_0_7)
 """The oldest and newest protocol version that this release supports."""
 

@@ -98,6 +98,9 @@ class SimEngine(DriveReader):
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return (table, key) in self._loaded
 
+    def count(self, table: str) -> int:
+        return len(self._store.tables[table].values)
+
     def pages(self, table: str) -> int:
         return 0
 

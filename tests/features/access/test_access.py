@@ -27,6 +27,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 from dynamo.rest.permissions import permissions_of
+from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.http import Client
 from tests.support.routes import find_apis
 
@@ -95,6 +96,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/verify": frozenset(("owner", "admin")),
     "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/resume": frozenset(("owner", "admin")),
     "GET /v1/backup/catalog": NOBODY_ELSE,
+    "POST /v1/backup/catalog": NOBODY_ELSE,
     "POST /v1/backup/last": NOBODY_ELSE,
     "POST /v1/backup/changes": NOBODY_ELSE,
     "POST /v1/backup/listing": NOBODY_ELSE,
@@ -209,6 +211,9 @@ class Alone:
     def may_be_stale(self) -> bool:
         return False
 
+    def may_lack_permissions(self) -> bool:
+        return self.may_be_stale()
+
 
 class Returning(Alone):
     """The view of a node that was away, and does not reach the others in time."""
@@ -218,6 +223,8 @@ class Returning(Alone):
 
     async def catch_up(self) -> None:
         pass
+
+    require_permissions = catch_up
 
 
 class LocalBuckets(BucketCoordinator):
@@ -284,7 +291,7 @@ class Node:
         nothing: Any = None
         self.clock = Clock()
         self.clock.advance(1_800_000_000)
-        self.table = BucketTable(nothing, nothing)
+        self.table = BucketTable(MemoryEngine(), nothing)
         self.buckets = LocalBuckets(self.table)
         self.random = 0
         sealing = SealingKeys(self.buckets, (), self._random_bytes)

@@ -31,7 +31,7 @@ def statement(effect, resource, key=None):
 def catalogs_of_release_0_4():
     read = ClusterCatalog.read
 
-    async def read_without_revocations(self):
+    async def read_without_revocations(self, wanted):
         catalog = await read(self)
         entries = tuple(e for e in catalog.entries if not e.name.startswith(BOOTSTRAP_PREFIX))
         return replace(catalog, permissions=None, entries=entries)

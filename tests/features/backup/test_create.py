@@ -302,7 +302,7 @@ def test_one_copy_of_the_header_is_enough_and_none_is_replaced(old):
     old.run("make dir")
     assert header.read_text() == sound
     for name in ("backup.json", "backup.json.copy"):
-        Path("dir", name).write_text(sound.replace('"format": 1', '"format": 2'))
+        Path("dir", name).write_text(sound.replace('"format": 1', '"format": 3'))
     assert "Install a later release" in old.run("make dir", 1).stderr
     for name in ("backup.json", "backup.json.copy"):
         Path("dir", name).unlink()

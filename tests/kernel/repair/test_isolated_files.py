@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import NotReady, QuorumNotMet
-from dynamo.features.access.rules.entries import Right
+from dynamo.features.access.rules.entries import Right, key_entry_name
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -221,6 +221,29 @@ def test_access_keys_keep_permissions_in_a_recreated_bucket() -> None:
         assert node.access_setup.keys.table.rights(place) == [
             Right(place, "DKEY", "write", "kept/")
         ]
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_a_key_that_was_revoked_meanwhile_gets_no_permission_there(is_recreated: bool) -> None:
+    cluster = TestCluster(7)
+    changes = cluster.nodes["n2"].coordinator.buckets
+    key = key_entry_name("DKEY")
+    right = Right(cluster.nodes["n1"].buckets.get("b").bucket_id, "DKEY", "write")
+    for name in (key, right.entry_name):
+        cluster.run(changes.make(name, BucketProperties(), change=False))
+    link(cluster, ALONE, OTHERS, up=False)
+    cluster.pass_time(1)
+    delete(cluster)
+    cluster.run(changes.delete(key))
+    if is_recreated:
+        cluster.run(changes.make(key, BucketProperties(), change=False))
+    cluster.pass_time(1)
+    cluster.put("n1", "k")
+    cluster.pass_time(2)
+    meet(cluster)
+    for node in cluster.nodes.values():
+        assert node.buckets.get("b").exists
+        assert node.access_setup.keys.table.rights(node.buckets.get("b").bucket_id) == []
 
 
 @HINTS_FIRST

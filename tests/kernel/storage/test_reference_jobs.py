@@ -230,7 +230,7 @@ def test_a_file_of_a_bucket_that_is_deleted_meanwhile_leaves_nothing() -> None:
         BUCKET_ID, b"k", made, actor="me", stamp=1, context=None
     )
     disk.steps.step()
-    gone[BUCKET_ID] = "bucket"
+    gone.add(BUCKET_ID, "bucket", may_have_records=True)
     disk.finish()
     assert isinstance(failing(lambda: stored), NoSuchBucket)
     assert disk.rows("refs") == 0
@@ -301,7 +301,7 @@ def test_a_version_that_is_not_stored_needs_none_of_its_chunks() -> None:
         assert now(store(BUCKET_ID, b"k", old)) == deleted
         disk.merge(b"l", newer)
         assert now(store(BUCKET_ID, b"l", old, latest=True)).versions == newer.versions
-        disk.records.buckets.gone = {BUCKET_ID: "bucket"}
+        disk.records.buckets.gone.add(BUCKET_ID, "bucket", may_have_records=True)
         assert now(store(BUCKET_ID, b"m", old)) == EMPTY
-        disk.records.buckets.gone = {}
+        disk.records.buckets.gone.discard(BUCKET_ID)
     assert disk.engine.view().get("meta", chunk_references.LAST) is None, "nothing was counted"

@@ -28,6 +28,7 @@ from dynamo.features.backup.engine.repository import (
 )
 from dynamo.features.backup.engine.restore import RestoreOptions, RestoreRun
 from dynamo.features.backup.engine.restore_access import warn
+from dynamo.features.backup.engine.revocations import read_whole_catalog
 from dynamo.features.backup.engine.snapshots import Snapshots
 from dynamo.features.backup.rules.snapshots import BackupState
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
@@ -81,7 +82,7 @@ def restore(
     with open_to_read(path, ask_passphrase) as folder, closing(BackupClient(session)) as link:
         now = session.timing.wall()
         snapshots = Snapshots(folder, _choose_snapshot(folder, as_of, options, now), now)
-        run = RestoreRun(link, snapshots, link.read_catalog(), options)
+        run = RestoreRun(link, snapshots, read_whole_catalog(link), options)
         replaced = run.list_empty_conflicts()
         _confirm_risks(run, replaced, yes or options.is_dry_run)
         counts = run.run(replaced)

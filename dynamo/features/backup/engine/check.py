@@ -11,6 +11,7 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import THREADS
 from dynamo.features.backup.engine.progress import BackupProgress, name_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
+from dynamo.features.backup.engine.revocations import list_pieces
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     PageEntry,
@@ -67,6 +68,8 @@ def _check_snapshot(
     folder: BackupRepository, state: BackupState, verified: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
     """Yield one snapshot's faults. `verified` caches intact pages shared between snapshots."""
+    if not all(map(folder.has, list_pieces(state.catalog))):
+        yield True, "A part of the list of revoked keys and permissions is damaged or missing."
     for saved in state.buckets:
         name = saved.bucket.name
         if saved.problem:

@@ -49,11 +49,15 @@ class BackupClient:
         """Back off after `attempts` failed attempts."""
         self.timing.sleep(backoff(attempts - 1, PAUSE_S))
 
-    def read_catalog(self) -> Catalog:
-        """Fetch the cluster's buckets, access keys and permissions."""
-        answer = self._client.ask("GET", _PATH + "catalog", accept=(404,))
+    def read_catalog(self, known: frozenset[int] | None = None) -> Catalog:
+        """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
+        answer = _post(self._client, "catalog", protocol.CatalogWanted(known), read_all)
+        if answer.status in (404, 405):  # Releases before 0.7.0 send all revocations at once.
+            answer = self._client.ask("GET", _PATH + "catalog", accept=(404,))
         if answer.status == 404:
             raise Failure("Backups require release 0.4 or later on the node.")
+        if answer.status != 200:
+            raise self._client.failure(answer)
         return msgspec.msgpack.decode(answer.body, type=Catalog)
 
     def record_backup(self, backup: LastBackup) -> None:

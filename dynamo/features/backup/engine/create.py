@@ -15,6 +15,7 @@ from dynamo.features.backup.engine.bucket_backup import BucketSaver
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, name_amount, say
 from dynamo.features.backup.engine.repository import BackupRepository
+from dynamo.features.backup.engine.revocations import save_segments
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.backup.rules.protocol import ChangedFiles, ChangesWanted
 from dynamo.features.backup.rules.restoring import RESTORING
@@ -58,7 +59,6 @@ class BackupRun:
         """Store a snapshot and return it. It may be incomplete. Raises `Failure`."""
         base = self.folder.read_unfinished() or self.folder.read_newest()
         self._begin(base, now_ms, keep_ms, is_new_cluster)
-        self.folder.mark_dirty()
         self.progress.expect(sum(bucket.size for bucket in self.catalog.buckets))
         try:
             for bucket in self.catalog.buckets:
@@ -89,6 +89,9 @@ class BackupRun:
                         "add --new-cluster."
                     )
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
+        self.folder.mark_dirty()
+        catalog = save_segments(self.link, self.folder, catalog, base.catalog if base else None)
+        self.catalog = catalog
         time_ms = max([now_ms, *(each + 1 for each in self.folder.list_snapshots())])
         # A shorter retention is stored only after pruning has applied it.
         keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)

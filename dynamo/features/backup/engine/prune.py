@@ -17,6 +17,7 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
 from dynamo.features.backup.engine.progress import Warnings, name_time, say
 from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
+from dynamo.features.backup.engine.revocations import list_pieces
 from dynamo.features.backup.rules import retention
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.retention import SnapshotUsage
@@ -168,6 +169,7 @@ class _References:
     def _list_references(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
         """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""
         folder = self._folder
+        yield from ((piece, False) for piece in list_pieces(snapshot.catalog))
         for index in (each for bucket in snapshot.buckets for each in bucket.indexes):
             if self._visited.add(folder.file_of(index)):
                 yield index, False

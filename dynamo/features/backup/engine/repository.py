@@ -238,6 +238,15 @@ class BackupRepository:
         with _writing(self.path), open(self.path / READERS, "ab") as lock:
             yield _try_lock(lock.fileno())
 
+    def raise_format(self, number: int) -> None:
+        """Durably lock out the releases that do not read this format."""
+        for name, header in _read_headers(self.path).items():
+            if header.format < number:
+                raised = msgspec.structs.replace(header, format=number)
+                _write(self.path, self.path / name, cipher.encode_header(raised))
+                with _writing(self.path):
+                    _sync(self.path)
+
     def damaged_headers(self) -> list[str]:
         """Return the names of the copies of the header that are missing or damaged."""
         return [name for name in HEADERS if name not in _read_headers(self.path)]

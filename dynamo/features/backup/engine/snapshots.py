@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 
 from msgspec.structs import replace
 
-from dynamo.features.backup.engine import pages
+from dynamo.features.backup.engine import pages, revocations
 from dynamo.features.backup.engine.progress import name_time
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
@@ -33,9 +33,11 @@ class Snapshots:
 
     def __init__(self, folder: BackupRepository, chosen: BackupState, now: float) -> None:
         self.folder, self.chosen, self._now = folder, chosen, now
-        self.history = PermissionHistory(_index(chosen))
         self.unreadable: list[int] = []
-        """The times of the later snapshots that are damaged."""
+        """The times of the damaged snapshots, from the chosen one on."""
+        self._added: Container[StoredPiece] = ()
+        """The revocation segments of the snapshot that was last added to `history`."""
+        self.history = PermissionHistory(self._index(chosen))
         self._buckets = defaultdict[str, dict[int, tuple[int, Indexes]]](dict)
         """Creation time and indexes of each bucket, by bucket name and snapshot time."""
         self._read_page = lru_cache(_CACHED_PAGES)(partial(pages.read_page, folder))
@@ -45,11 +47,11 @@ class Snapshots:
         # An interrupted backup has read the permissions too, but its buckets may be outdated.
         state = folder.read_unfinished()
         if state is not None and state.time_ms > times[-1]:
-            self.history.add(_index(state), state.time_ms)
+            self._add_permissions(state, self._index(state))
 
     def _add(self, time_ms: int) -> None:
         if time_ms == self.chosen.time_ms:
-            self.history.add(self.history.chosen, time_ms)
+            self._add_permissions(self.chosen, self.history.chosen)
             return
         try:
             state = self.folder.read_snapshot(time_ms)
@@ -57,9 +59,26 @@ class Snapshots:
             if time_ms > self.chosen.time_ms:
                 self.unreadable.append(time_ms)
             return
-        self.history.add(_index(state), time_ms)
+        self._add_permissions(state, self._index(state))
         for each in state.buckets:
             self._buckets[each.bucket.name][time_ms] = each.bucket.created_ms, each.indexes
+
+    def _add_permissions(self, state: BackupState, index: PermissionIndex) -> None:
+        self.history.add(index, state.time_ms)
+        self._added = set(revocations.list_pieces(state.catalog))
+
+    def _index(self, state: BackupState) -> PermissionIndex:
+        """Index a snapshot's permissions, without the segments of the previous one."""
+        contents = []
+        for piece in revocations.list_pieces(state.catalog):
+            try:
+                if piece not in self._added:
+                    contents.append(self.folder.get(piece))
+            except BackupFileDamaged:
+                if state.time_ms >= self.chosen.time_ms and state.time_ms not in self.unreadable:
+                    self.unreadable.append(state.time_ms)
+        catalog = replace(state.catalog, buckets=tuple(each.bucket for each in state.buckets))
+        return PermissionIndex(revocations.join_segments(catalog, contents))
 
     def name(self, time_ms: int) -> str:
         """Format a snapshot time in a form that `--as-of` accepts."""
@@ -160,7 +179,3 @@ class Snapshots:
         """Return the names of the buckets in earlier snapshots."""
         now_ms = self.chosen.time_ms
         return [name for name, times in self._buckets.items() if any(t < now_ms for t in times)]
-
-
-def _index(state: BackupState) -> PermissionIndex:
-    return PermissionIndex(replace(state.catalog, buckets=tuple(b.bucket for b in state.buckets)))

@@ -44,21 +44,20 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator, 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_permission
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, RELEASE_0_6
 
 _SOURCE = ADMIN + "/restored/"
 
 
-def read_permissions(states: Sequence[Bucket], *, requires_keys: bool) -> Permissions:
-    """Return the permissions in the bucket table, with those of deleted buckets."""
+def read_permissions(
+    states: Sequence[Bucket], table: BucketTable, *, requires_keys: bool = True
+) -> Permissions:
+    """Return the permissions in some states of `table`, with those of deleted buckets."""
     buckets = [state for state in states if state.generation and not state.is_entry]
-    names = {
-        Bucket(state.name, generation).bucket_id: state.name
-        for state in buckets
-        for generation in range(1, state.generation + 1)
-    }
+    names = {each: state.name for state in buckets for each in state.stored_buckets()}
     return Permissions(
-        tuple(_describe_entries(states, {b"": "", **names})),
+        tuple(_describe_entries(states, {b"": "", **names}, table)),
         tuple(
             _describe_bucket(bucket)
             for state in buckets
@@ -74,14 +73,17 @@ def read_permissions(states: Sequence[Bucket], *, requires_keys: bool) -> Permis
     )
 
 
-def _describe_entries(states: Sequence[Bucket], names: dict[bytes, str]) -> Iterator[EntryState]:
+def _describe_entries(
+    states: Sequence[Bucket], names: dict[bytes, str], table: BucketTable
+) -> Iterator[EntryState]:
     for state in states:
         bucket_id = bucket_id_of_permission(state.name) or b""
-        if state.generation and state.name.startswith(TRACKED) and bucket_id in names:
+        bucket = names[bucket_id] if bucket_id in names else table.name_of(bucket_id)
+        if state.generation and state.name.startswith(TRACKED) and bucket is not None:
             origin = _origin_of(state)
             yield EntryState(
                 name=name_in(state.name, b""),
-                bucket=names[bucket_id],
+                bucket=bucket,
                 bucket_id=bucket_id,
                 content=state.properties.entry,
                 is_deleted=state.deleted,

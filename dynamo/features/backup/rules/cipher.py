@@ -18,8 +18,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec.structs import replace
 
-FORMAT = 1
-"""The on-disk format version. Increment it for changes that older releases would misread. Every
+FIRST_FORMAT = 1
+SEGMENTED_FORMAT = 2
+"""The format of a backup with revocation segments, which older releases would ignore and prune."""
+
+FORMAT = SEGMENTED_FORMAT
+"""The newest on-disk format version. Add one for changes that older releases would misread. Every
 release reads all earlier formats."""
 
 COST = 17
@@ -76,9 +80,13 @@ def make_header(passphrase: str, random_bytes: RandomBytes) -> tuple[bytes, Back
     """Return the header of a new backup, and its keys."""
     master_key, salt = random_bytes(KEY_BYTES), random_bytes(16)
     key = _seal(_stretch(passphrase, salt, COST), master_key, "key", random_bytes)
-    header = BackupHeader(FORMAT, COST, salt, key)
+    header = BackupHeader(FIRST_FORMAT, COST, salt, key)
+    return encode_header(header), BackupCipher(master_key, random_bytes)
+
+
+def encode_header(header: BackupHeader) -> bytes:
     text = msgspec.json.encode(replace(header, checksum=_checksum(header)))
-    return msgspec.json.format(text) + b"\n", BackupCipher(master_key, random_bytes)
+    return msgspec.json.format(text) + b"\n"
 
 
 def read_header(data: bytes) -> BackupHeader | None:

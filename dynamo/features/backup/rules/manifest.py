@@ -140,6 +140,19 @@ class SavedBucket(msgspec.Struct, frozen=True):
         return next((text for each, _, text in self.documents if each == name), "")
 
 
+class RevocationSegment(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The `Permissions` in one range of a cluster's deleted buckets, access keys and grants."""
+
+    digest: int
+    """The cluster's digest of the range. A backup fetches only the segments that it lacks."""
+
+    content: bytes = b""
+    """The encoded permissions, in a node's response."""
+
+    piece: StoredPiece | None = None
+    """The blob with the content, in a snapshot."""
+
+
 class Catalog(msgspec.Struct, frozen=True):
     """A cluster's buckets, access keys and permissions, without file data."""
 
@@ -162,6 +175,9 @@ class Catalog(msgspec.Struct, frozen=True):
 
     permissions: Permissions | None = None
     """Revocations and permission timestamps. Release 0.4 neither writes nor reads them."""
+
+    segments: tuple[RevocationSegment, ...] = ()
+    """The revocations that `permissions` omits, if a cluster has many. Needs format 2."""
 
 
 _FURTHER = [

@@ -28,6 +28,13 @@ SEGMENT_BYTES = 64 * 1024 * 1024
 Outcome = Literal["restored", "same", "differs", "locked", "failed"]
 
 
+class CatalogWanted(msgspec.Struct, frozen=True):
+    """Request the catalog, with the content of some revocation segments."""
+
+    known: frozenset[int] | None = None
+    """The digests of the segments whose content is not needed. None means all."""
+
+
 class OfBucket(msgspec.Struct, frozen=True):
     """A request about one generation of a bucket."""
 

@@ -49,7 +49,7 @@ from dynamo.kernel.model.bucket_limits import BucketLimits, check_configuration_
 from dynamo.kernel.model.formats.entries import (
     ACCESS_KEY_PREFIX,
     CONTESTED,
-    bucket_id_of_permission,
+    holder_of_permission,
 )
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.replica.local import Handler
@@ -356,10 +356,12 @@ class BucketCoordinator:
         A permission that already has an entry is skipped, because it may have been revoked.
         """
         table = self.table
-        names = [n for n in {*table.states, *table.unstored} if bucket_id_of_permission(n) == gone]
-        for name in sorted(n for n in names if table.get(n).exists):
-            entry = name.replace(gone.hex(), restored.hex(), 1)
-            if not table.get(entry).generation:
+        for permission in table.list_permissions(gone):
+            # Revoking a key does not remove its permissions in purged buckets.
+            holder = table.get(holder_of_permission(permission.name))
+            is_revoked = permission.stamp < (holder.stamp if holder.deleted else holder.since)
+            entry = permission.name.replace(gone.hex(), restored.hex(), 1)
+            if not is_revoked and not table.get(entry).generation:
                 with suppress(BucketExists):
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 

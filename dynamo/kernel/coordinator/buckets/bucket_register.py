@@ -26,14 +26,15 @@ from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.bucket_sync import BucketSync
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
     BucketForward,
-    BucketList,
     BucketMerge,
     BucketRead,
     BucketsReply,
 )
+from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.runtime.single_flight import SingleFlight
 
 NAMESPACE = b"buckets!"
@@ -116,28 +117,20 @@ class BucketRegister:
         key = (name, self._revalidations_sent)
         return self._revalidations.run(key, lambda: Deferred.fromCoroutine(read()))
 
-    async def list_latest(self, until: float) -> list[Bucket]:
-        """Read the whole bucket table from a majority, sorted by name. Raises `QuorumNotMet`."""
-        states, poll, quorums = dict[str, Bucket](), _Poll(self.clock), self._quorums()
-
-        async def read(node: str) -> BucketsReply:
-            after = ""
-            while True:
-                reply = await self.view.replica(node).call(BucketList(after))
-                for state in reply.buckets:
-                    states[state.name] = state.merge(states.get(state.name, state))
-                if reply.done or quorums.is_met({*poll.answers}):
-                    return reply
-                after = reply.buckets[-1].name
-
+    async def merge_majority(self, until: float) -> None:
+        """Merge a majority's bucket tables into the local one. Raises `QuorumNotMet`."""
+        poll = Poll[str, None](self.clock)
+        quorums = self._quorums()
+        me = self.view.name
         for node in self._members(""):
-            if node == self.view.name or not self._is_down(node):
-                poll.ask(node, Deferred.fromCoroutine(read(node)))
-        await poll.wait(max(until - self._now(), 0.0), lambda: quorums.is_met({*poll.answers}))
-        if not quorums.is_met({*poll.answers}):
-            answered = quorums.shortfall({*poll.answers})
+            if node != me and not self._is_down(node):
+                has_ranges = self.view.protocol.version_of(node) >= BUCKET_RANGES
+                sync = BucketSync(self.table, self.view.replica(node), self.clock, has_ranges)
+                poll.ask(node, Deferred.fromCoroutine(sync.pull()))
+        await poll.wait(max(until - self._now(), 0.0), lambda: quorums.is_met({me, *poll.answers}))
+        if not quorums.is_met({me, *poll.answers}):
+            answered = quorums.shortfall({me, *poll.answers})
             raise QuorumNotMet("list of all buckets", *answered, poll.describe_failures())
-        return [states[name] for name in sorted(states)]
 
     async def spread(self, bucket: Bucket, until: float) -> Bucket:
         """Replicate a ballot or a read's write-back to a majority, and return the merged replies.

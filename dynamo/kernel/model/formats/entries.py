@@ -26,6 +26,17 @@ CONTESTED = (ADMIN, SECRET_CHANGE, ACCESS_KEY_PREFIX, WEBHOOK_PREFIX, REMOTE_PRE
 """Prefixes of mutable entries that concurrent requests may race to create."""
 
 
+def permissions_prefix(bucket_id: bytes) -> str:
+    """Return the name prefix of a bucket's permission entries."""
+    return f"{PERMISSION_PREFIX}{bucket_id.hex()}/"
+
+
+def holder_of_permission(name: str) -> str:
+    """Return the name of the entry of the access key that a permission entry belongs to."""
+    holder = name.removeprefix(PERMISSION_PREFIX).partition("/")[2].partition("/")[0]
+    return ACCESS_KEY_PREFIX + holder.replace(",", "/")
+
+
 def bucket_id_of_permission(name: str) -> bytes | None:
     """Return the bucket id of a permission entry, or None for any other name."""
     if not name.startswith(PERMISSION_PREFIX):

@@ -29,6 +29,7 @@ TABLES = (
     "fragments",
     "trees",
     "aside",
+    "bucket_index",
 )
 """The tables of a store:
 
@@ -40,6 +41,7 @@ TABLES = (
 - `held`: records held as a fallback for other nodes
 - `hints`: which nodes still need which records
 - `buckets`: bucket states
+- `bucket_index`: the index of `buckets`
 - `refs`: chunk reference counts
 - `meta`: node metadata
 - `bodies`: inline bodies stored separately from their records
@@ -144,6 +146,9 @@ class Engine(Protocol):
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         """Return True if a value that `load` has read is still in the page cache."""
+
+    def count(self, table: str) -> int:
+        """Return a table's number of rows, without reading them."""
 
     def pages(self, table: str) -> int:
         """Return a table's number of leaf pages, or 0 if the engine has no pages."""

@@ -173,6 +173,10 @@ class LmdbEngine:
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return self._loaded.has(key, size)
 
+    def count(self, table: str) -> int:
+        with self._reading() as txn:
+            return int(txn.stat(self._dbs[table])["entries"])
+
     def pages(self, table: str) -> int:
         with self._reading() as txn:
             return int(txn.stat(self._dbs[table])["leaf_pages"])

@@ -171,7 +171,7 @@ class RecordStore(RecordReader):
         table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            self.buckets.refuse_deleted(bucket_id)
+            self.buckets.refuse_deleted(bucket_id, txn)
             self.leave_spent_epoch(txn)
             known = old = load_for_write(txn, effects, table, bucket_id, key)
             other = load_for_write(txn, effects, beside, bucket_id, key)
@@ -269,7 +269,7 @@ class RecordStore(RecordReader):
         merging = bucket_id, key, record, latest
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            if bucket_id in self.buckets.gone:
+            if self.buckets.gone.includes(bucket_id, txn):
                 return record_jobs.hold_late(txn, effects, merging, target)
             return record_jobs.hold(txn, effects, self.chunks, merging, target)
 
@@ -296,7 +296,7 @@ class RecordStore(RecordReader):
         self, merging: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
     ) -> Record:
         effects.is_pulled = is_pulled
-        if merging[0] in self.buckets.gone:
+        if self.buckets.gone.includes(merging[0], txn):
             return record_jobs.merge_late(txn, effects, merging)
         return record_jobs.merge(txn, effects, self.chunks, merging)
 

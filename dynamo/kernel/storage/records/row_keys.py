@@ -65,6 +65,14 @@ def walk(view: View, table: str, base: bytes, start: bytes = b"") -> Iterator[tu
             yield key, value
 
 
+def list_bases(view: View, table: str) -> Iterator[bytes]:
+    """Yield the bucket ids that have rows in a table, and the bases of nested ranges."""
+    start: bytes | None = b""
+    while start is not None and (row := next(view.keys(table, start), None)):
+        yield row[:BASE_BYTES]
+        start = after_prefix(row[:BASE_BYTES])
+
+
 class Ranges:
     """Maps the nested ranges of long keys back to their buckets during a full table scan."""
 

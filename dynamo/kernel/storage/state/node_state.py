@@ -16,6 +16,7 @@ from dynamo import __version__
 from dynamo.errors import Corrupt
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.model.actors import descends_from, node_of
+from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
@@ -171,6 +172,7 @@ class NodeState:
 
         @frees_space
         def job(txn: Transaction) -> None:
+            index.renew(txn, int.from_bytes(read_optional_fact(txn, INCARNATION)), incarnation)
             self._write_fact(txn, IDENTITY, number.to_bytes(4))
             self._write_fact(txn, INCARNATION, incarnation.to_bytes(8))
             self._write_fact(txn, BOOT, self.boot.encode())

@@ -1,0 +1,97 @@
+"""Transfers a cluster's revocations in segments, of which each backup adds only the new ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from math import inf
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.client.failure import TRY_LATER, Failure
+from dynamo.features.backup.engine.cluster_client import BackupClient
+from dynamo.features.backup.engine.repository import BackupRepository
+from dynamo.features.backup.permissions.stored import Permissions
+from dynamo.features.backup.rules.cipher import SEGMENTED_FORMAT
+from dynamo.features.backup.rules.manifest import Catalog, RevocationSegment, StoredPiece
+
+SETBACKS_MAX = 20
+"""How many responses may leave no fewer segments to fetch, because the cluster changes them."""
+
+
+def save_segments(
+    link: BackupClient, folder: BackupRepository, catalog: Catalog, base: Catalog | None
+) -> Catalog:
+    """Store the segments that the snapshot `base` lacks. Return the catalog to save with them."""
+    pieces = {
+        segment.digest: segment.piece
+        for segment in (base.segments if base and catalog.segments else ())
+        if segment.piece and folder.has(segment.piece)
+    }
+
+    def store(segment: RevocationSegment) -> None:
+        folder.raise_format(SEGMENTED_FORMAT)
+        pieces[segment.digest] = folder.put(segment.content)
+
+    catalog = _fetch_missing(link, catalog, pieces, store)
+    saved = (RevocationSegment(each.digest, piece=pieces[each.digest]) for each in catalog.segments)
+    return replace(catalog, segments=tuple(saved))
+
+
+def read_whole_catalog(link: BackupClient) -> Catalog:
+    """Fetch the cluster's catalog with all revocations."""
+    contents: dict[int, bytes] = {}
+
+    def store(segment: RevocationSegment) -> None:
+        contents[segment.digest] = segment.content
+
+    catalog = _fetch_missing(link, link.read_catalog(), contents, store)
+    return join_segments(catalog, [contents[each.digest] for each in catalog.segments])
+
+
+def list_pieces(catalog: Catalog) -> list[StoredPiece]:
+    """Return the blobs with the revocations of a snapshot."""
+    return [segment.piece for segment in catalog.segments if segment.piece]
+
+
+def join_segments(catalog: Catalog, contents: Iterable[bytes]) -> Catalog:
+    """Add the content of segments to a catalog, whose own states are at least as new."""
+    segments = [msgspec.msgpack.decode(content, type=Permissions) for content in contents]
+    if catalog.permissions is None or not segments:
+        return catalog
+    parts = [*segments, catalog.permissions]
+    permissions = replace(
+        catalog.permissions,
+        entries=tuple(entry for part in parts for entry in part.entries),
+        buckets=tuple(bucket for part in parts for bucket in part.buckets),
+        former_tokens=tuple(token for part in parts for token in part.former_tokens),
+    )
+    return replace(catalog, permissions=permissions, segments=())
+
+
+def _fetch_missing(
+    link: BackupClient,
+    catalog: Catalog,
+    known: Collection[int],
+    store: Callable[[RevocationSegment], None],
+) -> Catalog:
+    """Read catalogs until all segments of one are `known`, to which `store` adds.
+
+    Parts of different catalogs could all lack a key that was revoked and created again in between.
+    """
+    fewest = inf
+    setbacks = 0
+    while missing := sum(segment.digest not in known for segment in catalog.segments):
+        setbacks += missing >= fewest
+        fewest = min(fewest, missing)
+        if setbacks > SETBACKS_MAX:
+            raise Failure(
+                "Keys and buckets are being deleted faster than their revocations can be read. "
+                "Run the command again.",
+                TRY_LATER,
+            )
+        catalog = link.read_catalog(frozenset(known))
+        for segment in catalog.segments:
+            if segment.content:
+                store(segment)
+    return catalog

@@ -1,0 +1,95 @@
+"""Reads the bucket table for a backup, from one snapshot and without blocking the reactor."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from itertools import islice
+
+import attrs
+import msgspec
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import Corrupt
+from dynamo.features.backup.permissions.table import read_permissions
+from dynamo.features.backup.rules.manifest import RevocationSegment
+from dynamo.features.backup.rules.protocol import CatalogWanted
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.buckets import index
+from dynamo.kernel.storage.disk.engine import View
+
+SEGMENT_STATES_MAX = 1024
+"""The target size of a segment. Fewer tombstones than this are listed in the catalog itself."""
+
+RESPONSE_STATES_MAX = 20_000
+"""A response includes no further segment once it has this many states."""
+
+STEP_STATES = 500
+
+
+@attrs.define
+class TableExport:
+    """The result of `read_table`."""
+
+    states: list[Bucket]
+    """The states that are in no segment, sorted by name."""
+
+    segments: tuple[RevocationSegment, ...] = ()
+
+
+async def read_table(
+    table: BucketTable, clock: IReactorTime, wanted: CatalogWanted | None
+) -> TableExport:
+    """Read all states. If `wanted` is given, many tombstones are put into segments."""
+    reader = _SnapshotReader(table, table.engine.snapshot(), dict(table.unstored), clock)
+    try:
+        if wanted is not None and table.is_indexed and reader.has_many_tombstones():
+            return await reader.read_segmented(wanted.known)
+    except Corrupt as error:
+        table.drop_index(error)
+    return TableExport(await reader.read_states(table.scan(reader.view)))
+
+
+@attrs.frozen
+class _SnapshotReader:
+    table: BucketTable
+    view: View
+    unstored: dict[str, Bucket]
+    clock: IReactorTime
+
+    def has_many_tombstones(self) -> bool:
+        return index.BY_DAY.read_sum(self.view).items > SEGMENT_STATES_MAX
+
+    async def read_segmented(self, known: Container[int] | None) -> TableExport:
+        segments = []
+        budget = RESPONSE_STATES_MAX
+        for prefix, total in index.BY_DAY.cover(self.view, SEGMENT_STATES_MAX):
+            content = b""
+            if known is not None and total.digest not in known and budget > 0:
+                budget -= total.items
+                states = self._look_up(index.list_by_day(self.view, prefix))
+                await self._yield()
+                content = msgspec.msgpack.encode(read_permissions(states, self.table))
+                await self._yield()
+            segments.append(RevocationSegment(total.digest, content))
+        resident = self._look_up(index.list_resident(self.view))
+        return TableExport(await self.read_states(resident), tuple(segments))
+
+    async def read_states(self, stored: Iterable[Bucket]) -> list[Bucket]:
+        """Return these states and those that are in effect without being stored."""
+        states = {}
+        remaining = iter(stored)
+        while step := list(islice(remaining, STEP_STATES)):
+            states.update({state.name: state for state in step})
+            if len(step) == STEP_STATES:
+                await self._yield()
+        for name, state in self.unstored.items():
+            states[name] = state.merge(states.get(name, state))
+        return [states[name] for name in sorted(states)]
+
+    def _look_up(self, names: Iterable[str]) -> list[Bucket]:
+        return [state for name in names if (state := self.table.read(self.view, name))]
+
+    async def _yield(self) -> None:
+        await deferLater(self.clock, 0)  # type: ignore[arg-type]

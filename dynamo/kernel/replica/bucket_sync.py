@@ -1,0 +1,184 @@
+"""Anti-entropy for the bucket table, on the side that asks and on the side that answers.
+
+A table that fits into one message is simply listed. Larger ones are compared range by range, so the
+cost depends on their differences. Listing all pages remains for members without an index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from hashlib import blake2b
+from itertools import islice
+
+import attrs
+from twisted.internet.defer import TimeoutError
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import Corrupt, Overloaded, PeerBroke, StorageFault
+from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket, first_page
+from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.buckets import index
+from dynamo.kernel.storage.buckets.index import BY_NAME
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.wire.peer_messages import (
+    BucketDifference,
+    BucketDifferenceReply,
+    BucketList,
+    BucketMerge,
+    BucketsReply,
+)
+
+LISTED_MAX = 1500
+"""A range with more states is split before its states are compared."""
+
+STORE_S = 0.3
+"""Seconds after which new bucket metadata takes effect even if it is not persisted yet."""
+
+
+def list_page(table: BucketTable, after: str) -> BucketsReply:
+    """Answer `BucketList`."""
+    states = list(islice(table.scan(table.engine.view(), after), PAGE_BUCKETS_MAX + 1))
+    page = first_page(states)
+    return BucketsReply(page, len(page) == len(states))
+
+
+def list_difference(table: BucketTable, op: BucketDifference) -> BucketDifferenceReply:
+    """Answer `BucketDifference`."""
+    try:
+        if table.is_indexed:
+            return _compare(table, table.engine.view(), op)
+    except Corrupt as error:
+        table.drop_index(error)
+    return BucketDifferenceReply(is_indexed=False)
+
+
+def _compare(table: BucketTable, view: View, op: BucketDifference) -> BucketDifferenceReply:
+    if op.digests is None or not (op.start or _is_listable(view, op.prefix)):
+        ranges = BY_NAME.split(view, op.prefix)
+        return BucketDifferenceReply(tuple((each, ranges[each].digest) for each in ranges))
+    known = set(op.digests)
+
+    def list_lacking() -> Iterator[tuple[bytes, Bucket]]:
+        for position, entry in index.scan_by_name(view, op.prefix, op.start):
+            if entry.digest not in known and (state := table.read(view, entry.name)):
+                yield position, state
+
+    lacking = list(islice(list_lacking(), PAGE_BUCKETS_MAX + 1))
+    page = first_page(state for _, state in lacking)
+    following = lacking[len(page)][0] if len(lacking) > len(page) else b""
+    return BucketDifferenceReply(buckets=page, following=following)
+
+
+def _is_listable(view: View, prefix: str) -> bool:
+    return len(prefix) >= BY_NAME.depth or BY_NAME.read_sum(view, prefix).items <= LISTED_MAX
+
+
+@attrs.define(eq=False)
+class BucketSync:
+    """One exchange of bucket states with a member. Its methods raise `DynamoError`."""
+
+    _table: BucketTable
+    _peer: Replica
+    _clock: IReactorTime
+    _has_ranges: bool
+    """True if the peer's release answers `BucketDifference`."""
+
+    _on_update: Callable[[], object] = lambda: None
+    """Called whenever the peer turns out to have a newer state."""
+
+    _listed: dict[str, Bucket] | None = attrs.field(default=None, init=False)
+    """The peer's whole table, if it was listed."""
+
+    async def pull(self) -> None:
+        """Merge all states that the peer had when this was called."""
+        is_large = self._table.engine.count("buckets") > PAGE_BUCKETS_MAX
+        if is_large and await self._pull_range(""):
+            return
+        listed: dict[str, Bucket] = {}
+        after = ""
+        while True:
+            reply = await self._peer.call(BucketList(after))
+            if reply.buckets and reply.buckets[-1].name <= after:
+                raise PeerBroke(self._peer.name, "lists the same buckets and keys again and again")
+            await self._merge(reply.buckets)
+            listed.update((state.name, state) for state in reply.buckets)
+            if reply.done or not reply.buckets:
+                self._listed = listed
+                return
+            if not after and not is_large and await self._pull_range(""):
+                return
+            after = reply.buckets[-1].name
+
+    async def push(self) -> None:
+        """Send the states that the peer's listing lacked, ignoring its storage errors.
+
+        After a comparison of ranges, that is left to the peer's own handshake.
+        """
+        after = ""
+        with suppress(StorageFault):
+            while self._listed is not None:
+                page = list_page(self._table, after)
+                lacking = [each for each in page.buckets if self._listed.get(each.name) != each]
+                if lacking:
+                    await self._peer.call(BucketMerge(tuple(lacking)))
+                if page.done:
+                    return
+                after = page.buckets[-1].name
+                await deferLater(self._clock, 0)  # type: ignore[arg-type]
+
+    async def _pull_range(self, prefix: str, digest: int | None = None) -> bool:
+        """Merge a range, unless it has the peer's `digest`. Return False without an index."""
+        try:
+            if not (self._has_ranges and self._table.is_indexed):
+                return False
+            request = self._describe(prefix, digest)
+        except Corrupt as error:
+            self._table.drop_index(error)
+            return False
+        if request is None:
+            return True
+        while True:
+            reply = await self._peer.call(request)
+            await self._merge(reply.buckets)
+            if reply.following <= request.start:
+                break
+            request = BucketDifference(prefix, request.digests, reply.following)
+        if reply.following or not all(_is_child(prefix, child) for child, _ in reply.ranges):
+            raise PeerBroke(self._peer.name, "lists the same buckets and keys again and again")
+        # Concurrent exchanges with several members take the ranges in different orders, and thus
+        # share the work.
+        for child, child_digest in sorted(reply.ranges, key=lambda each: self._rank(each[0])):
+            if not await self._pull_range(child, child_digest):
+                return False
+        return reply.is_indexed
+
+    def _describe(self, prefix: str, digest: int | None) -> BucketDifference | None:
+        """Return the request for a range, or None if it has this digest. Raises `Corrupt`."""
+        view = self._table.engine.view()
+        if BY_NAME.read_sum(view, prefix).digest == digest:
+            return None
+        if not _is_listable(view, prefix):
+            return BucketDifference(prefix, None)
+        entries = index.scan_by_name(view, prefix)
+        return BucketDifference(prefix, tuple(entry.digest for _, entry in entries))
+
+    def _rank(self, prefix: str) -> bytes:
+        return blake2b(f"{self._peer.name}/{prefix}".encode(), digest_size=8).digest()
+
+    async def _merge(self, states: Sequence[Bucket]) -> None:
+        pairs = ((state, self._table.stored(state.name)) for state in states)
+        updates = [state for state, held in pairs if state != held and held.merge(state) != held]
+        try:
+            if updates:
+                self._on_update()
+                await self._table.merge(updates).addTimeout(STORE_S, self._clock)
+        except (StorageFault, Overloaded, TimeoutError):
+            self._table.hold(updates)
+
+
+def _is_child(prefix: str, child: str) -> bool:
+    is_hex = child[-1:] in set("0123456789abcdef")
+    return is_hex and child[:-1] == prefix and len(child) <= BY_NAME.depth

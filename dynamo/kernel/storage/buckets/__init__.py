@@ -1,0 +1,1 @@
+"""The index that lets the bucket table keep its tombstones on disk."""

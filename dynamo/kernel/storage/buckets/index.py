@@ -1,0 +1,281 @@
+"""The rows of table `bucket_index`, all of which are derived from table `buckets`.
+
+Tombstones are never collected, so nothing that was deleted can return. The index makes them cost
+disk space only. It lists the *resident* states, which a node loads, and the ids of purged buckets.
+`BY_NAME` lets members find their differences, and `BY_DAY` lets a backup find new tombstones.
+
+The header row declares the index valid for one SWIM incarnation. Releases before 0.7.0 raise the
+incarnation without renewing the header, so the index is rebuilt after they have used the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import blake2b
+from itertools import islice
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket
+from dynamo.kernel.model.formats.entries import bucket_id_of_permission, permissions_prefix
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.storage.buckets.digests import digest_state
+from dynamo.kernel.storage.buckets.hash_tree import TABLE, HashTree, RangeSum
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.storage.row_codec import STATE, RowCodec
+
+BY_NAME = HashTree(b"n", b"N", depth=3)
+"""All states, by the hash of the name. A state never moves, so a comparison cannot miss it."""
+
+BY_DAY = HashTree(b"d", b"D", depth=6)
+"""The states that are not resident, by day and name hash. The ranges of past days rarely change."""
+
+BATCH_ROWS = 20_000
+"""Rows per commit of a rebuild."""
+
+_HEADER = b"h"
+_RESIDENT = b"r"
+_PURGED = b"p"
+_UNCLEANED = b"u"
+"""Prefix of the purged buckets that may still have records on this node."""
+
+_AFTER_ENTRIES = b"\x01"
+_DAY_MS = 86_400_000
+_DAY_BYTES = 2
+
+
+class IndexedState(NamedTuple):
+    """An item of `BY_NAME`."""
+
+    digest: int
+    name: str
+    day: int | None
+    """The day in `BY_DAY`, or None if the state is resident."""
+
+
+_ITEM = RowCodec(IndexedState, TABLE)
+_NAME = RowCodec(str, TABLE)
+_NUMBER = RowCodec(int, TABLE)
+
+
+def is_valid(engine: Engine, incarnation: int) -> bool:
+    """Return True if the index matches table `buckets`."""
+    view = engine.view()
+    try:
+        is_complete = BY_NAME.read_sum(view).items == engine.count("buckets")
+        return is_complete and _NUMBER.read(view, _HEADER) == incarnation
+    except Corrupt:
+        return False
+
+
+def renew(txn: Transaction, before: int, incarnation: int) -> None:
+    """Keep a valid index valid while the stored incarnation changes."""
+    if _NUMBER.decode_intact(_HEADER, txn.get(TABLE, _HEADER)) == before:
+        txn.put(TABLE, _HEADER, _NUMBER.encode(_HEADER, incarnation))
+    else:
+        invalidate(txn)
+
+
+def invalidate(txn: Transaction) -> None:
+    txn.delete(TABLE, _HEADER)
+
+
+def has_header(view: View) -> bool:
+    return view.get(TABLE, _HEADER) is not None
+
+
+def rebuild(engine: Engine, incarnation: int) -> None:
+    """Replace the index, blocking until it is durable. Raises `StorageFault`."""
+    clear(engine)
+    # Permissions depend on which buckets are purged, and their names sort first.
+    for first, stop in ((_AFTER_ENTRIES, None), (ENTRY_PREFIX.encode(), _AFTER_ENTRIES)):
+        start = first
+        while start:
+            start = _index_batch(engine, start, stop)
+    header = _NUMBER.encode(_HEADER, incarnation)
+    sole_outcome(engine.commit([lambda txn: txn.put(TABLE, _HEADER, header)]))
+
+
+def _index_batch(engine: Engine, start: bytes, stop: bytes | None) -> bytes:
+    """Index the next rows. Return the first row that remains, or b""."""
+    rows = list(islice(engine.view().scan("buckets", start, stop), BATCH_ROWS + 1))
+
+    def job(txn: Transaction) -> None:
+        writer = IndexWriter(txn)
+        for row, data in rows[:BATCH_ROWS]:
+            if state := STATE.decode_intact(row, data):
+                writer.mark_purged(Bucket(state.name), state)
+                writer.put(state)
+            else:
+                writer.put_corrupt(row.decode(errors="replace"))
+        writer.flush()
+
+    if rows:
+        sole_outcome(engine.commit([job]))
+    return rows[-1][0] if len(rows) > BATCH_ROWS else b""
+
+
+def clear(engine: Engine) -> None:
+    """Delete all rows, the header first. Raises `StorageFault`."""
+
+    @frees_space
+    def job(txn: Transaction) -> None:
+        invalidate(txn)
+        for row in rows:
+            txn.delete(TABLE, row)
+
+    while rows := list(islice(engine.view().keys(TABLE, b""), BATCH_ROWS)):
+        sole_outcome(engine.commit([job]))
+
+
+def needs_memory(state: Bucket) -> bool:
+    """Return False for a tombstone that has no retained data and no undecided proposal."""
+    return state.exists or bool(state.retained) or state.vote.proposal is not None
+
+
+def list_purged_ids(old: Bucket, new: Bucket) -> list[bytes]:
+    """Return the ids of the generations that are purged by the change from `old` to `new`."""
+    if new.is_entry:
+        return []
+    ended = range(old.deleted_generations + 1, new.deleted_generations + 1)
+    bucket_ids = [*old.stored_buckets(), *(Bucket(new.name, each).bucket_id for each in ended)]
+    stored = new.stored_buckets()
+    return [bucket_id for bucket_id in dict.fromkeys(bucket_ids) if bucket_id not in stored]
+
+
+def has_records(view: View, bucket_id: bytes) -> bool:
+    return next(view.keys("records", bucket_id), b"").startswith(bucket_id)
+
+
+def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
+    """Yield the intact permission entries of a bucket, with tombstones."""
+    prefix = permissions_prefix(bucket_id).encode()
+    for row, data in view.scan("buckets", prefix, after_prefix(prefix)):
+        if state := STATE.decode_intact(row, data):
+            yield state
+
+
+# The functions that read the index raise `Corrupt`.
+
+
+def list_resident(view: View) -> list[str]:
+    return sorted(_NAME.decode(*each) for each in _scan(view, _RESIDENT))
+
+
+def read_uncleaned(view: View) -> dict[bytes, str]:
+    """Return the names of the purged buckets that may still have records, by bucket id."""
+    return {row[1:]: _NAME.decode(row, data) for row, data in _scan(view, _UNCLEANED)}
+
+
+def mark_cleaned(txn: Transaction, bucket_id: bytes) -> None:
+    txn.delete(TABLE, _UNCLEANED + bucket_id)
+
+
+def is_purged(view: View, bucket_id: bytes) -> bool:
+    return view.get(TABLE, _PURGED + bucket_id) is not None
+
+
+def read_purged_name(view: View, bucket_id: bytes) -> str | None:
+    return _NAME.read(view, _PURGED + bucket_id)
+
+
+def scan_by_name(
+    view: View, prefix: str, start: bytes = b""
+) -> Iterator[tuple[bytes, IndexedState]]:
+    """Yield the positions and items in a range of `BY_NAME`."""
+    for row, data in BY_NAME.scan(view, prefix, start):
+        yield row[1:], _ITEM.decode(row, data)
+
+
+def list_by_day(view: View, prefix: str) -> list[str]:
+    """Return the names in a range of `BY_DAY`."""
+    names = []
+    for row, _ in BY_DAY.scan(view, prefix):
+        state = _ITEM.read(view, BY_NAME.item_tag + row[1 + _DAY_BYTES :])
+        if state is None:
+            raise Corrupt(f"A row of {TABLE} is missing.")
+        names.append(state.name)
+    return names
+
+
+def _scan(view: View, tag: bytes) -> Iterator[tuple[bytes, bytes]]:
+    return view.scan(TABLE, tag, after_prefix(tag))
+
+
+@attrs.define
+class IndexWriter:
+    """Updates the index in a transaction. Call `flush` last. Raises `Corrupt`."""
+
+    _txn: Transaction
+    _changes: dict[HashTree, dict[str, RangeSum]] = attrs.Factory(lambda: {BY_NAME: {}, BY_DAY: {}})
+
+    def update(self, old: Bucket, new: Bucket) -> None:
+        """Index a changed state, and the permissions whose residence depends on it."""
+        bucket_ids = self.mark_purged(old, new)
+        for bucket_id in new.stored_buckets() if not new.is_entry else ():
+            if is_purged(self._txn, bucket_id):  # An older release has deleted the bucket.
+                self._txn.delete(TABLE, _PURGED + bucket_id)
+                mark_cleaned(self._txn, bucket_id)
+                bucket_ids.append(bucket_id)
+        self.put(new)
+        for bucket_id in bucket_ids:
+            for permission in list(scan_permissions(self._txn, bucket_id)):
+                self.put(permission)
+
+    def mark_purged(self, old: Bucket, new: Bucket) -> list[bytes]:
+        """Record the generations that a change purges, and return their ids."""
+        bucket_ids = list_purged_ids(old, new)
+        for bucket_id in bucket_ids:
+            self._put_name(_PURGED + bucket_id, new.name)
+            if bucket_id in old.stored_buckets() or has_records(self._txn, bucket_id):
+                self._put_name(_UNCLEANED + bucket_id, new.name)
+        return bucket_ids
+
+    def put(self, state: Bucket) -> None:
+        bucket_id = bucket_id_of_permission(state.name)
+        day = None
+        if not needs_memory(state) or (bucket_id and is_purged(self._txn, bucket_id)):
+            day = wall_ms_of(state.stamp) // _DAY_MS % 256**_DAY_BYTES
+        self._replace(IndexedState(digest_state(state), state.name, day))
+
+    def put_corrupt(self, name: str) -> None:
+        """Index a corrupt row as resident, so that each start notices it."""
+        self._replace(IndexedState(0, name, None))
+
+    def flush(self) -> None:
+        for tree, changes in self._changes.items():
+            tree.add_sums(self._txn, changes)
+            changes.clear()
+
+    def _replace(self, new: IndexedState) -> None:
+        txn = self._txn
+        position = blake2b(new.name.encode(), digest_size=16).digest()
+        row = BY_NAME.item_tag + position
+        old = _ITEM.read(txn, row)
+        if old == new:
+            return
+        if old is not None:
+            txn.delete(TABLE, self._count(position, old, -1))
+        txn.put(TABLE, row, _ITEM.encode(row, new))
+        self._put_name(self._count(position, new, 1), new.name if new.day is None else "")
+
+    def _count(self, position: bytes, state: IndexedState, sign: int) -> bytes:
+        """Add an item to the sums, or subtract it. Return the row that marks its residence."""
+        change = RangeSum(sign, sign * state.digest)
+        self._add(BY_NAME, position, change)
+        if state.day is None:
+            return _RESIDENT + position
+        dated = state.day.to_bytes(_DAY_BYTES) + position
+        self._add(BY_DAY, dated, change)
+        return BY_DAY.item_tag + dated
+
+    def _add(self, tree: HashTree, position: bytes, change: RangeSum) -> None:
+        changes = self._changes[tree]
+        leaf = tree.leaf_of(position)
+        changes[leaf] = change.plus(changes.get(leaf, RangeSum()))
+
+    def _put_name(self, row: bytes, name: str) -> None:
+        self._txn.put(TABLE, row, _NAME.encode(row, name))

@@ -1,0 +1,29 @@
+"""Derives from a full scan what the index would tell, for a store that has none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from dynamo.kernel.merkle import MASK
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.storage.buckets.digests import digest_state
+from dynamo.kernel.storage.buckets.index import list_purged_ids
+
+
+class TableSummary(NamedTuple):
+    digest: int
+    """The sum of the digests of all states."""
+
+    purged: dict[bytes, str]
+    """The names of the purged buckets, by bucket id."""
+
+
+def summarize(states: Iterable[Bucket]) -> TableSummary:
+    digest = 0
+    purged = {}
+    for state in states:
+        digest += digest_state(state)
+        for bucket_id in list_purged_ids(Bucket(state.name), state):
+            purged[bucket_id] = state.name
+    return TableSummary(digest & MASK, purged)
