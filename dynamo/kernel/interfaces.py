@@ -254,10 +254,11 @@ class ClusterView(Protocol):
     def may_lack_permissions(self) -> bool:
         """Return True if `require_permissions` must precede an authorization."""
 
-    async def require_permissions(self) -> None:
+    async def require_permissions(self, *, is_operator: bool = False) -> None:
         """Wait until no reachable member can have newer access keys and permissions.
 
-        Raises `NotReady` if that takes too long. Without a reachable member, it returns.
+        Raises `NotReady` if that takes too long. Without a reachable member, it returns. An
+        operator is not refused because TCP connections fail, since that has to be diagnosed.
         """
 
     def report_request(self, name: str, ok: bool) -> None:

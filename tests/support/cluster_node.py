@@ -269,7 +269,8 @@ class ScriptedView:
                 assert isinstance(reply, BucketsReply)
                 await self._cluster.nodes[self.name].buckets.merge(reply.buckets)
 
-    require_permissions = catch_up
+    async def require_permissions(self, *, is_operator: bool = False) -> None:
+        await self.catch_up()
 
     def report_request(self, name: str, ok: bool) -> None: ...
 

@@ -11,7 +11,7 @@ from dynamo.cli.health import change_text, processes_of
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import NOT_THERE, TRY_LATER, WARN, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
 from dynamo.text.phrases import format_count, names, printable, size, span
@@ -126,6 +126,8 @@ def remove(
     for host in hosts:
         if host not in evicted:
             find_member(client, host)
+    if final := [host for host in hosts if host in evicted]:
+        warn(f"{names(final)} cannot rejoin afterwards, even with a write that no other node has.")
     made = _confirm_plan(client, "remove", hosts, force, yes, accept_loss=accept_loss)
     body: dict[str, object] = {"name": hosts[0]} if len(hosts) == 1 else {"names": hosts}
     body["force"] = force

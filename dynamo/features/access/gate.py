@@ -86,7 +86,8 @@ class AccessGate:
         return access
 
     async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
-        await self.view.require_permissions()
+        is_operator = self._known_client(request).kind in ("admin", "metrics")
+        await self.view.require_permissions(is_operator=is_operator)
         if (rest := self._check_now(request, arguments)) is not None:
             await rest
         elif "bucket" in arguments:

@@ -48,7 +48,7 @@ from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.ring.layout.change_plan import HERE
-from dynamo.kernel.ring.layout.host_disks import members_with_disks
+from dynamo.kernel.ring.layout.host_disks import list_faulty, members_with_disks
 from dynamo.kernel.ring.layout.layout import on_host, with_member
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.files import remedy
@@ -423,12 +423,7 @@ class _PendingChange:
 
     def _find_complete(self) -> dict[str, int]:
         """Return the replicated bytes of each member that is healthy and has all its data."""
-        failing = {
-            member_name(name, disk.index)
-            for name, member in self._up.items()
-            for disk in member.disks
-            if disk.fault
-        }
+        failing = list_faulty({name: member.disks for name, member in self._up.items()})
         return {
             name: max(use.stored - round(self._load[name]), 0)
             for name, use in self._uses.items()

@@ -67,7 +67,7 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
     """The default and maximum request timeout, in seconds."""
 
 
-def count_hosts(ring: Ring, second_ring: Ring | None, operation: str) -> int:
+def max_replicas(ring: Ring, second_ring: Ring | None, operation: str) -> int:
     """Return the number of hosts that limits `n`. For a write, that is the larger ring's."""
     if second_ring is not None and operation in WRITING:
         return max(len(ring.hosts), len(second_ring.hosts))

@@ -13,7 +13,7 @@ from typing import TypeVar
 from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
-from dynamo.kernel.coordinator.quorum_options import QuorumOptions, count_hosts, resolve_options
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions, max_replicas, resolve_options
 from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.coordinator.reads import ReplicaAnswers
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
@@ -70,7 +70,7 @@ class Replicas:
 
     def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
         """Return the replication options of a request."""
-        members = count_hosts(self.view.ring, self.view.second_ring, operation)
+        members = max_replicas(self.view.ring, self.view.second_ring, operation)
         defaults = self.buckets.defaults
         return resolve_options(options, bucket.properties, defaults, members, operation)
 

@@ -124,7 +124,7 @@ class Handshakes:
         stale."""
         for peer in self._peers.by_name.values():
             peer.missed += 1
-            peer.is_merged = False
+            self._peers.unmerged.add(peer.member.name)
             if peer.health.is_asked:
                 self._peers.unmet.add(peer.member.name)
                 self.begin(peer)
@@ -163,12 +163,11 @@ class Handshakes:
             sync = BucketSync(self._buckets, peer.replica, self._clock, has_ranges, note_update)
             differs = not self._buckets.has_digest(hello.buckets)
             if differs:
-                self._peers.differing.add(name)
                 await sync.pull()
             self._peers.ahead.discard(name)
-            self._peers.differing.discard(name)
             if peer.missed == missed:
-                peer.is_merged = peer.appeared == appeared
+                if peer.appeared == appeared and self._peers.by_name.get(name) is peer:
+                    self._peers.unmerged.discard(name)
                 self._host.caught_up_with(name)
             await sync.push()
             peer.info, peer.silent, peer.failure = hello, False, ""
@@ -208,7 +207,6 @@ class Handshakes:
         try:
             hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
-            self._peers.differing.discard(peer.member.name)
             if peer.appeared != appeared:
                 peer.suspected_until = 0.0  # The request predates the member's return.
             elif peer.is_running:
@@ -226,8 +224,6 @@ class Handshakes:
         self._peers.apply(
             peer, Observation.FOUND_OUTDATED if peer.outdated else Observation.RESPONDED
         )
-        if peer.problem or peer.outdated:
-            self._peers.differing.discard(peer.member.name)
         if peer.problem:
             raise PeerBroke(peer.member.name, peer.problem)
         if peer.outdated:

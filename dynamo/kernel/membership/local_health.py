@@ -25,8 +25,8 @@ from dynamo.text.phrases import format_names
 REFRESH_S = 1.0
 """Maximum time that a request waits for this node to refresh its metadata."""
 
-HEARD_S = 2.0
-"""Seconds after its last datagram for which a member counts as reachable."""
+HEARD_S = 5.0
+"""Seconds after its last datagram or response for which a member counts as reachable."""
 
 
 @attrs.define(eq=False)
@@ -89,21 +89,32 @@ class LocalHealth:
             f"them over TCP from {where}{why}."
         )
 
-    def list_unmerged(self, layout: Layout, heard: Mapping[str, float]) -> list[str]:
+    def list_unmerged(
+        self, layout: Layout, heard: Mapping[str, float], *, needs_tcp: bool = False
+    ) -> list[str]:
         """Return the reachable members that have, or may have, newer permissions than this node.
 
         Each acknowledged change is on a majority, so merging a majority's tables rules out the
-        latter. `heard` has the time of each member's last datagram.
+        latter. `heard` has the time of each member's last datagram. With `needs_tcp`, a member is
+        not reachable if only its datagrams arrive.
         """
         peers = self.peers
-        if peers.ahead or not (peers.differing or peers.unmet):
+        if peers.ahead or not peers.unmerged:
             return sorted(peers.ahead)
-        merged = {self.name, *(name for name, peer in peers.by_name.items() if peer.is_merged)}
-        if len(merged.intersection(layout.hosts)) >= majority(len(layout.hosts)):
-            return []
         since = self.clock.seconds() - HEARD_S
-        pending = {name for name in peers.unmet if heard.get(name, -inf) > since}
-        return sorted((peers.differing | pending) - merged)
+
+        def is_reachable(name: str) -> bool:
+            peer = peers.by_name[name]
+            if peer.is_outdated or peer.problem or (needs_tcp and peer.is_unusable):
+                return False
+            return (
+                peer.is_running and max(heard.get(name, -inf), peer.hello_times[1] or -inf) > since
+            )
+
+        reachable = sorted(filter(is_reachable, peers.unmerged))
+        merged = {self.name, *peers.by_name} - peers.unmerged if reachable else set()
+        is_covered = len(merged.intersection(layout.hosts)) >= majority(len(layout.hosts))
+        return [] if is_covered else reachable
 
     def complainers(self, lasting_s: float = 0.0) -> list[str]:
         """Return the members that have reported this node unreachable for at least `lasting_s`."""

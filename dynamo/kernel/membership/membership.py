@@ -293,23 +293,22 @@ class Membership:
             await self._handshake_with(sorted(self.peers.unmet), left)
 
     def may_lack_permissions(self) -> bool:
-        return self.may_be_stale() or bool(self._list_unmerged())
+        return self.may_be_stale() or bool(self.own.list_unmerged(self.layout, self.gossip.heard))
 
-    async def require_permissions(self) -> None:
+    async def require_permissions(self, *, is_operator: bool = False) -> None:
         deadline = self._clock.seconds() + PERMISSIONS_S
         await self.catch_up()
-        while names := self._list_unmerged():
+        while names := self.own.list_unmerged(
+            self.layout, self.gossip.heard, needs_tcp=is_operator
+        ):
             if self._clock.seconds() >= deadline:
                 raise NotReady(
-                    f"{self.name} is still fetching changes of buckets and access keys from "
+                    f"{self.name} has not received the latest buckets and access keys from "
                     f"{format_names(names)}. Try again, or use another node."
                 )
             await deferLater(self._clock, PERMISSIONS_POLL_S)  # type: ignore[arg-type]
             if self._since_stale_s() < PERMISSIONS_POLL_S:  # The process was paused meanwhile.
                 await self.catch_up()
-
-    def _list_unmerged(self) -> list[str]:
-        return self.own.list_unmerged(self.layout, self.gossip.heard)
 
     def report_request(self, name: str, ok: bool) -> None:
         peer = self.peers.by_name.get(name)

@@ -57,9 +57,6 @@ class PeerState:
     """Number of times that the member has appeared or come back."""
     missed: int = 0
     """Counts this node's pauses and suspicions, each of which invalidates handshakes in flight."""
-    is_merged: bool = False
-    """True if this node has merged the member's bucket table since it appeared or this node last
-    became stale."""
     suspected_until: float = 0.0
     """Time until which the member is not relied on, because a request to it failed."""
     speaks: tuple[int, int] | None = None
@@ -152,8 +149,9 @@ class PeerTable:
         """Sorted cache of `_holders`, or None if invalidated."""
         self.unmet: set[str] = set()
         """Live members with a handshake outstanding, which may have newer bucket metadata."""
-        self.differing: set[str] = set()
-        """Reachable members whose bucket table differs, and has not been merged yet."""
+        self.unmerged: set[str] = set()
+        """Members whose bucket table this node has not merged since they appeared, or since it
+        last became stale. Unlike in `unmet`, a failed handshake does not count."""
         self.ahead: set[str] = set()
         """Members from which this node is receiving newer bucket states."""
         self.returning: set[str] = set()
@@ -190,7 +188,7 @@ class PeerTable:
         self.revise(peer)
         if not member.is_running:
             self.unmet.discard(member.name)
-            self.differing.discard(member.name)
+            self.unmerged.add(member.name)
             if peer.health.has_handshake:
                 peer.stopped_without_hints = _has_stopped(peer) and member.name not in self._holders
             self.apply(peer, Observation.WENT_DOWN)
@@ -198,7 +196,7 @@ class PeerTable:
         if appeared or peer.health is PeerHealth.DOWN:
             self._end_return(member.name)
             peer.appeared += 1
-            peer.is_merged = False
+            self.unmerged.add(member.name)
             peer.suspected_until, peer.failing_since = 0.0, None
             self.unmet.add(member.name)
             self.apply(peer, Observation.APPEARED)
@@ -253,7 +251,7 @@ class PeerTable:
         self.by_name.pop(name, None)
         self._protocol.forget(name)
         self.unmet.discard(name)
-        self.differing.discard(name)
+        self.unmerged.discard(name)
         self._holders.discard(name)
         self._sorted_holders = None
         self.revision += 1

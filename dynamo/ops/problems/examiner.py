@@ -80,8 +80,8 @@ class Examiner:
         self._down_since: dict[str, float] = {}
         """The time at which each down member went down."""
         self._waits: dict[str, float] = {}
-        self._change_work_done = 0
         """The start time of each ongoing condition, such as a blocked ring change."""
+        self._change_work_done = 0
         self._asked_disk: float | None = None
         """The start time of the disk check in progress, or None."""
 

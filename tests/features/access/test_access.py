@@ -224,7 +224,8 @@ class Returning(Alone):
     async def catch_up(self) -> None:
         pass
 
-    require_permissions = catch_up
+    async def require_permissions(self, *, is_operator: bool = False) -> None:
+        pass
 
 
 class LocalBuckets(BucketCoordinator):

@@ -129,7 +129,9 @@ def test_an_operators_removal_is_final(is_rebuilt):
     if is_rebuilt:
         cluster.await_eviction("n4")
         assert "dynamo ring remove n4" in cluster.say("doctor")
-        assert cluster.dynamo("ring remove n4 --yes").exit_code == 0, cluster.transcript
+        removed = cluster.dynamo("ring remove n4 --yes")
+        assert removed.exit_code == 0, cluster.transcript
+        assert "n4 cannot rejoin afterwards" in removed.stderr
     else:
         runner = cluster.world.node("n1").background.runner
         runner.pause("transfer")

@@ -58,10 +58,11 @@ def describe_evicted(hosts: Collection[str]) -> Problem:
         "note",
         ABOUT,
         f"The cluster has evicted {format_names(hosts)} after an outage.",
-        "The other nodes have all the data. An evicted node rejoins when it is up again.",
+        "The other nodes have copied the remaining replicas. An evicted node rejoins when it is up "
+        "again, and keeps what only it has, such as a write with w=1.",
         (
             Remedy(
-                "If the loss is permanent, make the removal final.",
+                "If the loss is permanent, make the removal final. That gives up such writes.",
                 f"dynamo ring remove {join(sorted(hosts))}",
             ),
         ),
