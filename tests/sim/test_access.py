@@ -121,7 +121,7 @@ def test_a_node_that_was_down_never_serves_a_key_that_was_revoked_meanwhile(slee
 def test_a_paused_node_never_serves_a_revoked_key_however_long_it_catches_up(
     delay_s, first
 ) -> None:
-    """It has missed many changes, and the others are distant, or even too distant for a handshake."""
+    """It has missed many changes, and the others are distant, or too distant for a handshake."""
     cluster = KeyCluster(6)
     world = cluster.world
     machine = world.hosts["n4"].machine

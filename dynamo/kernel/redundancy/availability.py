@@ -8,7 +8,7 @@ from typing import NamedTuple
 import attrs
 from msgspec.structs import replace
 
-from dynamo.kernel.coordinator.quorum_options import Defaults, count_hosts, resolve_options
+from dynamo.kernel.coordinator.quorum_options import Defaults, max_replicas, resolve_options
 from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import BucketProperties
@@ -84,7 +84,7 @@ class AvailabilityCache:
         rings = self.view.ring, self.view.second_ring
         read, write = (
             resolve_options(
-                options, settings.properties, self.defaults, count_hosts(*rings, kind), kind
+                options, settings.properties, self.defaults, max_replicas(*rings, kind), kind
             )
             for kind in ("read", "write")
         )

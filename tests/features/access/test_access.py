@@ -27,7 +27,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 from dynamo.rest.permissions import permissions_of
-from dynamo.sim.world.memory_engine import MemoryEngine
+from tests.support.aged import open_table
 from tests.support.http import Client
 from tests.support.routes import find_apis
 
@@ -241,7 +241,7 @@ class LocalBuckets(BucketCoordinator):
     async def find(self, name: str) -> Bucket:
         if name not in self.elsewhere:
             raise NoSuchBucket(name)
-        self.table._take(self.elsewhere[name])
+        self.table.merge([self.elsewhere[name]])
         return self.elsewhere[name]
 
     async def latest(self, name: str) -> Bucket:
@@ -259,7 +259,7 @@ class LocalBuckets(BucketCoordinator):
             if known.exists
             else known.create(self._changes_made, 0, properties)
         )
-        self.table._take(made)
+        self.table.merge([made])
         return BucketClaimReply("n1", made, True)
 
     async def delete(self, name: str, **options: Any) -> BucketClaimReply:  # type: ignore[override]
@@ -267,7 +267,7 @@ class LocalBuckets(BucketCoordinator):
         known = self.table.get(name)
         if not known.exists:
             raise NoSuchBucket(name)
-        self.table._take(known.delete(self._changes_made))
+        self.table.merge([known.delete(self._changes_made)])
         return BucketClaimReply("n1", self.table.get(name), False)
 
 
@@ -289,10 +289,9 @@ class Node:
     def __init__(self, address: str = "127.0.0.1") -> None:
         """Clients come from `address`."""
         self._address = address
-        nothing: Any = None
         self.clock = Clock()
         self.clock.advance(1_800_000_000)
-        self.table = BucketTable(MemoryEngine(), nothing)
+        self.table = open_table()
         self.buckets = LocalBuckets(self.table)
         self.random = 0
         sealing = SealingKeys(self.buckets, (), self._random_bytes)
@@ -328,6 +327,10 @@ class Node:
     def _random_bytes(self, count: int) -> bytes:
         self.random += 1
         return bytes([self.random]) * count
+
+    def forget(self, name: str) -> Bucket:
+        self.table.engine.tables["buckets"].set(name.encode(), None)
+        return self.table.states.pop(name)
 
     def run(self, work: Any) -> Any:
         try:
@@ -485,10 +488,10 @@ def test_a_bucket_made_again_gives_no_old_permissions() -> None:
 
 def test_bucket_unknown_to_this_node_leaks_nothing() -> None:
     node = Node()
-    known = node.table.states.pop("b")
+    known = node.forget("b")
     node.buckets.elsewhere = {"b": known}
     assert node.ask("other", "GET", "/v1/buckets/b/objects/k") == 403
-    del node.table.states["b"]
+    node.forget("b")
     assert node.ask("read", "GET", "/v1/buckets/b/objects/k") == 200
     assert node.ask("other", "GET", "/v1/buckets/nowhere/objects/k") == 200, "the handler says 404"
 
@@ -501,7 +504,7 @@ def test_a_node_that_was_down_uses_no_permissions_in_an_older_bucket() -> None:
     made_again = known.delete(known.stamp + 1).create(known.stamp + 2, 0, BucketProperties())
     node.buckets.elsewhere = {"b": made_again}
     assert node.ask("read", "GET", "/v1/buckets/b/objects/k") == 403
-    del node.table.states["b"]
+    node.forget("b")
     assert node.ask("other", "GET", "/v1/buckets/b/objects/k") == 403
     assert node.ask("other", "GET", "/v1/buckets/else/objects/k") == 200
 

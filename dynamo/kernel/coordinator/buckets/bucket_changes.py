@@ -358,7 +358,7 @@ class BucketCoordinator:
         table = self.table
         for permission in table.list_permissions(gone):
             # Revoking a key does not remove its permissions in purged buckets.
-            holder = table.get(holder_of_permission(permission.name))
+            holder = await self.latest(holder_of_permission(permission.name))
             is_revoked = permission.stamp < (holder.stamp if holder.deleted else holder.since)
             entry = permission.name.replace(gone.hex(), restored.hex(), 1)
             if not is_revoked and not table.get(entry).generation:
