@@ -320,13 +320,14 @@ def launch(
     zone: str = "z1",
     s3_port: int | None = None,
     processes: int = PROCESSES,
+    twistd: Sequence[str] = TWISTD,
     **of_process: Any,
 ) -> Process:
     """Start one node and return at once.
 
     `ports` are its API port and its cluster port. It serves S3 if it has an `s3_port`. `seeds` are
-    the cluster ports of members. Its data goes to the folder `name` in `folder`. `of_process` has
-    further arguments of `Process`.
+    the cluster ports of members. Its data goes to the folder `name` in `folder`. `twistd` is the
+    command that runs it. `of_process` has further arguments of `Process`.
     """
     api, cluster = ports
     conf = folder / f"{name}.yaml"
@@ -340,7 +341,7 @@ def launch(
         f"cluster: {{name: bench, seeds: [{told}]}}\n"
         f"{more}"
     )
-    command = [*TWISTD, "-n", "--pidfile=", "dynamo", "--conf", str(conf)]
+    command = [*twistd, "-n", "--pidfile=", "dynamo", "--conf", str(conf)]
     return Process(name, command, api, folder, **of_process)
 
 
