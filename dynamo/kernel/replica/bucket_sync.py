@@ -37,6 +37,10 @@ LISTED_MAX = 1500
 STORE_S = 0.3
 """Seconds after which new bucket metadata takes effect even if it is not persisted yet."""
 
+BULK_STATES = 100
+BULK_STORE_S = 5.0
+"""The same for more than `BULK_STATES` changes, so that a long transfer waits for the disk."""
+
 
 def list_page(table: BucketTable, after: str) -> BucketsReply:
     """Answer `BucketList`."""
@@ -169,12 +173,29 @@ class BucketSync:
         return blake2b(f"{self._peer.name}/{prefix}".encode(), digest_size=8).digest()
 
     async def _merge(self, states: Sequence[Bucket]) -> None:
+        updates = self._select_updates(states)
+        if updates:
+            self._on_update()
+        if len(updates) <= BULK_STATES:
+            await self._store(updates, STORE_S)
+            return
+        is_contended = self._table.bulk_merges.locked
+        async with self._table.bulk_merges:
+            updates = self._select_updates(updates) if is_contended else updates
+            await self._store(updates, BULK_STORE_S)
+
+    def _select_updates(self, states: Sequence[Bucket]) -> list[Bucket]:
         pairs = ((state, self._table.stored(state.name)) for state in states)
-        updates = [state for state, held in pairs if state != held and held.merge(state) != held]
+        return [
+            state
+            for state, held in pairs
+            if state != held and (state.generation > held.generation or held.merge(state) != held)
+        ]
+
+    async def _store(self, updates: Sequence[Bucket], timeout_s: float) -> None:
         try:
             if updates:
-                self._on_update()
-                await self._table.merge(updates).addTimeout(STORE_S, self._clock)
+                await self._table.merge(updates).addTimeout(timeout_s, self._clock)
         except (StorageFault, Overloaded, TimeoutError):
             self._table.hold(updates)
 

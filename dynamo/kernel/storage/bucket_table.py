@@ -30,6 +30,7 @@ from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import STATE
 from dynamo.log import make_logger
+from dynamo.runtime.locks import Lock
 
 COPIES = b"copies"
 """The key in `meta` of the last configured default replication factor."""
@@ -94,6 +95,9 @@ class BucketTable:
 
     damaged: set[str] = attrs.field(factory=set)
     """The names whose rows are corrupt, and which peers have to restore."""
+
+    bulk_merges: Lock = attrs.field(factory=Lock)
+    """Held while a large page from a peer is merged, so that one commit gets only one of them."""
 
     _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     _superseded: dict[str, Bucket] = attrs.field(factory=dict)

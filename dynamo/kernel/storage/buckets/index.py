@@ -133,7 +133,7 @@ def clear(engine: Engine) -> None:
 
 def needs_memory(state: Bucket) -> bool:
     """Return False for a tombstone that has no retained data and no undecided proposal."""
-    return state.exists or bool(state.retained) or state.vote.proposal is not None
+    return not state.deleted or bool(state.retained) or state.vote.proposal is not None
 
 
 def list_purged_ids(old: Bucket, new: Bucket) -> list[bytes]:
