@@ -19,6 +19,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
 from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
@@ -57,7 +58,8 @@ class BackupSource:
 
         async def collect(merge: MergedScan) -> ListedRecords:
             records, seen = list[SavedRecord](), 0
-            while (found := await merge.next()) is not None:
+            scan = SkippingScan(merge, TOMBSTONES, True)
+            while (found := await scan.next()) is not None:
                 name, record = found[0].decode(), found[1]
                 if until is not None and name > until:
                     break
@@ -69,6 +71,8 @@ class BackupSource:
                     elif live := record.siblings():
                         described = tuple([describe_version(version) for version in live])
                         records.append(SavedRecord(key, version_id, described))
+                if record.siblings():
+                    scan.note_listed()
                 seen += len(record.versions) or 1
                 if seen >= LISTED_MAX:
                     return ListedRecords(records, name)

@@ -9,5 +9,5 @@ the record keys of versions (`dynamo.kernel.model.formats.versions`).
     listing          paginated listings of all versions
     version_changes  metadata updates and permanent deletion
     api, command     the REST routes, and `dynamo versions`
-    counter          file and byte counts, with `version_counts` and `restored_bytes`
+    counter          file and byte counts, with `version_counts`, `deleted_runs`, `restored_bytes`
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.versioning import restored_bytes, version_counts
+from dynamo.features.versioning.deleted_runs import DeletedRuns
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_counts import VersionCount
 from dynamo.kernel.model.formats.versions import version_id_of
@@ -30,6 +31,7 @@ class VersionCounter:
     """Buckets already rescanned after a count mismatch, so that a lasting one causes no loop."""
 
     _rest: int = 0
+    _runs: DeletedRuns = attrs.field(factory=DeletedRuns)
 
     def count_change(
         self, txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
@@ -41,7 +43,7 @@ class VersionCounter:
             return
         if version_id := version_id_of(key.decode()):
             file = version_counts.OwnedVersions(txn, bucket_id, name)
-            version_counts.update_counts(txn, count, file, version_id, old, new)
+            version_counts.update_counts(txn, count, file, version_id, old, new, self._runs)
             restored_bytes.update_counts(txn, file, version_id, old, new)
 
     def repeated_bytes(self, view: View) -> dict[bytes, int]:

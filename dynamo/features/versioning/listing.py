@@ -14,6 +14,7 @@ from dynamo.features.versioning.rules.file_versions import (
     null_position,
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -98,7 +99,8 @@ async def _resume(
         """Return the version `null` and the newest version."""
         order, null = VersionOrder(latest_null=latest), None
         ready = list[FileVersion]()
-        while not ready and (found := await merge.next()) is not None:
+        records = FileScan(merge)
+        while not ready and (found := await records.next()) is not None:
             ready = order.add(found[0].decode(), found[1])
             null = null or order.null
         return null, next(iter(ready or order.finish()), None)

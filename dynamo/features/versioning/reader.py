@@ -10,6 +10,7 @@ from collections import deque
 import attrs
 
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, latest_null
+from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import RecordScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -100,7 +101,7 @@ async def find_newest(
 
     async def find(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
         merge.copies = [] if quorum.is_exact else None
-        newest = await VersionScan(merge, VersionOrder(latest_null=latest)).next()
+        newest = await VersionScan(FileScan(merge), VersionOrder(latest_null=latest)).next()
         if newest is not None and not newest.version.is_readable:
             merge.require_readable(record_key(key, newest.id).encode())
         for raw, record, copies in merge.copies or ():
@@ -126,7 +127,7 @@ async def find_attempts(
     oldest = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
 
     async def find(merge: MergedScan) -> tuple[FileVersion | None, list[Try]]:
-        scan = _AttemptScan(merge, write)
+        scan = _AttemptScan(FileScan(merge), write)
         versions, newest = VersionScan(scan), None
         for _ in range(RETRIES_MAX):
             version = await versions.next()

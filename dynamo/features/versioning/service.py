@@ -22,6 +22,7 @@ from dynamo.features.versioning.rules.file_versions import (
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
+from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import PageQuery, collect_page
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -145,7 +146,7 @@ class _CurrentFiles:
 
 
 async def _first_version(merge: MergedScan) -> FileVersion | None:
-    return await VersionScan(merge).next()
+    return await VersionScan(FileScan(merge)).next()
 
 
 def _is_enough(version: Version, options: RequestOptions) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
+from dynamo.features.versioning.deleted_runs import DeletedRuns
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
@@ -23,7 +24,10 @@ SCANNED_MAX = 200
 """Records per scan step. A step always finishes its current file."""
 
 DELETED_MAX = 1000
-"""Maximum tombstones skipped in an incremental update. Beyond this, the full scan restarts."""
+"""Maximum tombstones read in an incremental update. Beyond this, the full scan restarts."""
+
+REMEMBERED_MIN = 16
+"""A shorter run of tombstones is read again by the next update."""
 
 _ROW = b"versions:"
 
@@ -52,14 +56,18 @@ class OwnedVersions:
     name: bytes
 
     def read(self, version_id: str) -> Record:
-        row = row_keys.row(self.bucket_id, record_key(self.name.decode(), version_id).encode())
+        row = row_keys.row(self.bucket_id, self.key_of(version_id))
         data = self.view.get(RECORDS, row)
         return EMPTY if data is None else decode_owned(row, data)
 
-    def walk(self) -> Iterator[tuple[str, Record]]:
+    def key_of(self, version_id: str) -> bytes:
+        return record_key(self.name.decode(), version_id).encode()
+
+    def walk(self, after: bytes = b"") -> Iterator[tuple[str, Record]]:
         """Yield the ids and the records of the versions other than `null`, the newest first."""
-        start = record_key(self.name.decode(), "").encode()
-        for key, data in row_keys.walk(self.view, RECORDS, self.bucket_id, start):
+        start = self.key_of("")
+        first = max(start, after + b"\0")
+        for key, data in row_keys.walk(self.view, RECORDS, self.bucket_id, first):
             if not key.startswith(start):
                 return
             yield key[len(start) :].decode(), decode_owned(row_keys.row(self.bucket_id, key), data)
@@ -81,17 +89,17 @@ def update_counts(
     version_id: str,
     old: Record,
     new: Record,
+    runs: DeletedRuns,
 ) -> None:
     """Update the hidden record count after a version record was stored."""
+    if not (old.siblings() or new.siblings()):
+        return
     is_new, count = count is None, count or VersionCount()
-    others: list[tuple[str, Record]] = []
-    for number, (other_id, record) in enumerate(file.walk()):
-        if number > DELETED_MAX:
-            count = VersionCount(count.hidden)
-            break
-        if other_id != version_id and record.siblings():
-            others.append((other_id, record))
-            break
+    others, last, read = _find_newest_other(file, version_id, runs)
+    run = (file.key_of(""), last) if read >= REMEMBERED_MIN else None
+    runs.note_change(txn, (file.bucket_id, file.key_of(version_id), old, new), run)
+    if read > DELETED_MAX:
+        count = VersionCount(count.hidden)
     if version_id != NULL:
         others.append((NULL, file.read(NULL)))
     records = bool(new.siblings()) - bool(old.siblings())
@@ -104,6 +112,27 @@ def update_counts(
         advance(txn, file.bucket_id, count)  # One step covers a new bucket.
     elif records or hidden or count.passed == b"":
         _store(txn, file.bucket_id, count)
+
+
+def _find_newest_other(
+    file: OwnedVersions, version_id: str, runs: DeletedRuns
+) -> tuple[list[tuple[str, Record]], bytes, int]:
+    """Search for the newest live version other than `version_id` and `null`.
+
+    Return a list with it or nothing, the last position before it, and the number of records passed.
+    """
+    last = runs.skip(file.bucket_id, file.key_of(""))
+    versions = file.walk(last)
+    read = 0
+    while read <= DELETED_MAX and (version := next(versions, None)):
+        if version[0] != version_id and version[1].siblings():
+            return [version], last, read
+        read += 1
+        key = file.key_of(version[0])
+        last = runs.skip(file.bucket_id, key)
+        if last != key:
+            versions = file.walk(last)
+    return [], last, read
 
 
 def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:

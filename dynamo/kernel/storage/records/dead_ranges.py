@@ -55,7 +55,7 @@ class KeyRanges:
 
 
 class DeadRanges:
-    """The known dead ranges of recently used buckets. Only the reactor thread may use it."""
+    """The known dead ranges of recently used buckets. Only one thread may use it."""
 
     def __init__(self) -> None:
         self._buckets = BoundedMap[bytes, dict[DeadRule, KeyRanges]](

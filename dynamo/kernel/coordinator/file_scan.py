@@ -1,0 +1,85 @@
+"""Skips long runs of deleted versions in the search for a file's current version.
+
+As in a listing (`dynamo.kernel.coordinator.skipping_scan`), the scan continues at the nearest
+position up to which the nodes have only tombstones. A linearizable read must also ensure that a
+majority has each tombstone on which it relies, so it asks all owners: if none has the version, then
+each of the majority that stored it has its tombstone.
+"""
+
+from __future__ import annotations
+
+import attrs
+from twisted.internet.task import deferLater
+
+from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.model.dead_keys import DeadRule
+from dynamo.kernel.model.folders import AFTER_ALL
+from dynamo.kernel.model.formats.versions import VERSION_PREFIX
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.wire.peer_messages import FindDeadRange
+
+RUN_MIN = 128
+"""Consecutive tombstones that are returned before the nodes are asked for a dead range."""
+
+REPLY_S = 0.5
+"""The wait for a dead range. Without all replies, the scan merges the records one by one."""
+
+
+@attrs.define(eq=False)
+class FileScan:
+    """A merged scan of one file that may omit deleted versions."""
+
+    _merged: MergedScan
+    _tombstones: int = 0
+    _last: bytes = b""
+    _has_failed: bool = False
+
+    def skip(self, group: bytes) -> None:
+        """Skip all keys that begin with `group`."""
+        self._merged.skip(group)
+
+    async def next(self) -> tuple[bytes, Record] | None:
+        """Return the next key and its record, None at the end. Raises `QuorumNotMet`."""
+        if self._tombstones >= RUN_MIN and not self._has_failed:
+            self._tombstones = 0
+            self._merged.skip_dead(await self._find_end())
+        entry = await self._merged.next()
+        if entry is not None:
+            self._last = entry[0]
+            self._tombstones = 0 if entry[1].siblings() else self._tombstones + 1
+        return entry
+
+    async def _find_end(self) -> bytes:
+        """Return the position up to which the next versions are known to be deleted."""
+        merged = self._merged
+        first = merged.first
+        until = first.prefix + b"\0" + VERSION_PREFIX + AFTER_ALL
+        last = self._last
+        while last < until and (nodes := self._choose_nodes()):
+            op = FindDeadRange(first.bucket_id, last, until, DeadRule.TOMBSTONE, first.strict)
+            replies, _ = await ask_members(merged.view, merged.clock, nodes, op, REPLY_S)
+            awaited = {name for reply in replies.values() for name in reply.awaiting}
+            if len(replies) < len(nodes) or not awaited.issubset(nodes):
+                self._has_failed = True
+                break
+            last = min(reply.last for reply in replies.values())
+            if any(reply.done and reply.last == last for reply in replies.values()):
+                break
+            await deferLater(merged.clock, 0)  # type: ignore[arg-type]  # Let other requests run.
+        return last
+
+    def _choose_nodes(self) -> list[str]:
+        """Return the nodes that must agree on a dead range, or none if they cannot."""
+        merged = self._merged
+        view = merged.view
+        nodes = set(merged.nodes)
+        if merged.copies is not None:
+            if view.second_ring is not None:
+                return []
+            partition = view.ring.partition(merged.first.bucket_id, merged.first.prefix)
+            nodes.update(view.ring.owners(partition, merged.quorum.copies))
+        for node in nodes:
+            if not view.is_healthy(node) or view.protocol.version_of(node) < FindDeadRange.since:
+                return []
+        return sorted(nodes)
