@@ -17,7 +17,8 @@ ROUNDS = 15
 SETTLE_S = 0.02
 """Time after a response in which the other replicas finish."""
 
-IDLE_S = 10
+IDLE_S = 30
+"""The interval of the gossip protocol's state exchanges, which are much of the idle traffic."""
 
 
 def change_key(cluster: AgingCluster) -> None:

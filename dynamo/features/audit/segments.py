@@ -55,6 +55,8 @@ class Segments:
     member: str = ""
     processes: int = 1
     _open: dict[Kind, _OpenSegment] = attrs.field(factory=dict)
+    _lasts: dict[tuple[str, int], int] = attrs.field(factory=dict)
+    """The number of each searched segment's last entry, by the segment's name and size."""
 
     def append(self, entries: Iterable[AuditEntry]) -> None:
         """Append entries, evicting the oldest segments of their kind when it is at capacity."""
@@ -84,7 +86,7 @@ class Segments:
             for first, name in _series(sizes, kind)
             if first <= query.most and (self._is_first or self._writer(name) == self.member)
         )
-        for last, name in sorted(((self._last(n, sizes[n]), n) for n in names), reverse=True):
+        for last, name in sorted(self._find_lasts(names, sizes), reverse=True):
             if last < query.least or (len(found) == limit and last < found[-1].number):
                 break
             matches = list(islice(_matches(self.folder.read(name), query), limit))
@@ -142,6 +144,17 @@ class Segments:
             used -= taken[name]
         for _, name in marks[:-1]:
             self.folder.remove(name)
+
+    def _find_lasts(self, names: Iterable[str], sizes: dict[str, int]) -> list[tuple[int, str]]:
+        """Return `_last` and the name of each segment. Read only those that have changed."""
+        known = {each: self._lasts[each] for each in sizes.items() if each in self._lasts}
+        lasts = []
+        for name in names:
+            segment = name, sizes[name]
+            known[segment] = known.get(segment) or self._last(*segment)
+            lasts.append((known[segment], name))
+        self._lasts = known
+        return lasts
 
     def _last(self, name: str, size: int) -> int:
         """Return the number of a segment's last entry, 0 if it has none."""

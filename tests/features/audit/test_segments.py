@@ -48,6 +48,20 @@ def test_search_matches_a_full_scan(tmp_path: Path) -> None:
         assert [each.number for each in log.search(query, limit)] == wanted[:limit]
 
 
+def test_the_latest_entries_are_found_without_reading_old_segments_again(monkeypatch) -> None:
+    log = Segments(MemoryFolder(), LIMIT)
+    log.append(map(entry, range(1, 1300)))
+    assert numbers(log, 1) == [1299]
+    log.append([entry(1300)])
+    names = set()
+    read = MemoryFolder.read
+    monkeypatch.setattr(
+        MemoryFolder, "read", lambda *arguments: names.add(arguments[1]) or read(*arguments)
+    )
+    assert numbers(log, 1) == [1300]
+    assert len(names) == 1 < len(log.folder.sizes())
+
+
 def test_file_is_found_by_key_prefix_and_bucket_deletion() -> None:
     log = Segments(MemoryFolder(), LIMIT)
     files = ("b/d/f", "b/d/f2", "b/d2/f", "b2/d/f", "b/")
