@@ -6,12 +6,13 @@ import pytest
 
 from tests.support import fork_server
 from tests.support.balancers import PROGRAMS
+from tests.support.processes import ROOT
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _fork_server() -> None:
     """Start the fork server first. Later it would block the reactor while requests are open."""
-    fork_server.prepare()
+    fork_server.prepare(ROOT)
 
 
 @pytest.fixture(scope="module", params=["direct", *PROGRAMS])

@@ -18,7 +18,7 @@ from dynamo import __version__
 from dynamo.config import build, load
 from dynamo.node import makeNode
 from tests.support.processes import ROOT, Cluster, free_ports
-from tests.support.releases import RELEASES, SECOND, Release, each_release, run_python
+from tests.support.releases import SECOND, Release, each_release, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -41,46 +41,35 @@ walk(root, "dynamo")
 """
 
 
-@pytest.fixture(scope="module")
-def code(tmp_path_factory: pytest.TempPathFactory) -> dict[Release, Path]:
-    """Return the folder of each release."""
-    parent = tmp_path_factory.mktemp("releases")
-    return {release: release.unpack(parent) for release in RELEASES}
-
-
 @each_release(since=SECOND.protocol)
-def test_pip_takes_this_release_for_a_newer_one(
-    code: dict[Release, Path], release: Release
-) -> None:
-    earlier = run_path(str(code[release] / "dynamo" / "__init__.py"))["__version__"]
+def test_pip_takes_this_release_for_a_newer_one(release: Release) -> None:
+    earlier = run_path(str(release.code / "dynamo" / "__init__.py"))["__version__"]
     assert Version(earlier) < Version(__version__)
 
 
 @each_release()
-def test_configuration_files_still_load(code: dict[Release, Path], release: Release) -> None:
+def test_configuration_files_still_load(release: Release) -> None:
     """conf/node.yaml has every key of its release."""
     for name in ("node", "n1", "n2", "n3"):
-        path = code[release] / "conf" / f"{name}.yaml"
+        path = release.code / "conf" / f"{name}.yaml"
         given = yaml.safe_load(path.read_text())
         assert str(load(path, host_name="host").listen.api) == given["listen"]["api"]
 
 
 @each_release()
 @pytest.mark.parametrize("program", ["sim", "demo"])
-def test_the_simulator_and_the_demo_keep_their_flags(
-    code: dict[Release, Path], release: Release, program: str
-) -> None:
+def test_the_simulator_and_the_demo_keep_their_flags(release: Release, program: str) -> None:
     def flags(folder: Path) -> set[str]:
         source = (folder / "dynamo" / program / "__main__.py").read_text()
         return set(re.findall(r'add_argument\(\s*"([\w-]+)"', source))
 
-    assert set() < flags(code[release]) <= flags(ROOT)
+    assert set() < flags(release.code) <= flags(ROOT)
 
 
 @each_release()
 @pytest.mark.parametrize("function", [build, load, makeNode])
-def test_the_public_functions_keep_their_arguments(code, release, function) -> None:
-    sources = "".join(path.read_text() for path in (code[release] / "dynamo").rglob("*.py"))
+def test_the_public_functions_keep_their_arguments(release, function) -> None:
+    sources = "".join(path.read_text() for path in (release.code / "dynamo").rglob("*.py"))
     pattern = rf"^def {function.__name__}\((.|\n(?!\n))*?\) -> (Config|Node|IService):"
     parts = ast.walk(ast.parse(f"{re.search(pattern, sources, re.M)[0]} ..."))
     earlier = [each.arg for each in parts if isinstance(each, ast.arg)]
@@ -88,19 +77,15 @@ def test_the_public_functions_keep_their_arguments(code, release, function) -> N
 
 
 @each_release(since=SECOND.protocol)
-def test_the_command_keeps_its_subcommands_and_flags(
-    code: dict[Release, Path], release: Release
-) -> None:
-    old, new = (run_python(at, "-c", LIST_COMMANDS).splitlines() for at in (code[release], ROOT))
+def test_the_command_keeps_its_subcommands_and_flags(release: Release) -> None:
+    old, new = (run_python(at, "-c", LIST_COMMANDS).splitlines() for at in (release.code, ROOT))
     assert "dynamo ring leave" in old
     assert set(old) - set(new) == set()
 
 
 @each_release(since=SECOND.protocol)
-def test_the_embedded_node_still_runs(
-    code: dict[Release, Path], release: Release, tmp_path: Path
-) -> None:
-    source = (code[release] / "examples" / "embedded_node.py").read_text()
+def test_the_embedded_node_still_runs(release: Release, tmp_path: Path) -> None:
+    source = (release.code / "examples" / "embedded_node.py").read_text()
     for usual, free in zip((8001, 7001), free_ports(2), strict=True):
         source = source.replace(f"127.0.0.1:{usual}", f"127.0.0.1:{free}")
     printed = run_python(ROOT, "-c", source, str(tmp_path))
@@ -109,15 +94,13 @@ def test_the_embedded_node_still_runs(
 
 @each_release(since=SECOND.protocol)
 @pytest_twisted.ensureDeferred
-async def test_earlier_clients_work_with_this_node(
-    code: dict[Release, Path], release: Release, tmp_path: Path
-) -> None:
+async def test_earlier_clients_work_with_this_node(release: Release, tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, ["n1"], seeds=[])
     url, home = cluster["n1"].url, str(tmp_path)
 
     def run(*arguments: str) -> str:
         given = {"NODE": url, "DYNAMO_NODE": url, "HOME": home, "XDG_CONFIG_HOME": home}
-        return run_python(code[release], *arguments, **given)
+        return run_python(release.code, *arguments, **given)
 
     try:
         await cluster.start()

@@ -69,5 +69,5 @@ async def test_a_rebuilt_node_learns_of_keys_from_an_older_release(
     tmp_path: Path, release: Release
 ) -> None:
     cluster = Cluster(tmp_path, ("n1", "n2"), SETTINGS, token="root.root-secret")
-    cluster["n1"].code = release.unpack(tmp_path)
+    cluster["n1"].code = release.code
     await check_replacement(cluster, 1)

@@ -38,7 +38,7 @@ async def test_older_node_detects_retries_and_has_corrupt_chunks_replaced(
 ) -> None:
     cluster = Cluster(tmp_path, ("n1", "n2"))
     older = cluster["n2"]
-    older.code = release.unpack(tmp_path)
+    older.code = release.code
     try:
         await cluster.start()
         await cluster.steady()

@@ -249,7 +249,7 @@ async def running(
 async def test_clients_do_not_notice_an_upgrade(
     tmp_path: Path, release: Release, secret: str | None
 ) -> None:
-    async with running(tmp_path, release.unpack(tmp_path), secret) as upgrade:
+    async with running(tmp_path, release.code, secret) as upgrade:
         before = await upgrade.describe_answers("n1")
         await upgrade.use_conditions(release)
         for name in NAMES[:2]:
@@ -268,7 +268,7 @@ async def test_clients_do_not_notice_an_upgrade(
 @each_release()
 @pytest_twisted.ensureDeferred
 async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: Release) -> None:
-    old = release.unpack(tmp_path)
+    old = release.code
     async with running(tmp_path, old) as upgrade:
         cluster = upgrade.cluster
         await upgrade.restart("n1", ROOT)
@@ -289,7 +289,7 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
 ) -> None:
     """That release does not say in its layouts which members were removed."""
     cluster = Cluster(tmp_path, settings=settings_of())
-    cluster["n2"].code = cluster["n3"].code = FIRST.unpack(tmp_path)
+    cluster["n2"].code = cluster["n3"].code = FIRST.code
     try:
         await cluster.start()
         await cluster.steady()
@@ -314,7 +314,7 @@ async def test_last_old_member_restarts_and_another_is_downgraded(
     tmp_path: Path, release: Release
 ) -> None:
     """With a secret, members of the first release are the only ones that talk without TLS."""
-    old = release.unpack(tmp_path)
+    old = release.code
     async with running(tmp_path, old, SECRET) as upgrade:
         for name in NAMES[:3]:
             await upgrade.restart(name, ROOT)
@@ -326,7 +326,7 @@ async def test_last_old_member_restarts_and_another_is_downgraded(
 @each_release()
 @pytest_twisted.ensureDeferred
 async def test_downgrade_keeps_files_with_one_replica(tmp_path: Path, release: Release) -> None:
-    old = release.unpack(tmp_path)
+    old = release.code
     async with running(tmp_path, old) as upgrade:
         for name in NAMES:
             await upgrade.restart(name, ROOT)
@@ -340,7 +340,7 @@ async def test_downgrade_keeps_files_with_one_replica(tmp_path: Path, release: R
 async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
     tmp_path: Path, release: Release
 ) -> None:
-    old, path = release.unpack(tmp_path), "/v1/buckets/latest/objects/once"
+    old, path = release.code, "/v1/buckets/latest/objects/once"
     async with running(tmp_path, old) as upgrade:
         cluster, n4 = upgrade.cluster, upgrade.cluster["n4"]
         for name in NAMES:
@@ -377,7 +377,7 @@ async def test_versions_and_parts_of_s3_survive_an_upgrade(
     own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
     versions: dict[str, bytes] = {}
 
-    async with running(tmp_path, release.unpack(tmp_path), SECRET, own) as upgrade:
+    async with running(tmp_path, release.code, SECRET, own) as upgrade:
 
         async def s3(node: str, method: str, path: str, body: bytes = b"") -> Answer:
             url = f"http://127.0.0.1:{ports[node]}/kept{path}"
@@ -410,7 +410,7 @@ async def test_a_member_that_is_down_does_not_count_as_a_release_before_its_own(
     """The cluster has run both old releases. No old member answers any more to say so."""
     cluster = Cluster(tmp_path, settings=settings_of())
     try:
-        for code in (FIRST.unpack(tmp_path), SECOND.unpack(tmp_path)):
+        for code in (FIRST.code, SECOND.code):
             for node in cluster.nodes.values():
                 node.code = code
             await cluster.start()

@@ -22,7 +22,7 @@ CODE = b'{"code": "2+1", "after_s": 0, "force": true}'
 @pytest_twisted.ensureDeferred
 async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, release: Release) -> None:
     cluster = Cluster(tmp_path, settings={"cluster": {"partitions": 16}})
-    rng, code = random.Random(1), release.unpack(tmp_path)
+    rng, code = random.Random(1), release.code
     files = {f"{BUCKET}/objects/{size}": rng.randbytes(size) for size in (2_500_000, 4_000_000)}
     size = sum(map(len, files.values()))
 

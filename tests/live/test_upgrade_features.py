@@ -175,7 +175,7 @@ async def test_feeds_deliveries_and_conditions_continue_where_they_were(
 ) -> None:
     """Both targets are away when the upgrade begins, so the earlier release leaves them work."""
     webhook = Webhook()
-    async with running(tmp_path, release.unpack(tmp_path), webhook, has_versions) as sites:
+    async with running(tmp_path, release.code, webhook, has_versions) as sites:
         here, far = sites.here, sites.there["far"]
         first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
         delivered = await sites.change("delivered")
@@ -226,7 +226,7 @@ async def test_feeds_deliveries_and_conditions_continue_where_they_were(
 async def test_downgrade_keeps_feeds_deliveries_and_conditions(
     tmp_path: Path, release: Release
 ) -> None:
-    webhook, old = Webhook(), release.unpack(tmp_path)
+    webhook, old = Webhook(), release.code
     async with running(tmp_path, old, webhook) as sites:
         first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
         everything: dict[str, bool] = {}

@@ -11,7 +11,7 @@ import pytest_twisted
 
 from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.live.test_hosts import children, running
-from tests.support.processes import ROOT, Cluster, until
+from tests.support.processes import ROOT, TWISTD, Cluster, until
 from tests.support.releases import Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
@@ -41,6 +41,7 @@ async def test_an_old_supervisor_starts_new_processes(release: Release, tmp_path
     settings = {"node": {"processes": 2}, "cluster": {"partitions": 16}}
     cluster = Cluster(tmp_path, ["n1"], settings)
     cluster["n1"].code = code = release.unpack(tmp_path)
+    cluster["n1"].command = TWISTD
     async with running(cluster):
         for path, body in FILES.items():
             assert (await cluster.ask("n1", "PUT", path, body)).status == 200

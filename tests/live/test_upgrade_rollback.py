@@ -66,10 +66,10 @@ async def read_report(cluster, unchecked):
     return report if list(report["unchecked"]) == unchecked else None
 
 
-def test_each_setting_is_attributed_to_the_release_that_added_it(tmp_path):
+def test_each_setting_is_attributed_to_the_release_that_added_it():
     current = run_python(ROOT, "-c", LIST_SETTINGS).split()
     for release in RELEASES[1:]:
-        known = run_python(release.unpack(tmp_path), "-c", LIST_SETTINGS).split()
+        known = run_python(release.code, "-c", LIST_SETTINGS).split()
         later = {
             name
             for added_in, names in SETTINGS.items()
@@ -81,7 +81,7 @@ def test_each_setting_is_attributed_to_the_release_that_added_it(tmp_path):
 
 @pytest_twisted.ensureDeferred
 async def test_the_named_release_runs_and_its_predecessor_does_not(tmp_path):
-    code = {release.name: release.unpack(tmp_path) for release in RELEASES}
+    code = {release.name: release.code for release in RELEASES}
     cluster = Cluster(tmp_path, ["n1"], {"cluster": {"partitions": 8}})
     node = cluster["n1"]
     configuration = node.conf.read_text()
@@ -128,7 +128,7 @@ async def test_the_named_release_runs_and_its_predecessor_does_not(tmp_path):
 @each_release(since=IDENTITY_POLICIES)
 @pytest_twisted.ensureDeferred
 async def test_policies_a_retained_bucket_and_a_backup_survive_an_upgrade(tmp_path, release):
-    old = release.unpack(tmp_path)
+    old = release.code
     settings = {"access": "keys", "cluster": {"partitions": 8, "admin_token": TOKEN}}
 
     async def backup(code, cluster, subcommand):

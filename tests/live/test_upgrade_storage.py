@@ -107,7 +107,7 @@ async def backup(code: Path, subcommand: str, folder: Path, url: str, **variable
 async def test_disks_coded_and_compressed_files_and_a_backup_survive_an_upgrade(
     tmp_path: Path, release: Release
 ) -> None:
-    old, saved, files = release.unpack(tmp_path), tmp_path / "backup", dict[str, bytes]()
+    old, saved, files = release.code, tmp_path / "backup", dict[str, bytes]()
     disks = [tmp_path / "a", tmp_path / "b"]
     for disk in disks:
         disk.mkdir()

@@ -38,7 +38,7 @@ async def test_credentials_are_issued_once_all_nodes_accept_them(tmp_path, relea
     settings = {"access": "keys", "cluster": {"admin_token": ADMIN, "partitions": 16}}
     own = {"n1": {"listen": {"s3": s3}}, "n2": {"node": {"processes": 2}}}
     cluster = Cluster(tmp_path, settings=settings, own=own, token=ADMIN)
-    cluster["n3"].code = release.unpack(tmp_path)
+    cluster["n3"].code = release.code
 
     def assume_role():
         return cluster.client.ask("POST", f"http://{s3}/?Action=AssumeRole", b"", PARENT)
@@ -75,7 +75,7 @@ async def test_credentials_are_issued_once_all_nodes_accept_them(tmp_path, relea
 @each_release(since=RELEASE_0_6)
 @pytest_twisted.ensureDeferred
 async def test_an_issuer_its_sessions_and_its_backup_survive_an_upgrade(tmp_path, release):
-    old = release.unpack(tmp_path)
+    old = release.code
     s3 = f"127.0.0.1:{free_ports(1)[0]}"
     settings = {"access": "keys", "cluster": {"admin_token": ADMIN, "partitions": 8}}
     own = {"n1": {"listen": {"s3": s3}}}

@@ -1,52 +1,85 @@
 """Nodes that start without importing their modules again.
 
-Most of the CPU time of a node's start goes into imports. The fork server of the standard library's
-`multiprocessing` imports them once, and each node is a fork of it. From there on a node runs what
-`twistd` runs. Tests of the command line itself start `twistd` instead.
+Most of the CPU time of a node's start goes into imports. A fork server imports the modules of one
+release once, and each node is a fork of it. From there on a node runs what `twistd` runs. Tests of
+the command line itself start `twistd` instead.
 """
 
 from __future__ import annotations
 
+import atexit
 import ctypes
-import multiprocessing
+import json
 import os
+import select
 import signal
+import subprocess
 import sys
+import threading
 from collections.abc import Mapping, Sequence
 from functools import cache
-from multiprocessing.context import ForkServerContext
-from multiprocessing.process import BaseProcess
 from pathlib import Path
+from typing import Any
 
-from dynamo.demo.launcher import redirect_output, run_twistd
-
-PRELOADED = [
-    "pytest",
-    "dynamo.tap",
-    "dynamo.node",
-    "dynamo.demo.launcher",
-    "tests.support.preloaded",
-]
 PR_SET_PDEATHSIG = 1
+RESPONSE_S = 120.0
+"""This deadline only detects a hang."""
 
 _libc = ctypes.CDLL(None)
 
 
-class ForkedNode:
-    """A process that the fork server has started. It has the methods of `subprocess.Popen`."""
+class ForkServer:
+    """A process that forks nodes, with the package `dynamo` in the folder `code`."""
 
-    def __init__(self, process: BaseProcess) -> None:
-        assert process.pid is not None
-        self.pid = process.pid
-        self._process = process
+    def __init__(self, code: Path) -> None:
+        self._lock = threading.Lock()
+        search_path = f"{code}{os.pathsep}{Path(__file__).parents[2]}"
+        self._process = subprocess.Popen(
+            [sys.executable, "-m", "tests.support.forking_twistd"],
+            cwd=code,
+            env={**os.environ, "PYTHONPATH": search_path},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        atexit.register(self._process.communicate)
+        self._read_response(RESPONSE_S)
+
+    def start(
+        self, arguments: Sequence[str], folder: Path, log: Path, environment: Mapping[str, str]
+    ) -> ForkedNode:
+        """Run `twistd` with these arguments in a new process, which appends its output to `log`."""
+        pid = self.ask(arguments=arguments, folder=folder, log=log, environment=environment)
+        return ForkedNode(self, pid)
+
+    def ask(self, timeout: float = RESPONSE_S, **request: Any) -> Any:
+        with self._lock:
+            print(json.dumps(request, default=str), file=self._process.stdin, flush=True)
+            return self._read_response(timeout)
+
+    def _read_response(self, timeout: float) -> Any:
+        responses = select.poll()
+        responses.register(self._process.stdout, select.POLLIN)
+        assert responses.poll(1000 * timeout), f"The fork server was silent for {timeout:g} s."
+        line = self._process.stdout.readline()
+        assert line, "The fork server has ended. Its error is on stderr."
+        return json.loads(line)
+
+
+class ForkedNode:
+    """A process that a fork server has started. It has the methods of `subprocess.Popen`."""
+
+    def __init__(self, server: ForkServer, pid: int) -> None:
+        self.pid = pid
+        self._server = server
+        self._status: int | None = None
 
     def poll(self) -> int | None:
-        return self._process.exitcode
+        return self._reap(os.WNOHANG)
 
-    def wait(self, timeout: float | None = None) -> int:
-        self._process.join(timeout)
-        assert self._process.exitcode is not None, f"process {self.pid} is running"
-        return self._process.exitcode
+    def wait(self, timeout: float = RESPONSE_S) -> int | None:
+        return self._reap(0, timeout)
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
@@ -55,27 +88,16 @@ class ForkedNode:
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
 
+    def _reap(self, options: int, timeout: float = RESPONSE_S) -> int | None:
+        if self._status is None:
+            self._status = self._server.ask(timeout, pid=self.pid, options=options)
+        return self._status
+
 
 @cache
-def prepare() -> ForkServerContext:
-    """Start the fork server, and block until it has imported everything. This takes seconds."""
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(PRELOADED)
-    first = context.Process()
-    first.start()
-    first.join()
-    return context
-
-
-def start(
-    arguments: Sequence[str], folder: Path, log: Path, environment: Mapping[str, str]
-) -> ForkedNode:
-    """Run `twistd` with these arguments in a new process, which appends its output to `log`."""
-    process = prepare().Process(
-        target=_run, args=(list(arguments), str(folder), str(log), dict(environment)), daemon=True
-    )
-    process.start()
-    return ForkedNode(process)
+def prepare(code: Path) -> ForkServer:
+    """Return the fork server for this code. The first call blocks for seconds."""
+    return ForkServer(code)
 
 
 def die_with_parent() -> None:
@@ -92,13 +114,3 @@ def install_signal_handlers() -> None:
     """
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)  # As Python begins without a fork.
-
-
-def _run(arguments: list[str], folder: str, log: str, environment: dict[str, str]) -> None:
-    os.setsid()
-    die_with_parent()
-    os.chdir(folder)
-    os.environ.clear()
-    os.environ.update(environment)
-    redirect_output(log)
-    sys.exit(run_twistd(arguments))

@@ -256,12 +256,13 @@ class Process:
         assert self._popen is None or self._popen.poll() is not None, f"{self.name} is running"
         arguments = ["-n", "--pidfile=", "dynamo", "--conf", str(self.conf)]
         environment = {**os.environ, "PYTHONPATH": str(self.code)}
-        if not self.command and self.code == ROOT:
-            self._popen = fork_server.start(arguments, self.conf.parent, self.log, environment)
+        if not self.command:
+            server = fork_server.prepare(self.code)
+            self._popen = server.start(arguments, self.conf.parent, self.log, environment)
             return
         with open(self.log, "ab") as out:
             self._popen = subprocess.Popen(
-                [*(self.command or TWISTD), *arguments],
+                [*self.command, *arguments],
                 cwd=self.conf.parent,
                 env=environment,
                 stdin=subprocess.DEVNULL,

@@ -40,10 +40,15 @@ class Release:
     protocol: int
     """The newest version of the protocol that it speaks."""
 
-    def unpack(self, parent: Path) -> Path:
-        """Return a new folder in `parent` with the code of this release."""
+    @property
+    def code(self) -> Path:
+        """The folder with the code. Tests share it, with its compiled files and its fork server."""
         self._require_commit()
-        return Path(shutil.copytree(_build(self.commit).name, parent / self.name))
+        return Path(_build(self.commit).name).resolve()
+
+    def unpack(self, parent: Path) -> Path:
+        """Return a new folder in `parent` with a copy of the code, which a test may change."""
+        return Path(shutil.copytree(self.code, parent / self.name))
 
     def _require_commit(self) -> None:
         """Without the commit, skip the test and warn. In CI, where nobody reads that, fail it."""
@@ -67,14 +72,14 @@ class Release:
 
 @cache
 def _build(commit: str) -> TemporaryDirectory[str]:
-    """Extract a commit and compile what a node imports. The folder lasts as long as the process."""
+    """Extract a commit. The folder lasts as long as the process."""
     packed = subprocess.check_output([*GIT, "archive", commit, "--", *LEFT_OUT])
     temporary = TemporaryDirectory(prefix="dynamo-release-")
     folder = Path(temporary.name).resolve()
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)
-    found = run_python(folder, "-c", "import dynamo.node, dynamo.tap; print(dynamo.__file__)")
+    found = run_python(folder, "-c", "import dynamo; print(dynamo.__file__)")
     assert Path(found).is_relative_to(folder)
     return temporary
 

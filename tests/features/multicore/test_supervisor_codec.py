@@ -104,6 +104,6 @@ def test_default_settings_are_omitted_and_unknown_ones_refused(commands):
 def test_all_messages_are_translated_for_an_old_supervisor(release, commands, tmp_path):
     reports = [supervisor_pickles.encode(each).hex() for each in REPORTS]
     arguments = ("-c", OLD_SUPERVISOR, json.dumps(SETTINGS), str(tmp_path), *reports)
-    understood, *sent = run_python(release.unpack(tmp_path), *arguments).splitlines()
+    understood, *sent = run_python(release.code, *arguments).splitlines()
     assert understood == ascii(REPORTS)
     assert [supervisor_pickles.decode(bytes.fromhex(each)) for each in sent] == commands

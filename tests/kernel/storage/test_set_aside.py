@@ -170,7 +170,7 @@ def test_an_older_release_is_locked_out_until_the_files_are_discarded(release, t
             sole_outcome(engine.commit([partial(job, effects=CommitEffects())]))
             return set_aside.read_totals(engine.view())
 
-    code = release.unpack(tmp_path)
+    code = release.code
     store = tmp_path / "store"
     store.mkdir()
     test_salvage.fill_store(store, 30)

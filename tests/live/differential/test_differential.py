@@ -29,12 +29,11 @@ EXCEPTIONS = tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text
 
 
 @pytest.fixture(scope="module")
-def builds(tmp_path_factory):
+def builds():
     """Return the folder with the code of each build."""
-    parent = tmp_path_factory.mktemp("releases")
-    found = {release.name: release.unpack(parent) for release in RELEASES[-2:]} | {CANDIDATE: ROOT}
+    found = {release.name: release.code for release in RELEASES[-2:]} | {CANDIDATE: ROOT}
     if commit := os.environ.get("CANDIDATE"):
-        found[CANDIDATE] = attrs.evolve(RELEASES[-1], name=CANDIDATE, commit=commit).unpack(parent)
+        found[CANDIDATE] = attrs.evolve(RELEASES[-1], name=CANDIDATE, commit=commit).code
     return found
 
 
