@@ -18,6 +18,10 @@ INSTALL := -m pip install --quiet --disable-pip-version-check --config-settings 
 PYTEST = -m pytest --durations=10 $(if $(CENSUS),--census=$(CENSUS))
 # One worker runs a whole file, in order. Tests that share a cluster thus always find the same state.
 BY_FILE := -n auto --dist loadfile --no-loadscope-reorder
+# jemalloc with huge pages, if it is installed, speeds up simulated clusters. Live tests do not use
+# it, because they must run nodes as users do.
+JEMALLOC := $(wildcard /usr/lib/$(shell uname -m)-linux-gnu/libjemalloc.so.2)
+ALLOCATOR := $(if $(JEMALLOC),LD_PRELOAD=$(JEMALLOC) PYTHONMALLOC=malloc MALLOC_CONF=thp:always)
 TIER := not long
 NAME = list
 SEEDS ?= 200
@@ -59,7 +63,7 @@ types: $(STAMP)
 unit: offline live
 
 offline: $(STAMP)
-	nice $(BIN)/python $(PYTEST) $(BY_FILE) -m "$(TIER)" \
+	$(ALLOCATOR) nice $(BIN)/python $(PYTEST) $(BY_FILE) -m "$(TIER)" \
 		$(LIVE:%=--ignore=%) --ignore=tests/clients
 
 live: $(STAMP)
