@@ -96,7 +96,8 @@ class Survey:
         for name, request in REQUESTS.items():
             yield name, "CPU ms", statistics.median(self._time(request) for _ in range(ROUNDS))
         yield "`status`", "CPU ms", self._time_command("status")
-        yield "backup", "CPU ms", self._time_command("backup", "make", "backup")
+        yield "first backup", "CPU ms", self._time_command("backup", "make", "backup")
+        yield "next backup", "CPU ms", self._time_command("backup", "make", "backup")
         cpu_s = cluster.cpu_s()
         cluster.add_node()
         cluster.wait_until_ready()
