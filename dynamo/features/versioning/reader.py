@@ -9,14 +9,25 @@ from collections import deque
 
 import attrs
 
-from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, latest_null
+from dynamo.features.versioning.rules.file_versions import (
+    SALT_MAX,
+    FileVersion,
+    VersionOrder,
+    latest_null,
+)
 from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import RecordScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import NULL, VERSION_PREFIX, record_key, version_id_of
+from dynamo.kernel.model.formats.versions import (
+    NULL,
+    VERSION_PREFIX,
+    make_id,
+    record_key,
+    version_id_of,
+)
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 
@@ -127,7 +138,9 @@ async def find_attempts(
     oldest = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
 
     async def find(merge: MergedScan) -> tuple[FileVersion | None, list[Try]]:
-        scan = _AttemptScan(FileScan(merge), write)
+        # The tombstone of an earlier attempt must be found, or the retry would revive it.
+        window_end = record_key(key, make_id(max(oldest, 0), SALT_MAX)).encode()
+        scan = _AttemptScan(FileScan(merge, window_end), write)
         versions, newest = VersionScan(scan), None
         for _ in range(RETRIES_MAX):
             version = await versions.next()

@@ -31,6 +31,9 @@ class FileScan:
     """A merged scan of one file that may omit deleted versions."""
 
     _merged: MergedScan
+    _complete_until: bytes = b""
+    """The position up to which no tombstone is omitted."""
+
     _tombstones: int = 0
     _last: bytes = b""
     _has_failed: bool = False
@@ -41,7 +44,8 @@ class FileScan:
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its record, None at the end. Raises `QuorumNotMet`."""
-        if self._tombstones >= RUN_MIN and not self._has_failed:
+        may_skip = self._last >= self._complete_until and not self._has_failed
+        if self._tombstones >= RUN_MIN and may_skip:
             self._tombstones = 0
             self._merged.skip_dead(await self._find_end())
         entry = await self._merged.next()

@@ -9,10 +9,12 @@ import pytest
 
 from dynamo.features.backup import export
 from dynamo.features.versioning import version_counts
+from dynamo.features.versioning.reader import find_attempts
 from dynamo.kernel.coordinator import file_scan, scans, skipping_scan
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, Record, make_draft
 from dynamo.kernel.storage.records import record_jobs
 from dynamo.kernel.wire.peer_messages import FindDeadRange, Scan
@@ -176,3 +178,23 @@ def test_counts_stay_exact_although_jobs_are_rolled_back(seed):
             live ^= changes.keys()
         count = version_counts.read_count(records.engine.view(), bucket_id)
         assert (count.hidden if count else 0) == max(len(live) - 1, 0)
+
+
+def test_a_retry_finds_its_deleted_version_behind_many_recent_tombstones():
+    bucket = make_bucket(0)
+    cluster = bucket.cluster
+    stamp = cluster.wall_ms() << LOGICAL_BITS
+    write_id = b"a" * 16
+    draft = make_draft(write=write_id, size=3, etag="", body=b"new")
+    deleted = (
+        Record()
+        .put(draft, actor="z", stamp=stamp)
+        .put(None, actor="z", stamp=stamp + 1, latest=True)
+    )
+    store(cluster, [version_key(stamp)], deleted)
+    store(cluster, [version_key(stamp + 10 + n) for n in range(40)], TOMBSTONE)
+    replicas = cluster.nodes["n1"].coordinator.replicas
+    state = cluster.nodes["n1"].buckets.get("b")
+    quorum = replicas.quorum_for(state, STRICT, "read")
+    _, attempts = cluster.run(find_attempts(replicas, state.bucket_id, quorum, "k", write_id))
+    assert [version_id for version_id, _ in attempts] == [make_id(stamp, 0)]
