@@ -73,7 +73,8 @@ def running_cluster(
     With `s3` they serve S3 too, and with `keys` they check the signature of each request. `more`
     and `options` are those of `start_nodes`.
     """
-    s3_ports = [free_port() for _ in range(count)] if s3 else []
+    find_port = options.get("find_port", free_port)
+    s3_ports = [find_port() for _ in range(count)] if s3 else []
     with scratch_folder() as folder:
         nodes = start_nodes(folder, count, more, s3_ports=s3_ports, keys=keys, **options)
         try:

@@ -243,6 +243,7 @@ def start_nodes(
     enter: Sequence[Callable[[], object] | None] = (),
     processes: int = PROCESSES,
     zones: int = 0,
+    find_port: Callable[[], int] = free_port,
 ) -> list[Process]:
     """Start nodes that run the code in `tree`, and wait until they form a cluster and are ready.
 
@@ -260,7 +261,7 @@ def start_nodes(
         write_certificate(cert, key)
         more += f"tls: {{cert: {cert}, key: {key}}}\n"
         variables["DYNAMO_CLUSTER_SECRET"] = SECRET
-    ports = [(free_port(), free_port()) for _ in range(count)]
+    ports = [(find_port(), find_port()) for _ in range(count)]
     seeds = [cluster for _, cluster in ports]
     nodes: list[Process] = []
     try:

@@ -21,6 +21,7 @@ from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.recount import Recount
 from dynamo.runtime.worker_threads import Run, run_here
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.memory_chunks import MemoryChunks
@@ -79,6 +80,11 @@ async def sweep_chunks(records: RecordStore) -> int:
     while await sweep.step():
         pass
     return sweep.removed
+
+
+def step_recount(recount: Recount) -> bool:
+    recount.take_snapshot()
+    return recount.step()
 
 
 class Steps:

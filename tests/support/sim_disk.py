@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
 from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
 from dynamo.sim.world.disk import LATENCY_S, SimDisk, SimulatedDrive
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
@@ -60,6 +61,9 @@ class WaitingEngine:
 
     def snapshot(self) -> StoreView:
         return self.disk.engine.snapshot()
+
+    def track_changes(self, changes: ChangedRows | None) -> None:
+        self.disk.engine.track_changes(changes)
 
     def load(self, table: str, key: bytes) -> None:
         self.disk.engine.load(table, key)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.errors import Corrupt, DynamoError, StorageFault
+from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.corruption_repair import BATCH, CorruptionRepair
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE
@@ -206,18 +206,23 @@ class ChunkSweep(Task):
             self._is_audit = self.records.chunks.is_doubted = False
 
     async def _continue_recount(self) -> None:
-        recount = self._recount = self._recount or Recount(self.records.engine.snapshot())
+        recount = self._recount = self._recount or Recount(self.records.engine)
         try:
+            await self.records.committer.between_commits(recount.take_snapshot)
             if not await self.records.preloader.call(recount.step):
                 await self.records.discard(list(recount.surplus), recount.surplus)
                 await self.records.submit(recount.correct, frees_space=True)
         except Corrupt:
             self._are_counts_exact = False
             log.debug("A record is still corrupt, so references are counted later")
-        except DynamoError:
-            self._recount = None  # Its snapshot may be closed, so the next one starts over.
+        except Exception:
+            self._end_recount(recount)  # The step may be half done, so the next one starts over.
             raise
         else:
             self._are_counts_exact = True if recount.is_complete else None
         if self._are_counts_exact is not None:
-            self._recount = None
+            self._end_recount(recount)
+
+    def _end_recount(self, recount: Recount) -> None:
+        recount.close()
+        self._recount = None

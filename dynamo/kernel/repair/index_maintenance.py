@@ -8,7 +8,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 PENDING = 8192
-"""Unflushed index entries (about 3 MB) that trigger a flush on a busy node."""
+"""Logged index changes that trigger a flush on a busy node. They take at most about 3 MB."""
 
 
 @attrs.define(eq=False)
@@ -46,5 +46,5 @@ class IndexMaintenance(Task):
             return not merkle_index.is_stored
         quiet, self._commits = records.committer.commits == self._commits, records.committer.commits
         index = records.key_index
-        self._flushing = len(index.pending) >= PENDING or (quiet and index.is_behind)
+        self._flushing = index.logged >= PENDING or (quiet and index.is_behind)
         return self._flushing or (records.counter is not None and await records.counter.step())

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
 from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
 from dynamo.sim.world.memory_tables import (
@@ -35,6 +36,7 @@ class SimEngine(DriveReader):
         self._store, self._has_reserve = store, has_reserve
         self._room = room
         self._holding = False
+        self._changes: ChangedRows | None = None
         self._loaded: set[tuple[str, bytes]] = set()
         self.owed: dict[str, Rows] | None = None
         """The changes of the prepared commit, or None."""
@@ -52,6 +54,9 @@ class SimEngine(DriveReader):
 
     def snapshot(self) -> StoreView:
         return self.view()
+
+    def track_changes(self, changes: ChangedRows | None) -> None:
+        self._changes = changes
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self.closed:
@@ -114,7 +119,7 @@ class SimEngine(DriveReader):
         if growing and room is not None and room < 0:
             raise StorageFull
         transaction = MemoryTransaction(self._store.tables)
-        outcomes = [transaction.run(job) for job in jobs]
+        outcomes = [transaction.run(job, self._changes) for job in jobs]
         if transaction.changed:
             if room is not None and (room < 0 or transaction.growth() > room):
                 raise StorageFull

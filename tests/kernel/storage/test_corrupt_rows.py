@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.records.verdicts import UNRECOVERABLE
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import NodeState
-from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, failing, now, record
+from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, failing, now, record, step_recount
 from tests.support.examples import examples
 
 
@@ -281,10 +281,10 @@ def test_a_recount_is_right_although_records_change_meanwhile(
     break_record(disk, b"0")
     judge(disk, b"0")
     mend(disk, b"0", was)
-    recount = Recount(disk.engine.snapshot())
+    recount = Recount(disk.engine)
     for change in changes[:before]:
         write(change)
-    while recount.step():
+    while step_recount(recount):
         pass
     for change in changes[before:]:
         write(change)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.merkle import fingerprint, update_leaf
+from dynamo.kernel.repair import index_maintenance
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
 from dynamo.kernel.repair.tree_checks import check_leaves
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -457,3 +458,35 @@ def test_the_scrub_repairs_damage_that_no_checksum_shows(name: str, value: bytes
     assert not counted.scrub()
     counted.settle()
     assert restart(counted, rebuilds=False).scrub()
+
+
+def test_the_log_stays_short_on_a_node_that_overwrites_one_key_without_a_pause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(index_maintenance, "PENDING", 10)
+    counted = Counted()
+    counted.settle()
+    lengths = []
+    for number in range(60):
+        counted.disk.put(b"k", draft(str(number)))
+        counted.step()
+        lengths.append(counted.rows("changes"))
+    assert 10 <= max(lengths) <= 12
+    counted.check()
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_long_log_is_deleted_in_small_commits(
+    is_restarted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_index, "TRUNCATED_ROWS", 4)
+    counted = Counted()
+    counted.settle()
+    for number in range(20):
+        counted.disk.put(KEYS[number % 2], draft(str(number)))
+    counted.begin_to_flush()
+    assert counted.rows("changes") == 16
+    counted = Counted(counted) if is_restarted else counted
+    counted.settle()
+    assert counted.rows("changes") == 0
+    counted.check()

@@ -32,7 +32,7 @@ from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import MemoryEngine
-from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record
+from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record, step_recount
 from tests.support.examples import examples
 from tests.support.logs import hearing
 from tests.support.memory_chunks import MemoryChunks
@@ -455,8 +455,8 @@ def check(disk: Disk) -> None:
     sizes = disk.records.bucket_sizes()
     assert sizes.get(BUCKET_ID, (0, 0, 0)) == (len(owned_only), 0, size)
     again = Disk(disk)
-    recount = Recount(again.engine.snapshot())
-    while recount.step():
+    recount = Recount(again.engine)
+    while step_recount(recount):
         pass
     now(again.records.submit(recount.correct, frees_space=True))
     assert again.records.bucket_sizes() == sizes

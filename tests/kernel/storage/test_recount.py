@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import random
 import tracemalloc
+from pathlib import Path
 
 import pytest
+from twisted.internet.defer import Deferred
 
-from dynamo.kernel.storage.records import chunk_references, recount
+from dynamo.kernel.storage.disk import changed_rows
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, chunk_references, recount
 from tests.kernel.storage.test_corrupt_rows import break_record
-from tests.support.disk import Disk, draft, now
+from tests.support.disk import BUCKET_ID, Disk, build_records, build_sweep, draft, now, record, step_recount
 
 
 def fill(disk: Disk, files: int, chunks: int) -> list[bytes]:
@@ -48,10 +53,10 @@ def test_the_memory_of_a_recount_does_not_grow_with_the_store(
     def peak(files: int) -> int:
         disk = Disk()
         miscount(disk, {fill(disk, files, 100)[0]: 1})
-        running = recount.Recount(disk.engine.snapshot())
+        running = recount.Recount(disk.engine)
         tracemalloc.start()
         try:
-            while running.step():
+            while step_recount(running):
                 pass
             assert len(running.surplus) == 1
             return tracemalloc.get_traced_memory()[1]
@@ -59,6 +64,76 @@ def test_the_memory_of_a_recount_does_not_grow_with_the_store(
             tracemalloc.stop()
 
     assert peak(100) < 2 * peak(10)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_recount_corrects_exactly_the_errors_while_rows_change_between_its_steps(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recount, "ROWS", 3)
+    monkeypatch.setattr(recount, "COUNTED_MAX", 4)
+    monkeypatch.setattr(changed_rows, "CHANGED_BYTES_MAX", 20_000)
+    rng = random.Random(seed)
+    disk = Disk()
+    keys = [b"%d" % number * length for number in range(5) for length in (1, 600)]
+    contents = [b"%d" % number for number in range(8)]
+
+    def change() -> None:
+        chunks = [disk.chunk(content) for content in rng.sample(contents, rng.randrange(3))]
+        version = draft(rng.randbytes(6).hex(), b"", *chunks)
+        disk.put(rng.choice(keys), version if rng.random() < 0.7 else None)
+
+    for _ in range(8):
+        change()
+    digests = [disk.chunk(content) for content in contents]
+    miscount(disk, {digest: rng.randrange(3) for digest in digests})
+    wrong_size = (BUCKET_ID, bucket_sizes.BucketSize(1, 2, 3))
+    disk.engine.commit([lambda txn: bucket_sizes.add_up(txn, [wrong_size])])
+    running = recount.Recount(disk.engine)
+    for step in range(200):
+        running.take_snapshot()
+        change()
+        has_more = running.step()
+        change()
+        if step == seed:  # More changes than the recount remembers.
+            miscount(disk, dict.fromkeys([b"%032d" % number for number in range(100)], 1))
+            miscount(disk, dict.fromkeys([b"%032d" % number for number in range(100)], -1))
+        if not has_more:
+            now(disk.records.submit(running.correct, frees_space=True))
+        if running.is_complete:
+            break
+    records = [disk.read(key) for key in keys]
+    used = [digest for stored in records for digest in stored.chunk_digests()]
+    assert disk.references(*digests) == [used.count(digest) for digest in digests]
+    files = sum(bool(stored.siblings()) for stored in records)
+    assert disk.records.bucket_sizes().get(BUCKET_ID, (0, 0, 0)) == (files, 0, len(used))
+
+
+@pytest.mark.long
+def test_writes_during_a_recount_reuse_the_free_pages_of_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recount, "ROWS", 20)
+    engine = LmdbEngine(tmp_path)
+    records = build_records(engine, Disk().chunks)
+    now(records.merge_all([(BUCKET_ID, b"%d" % n, record("old"), False) for n in range(1000)]))
+    sweep = build_sweep(records)
+
+    def write() -> None:
+        asked = {"actor": "me", "stamp": 1, "context": None}
+        now(records.store_client_write(BUCKET_ID, b"k", draft("new"), **asked))
+
+    for _ in range(10):
+        write()
+    engine.commit([actor_epochs.request_recount])
+    before = engine.bytes_used()
+    writes = 0
+    while recount.needs_recount(engine.view()) and now(Deferred.fromCoroutine(sweep.step())):
+        write()
+        writes += 1
+    engine.close()
+    assert 50 <= writes < 60
+    assert engine.bytes_used() - before < writes * 1024, "a commit copies several pages"
 
 
 def test_no_chunk_is_deleted_if_a_corrupt_record_stops_the_recount() -> None:

@@ -24,7 +24,7 @@ from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.recount import Recount
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record
+from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record, step_recount
 from tests.support.examples import examples
 
 KEYS = (b"k", b"l")
@@ -242,8 +242,8 @@ def test_references_are_counted_again_while_a_large_file_is_stored() -> None:
     merged = disk.records.merge(BUCKET_ID, b"k", long_record("1", *many_chunks(disk)))
     for _ in range(9):
         disk.steps.step()
-    recount = Recount(disk.engine.snapshot())
-    while recount.step():
+    recount = Recount(disk.engine)
+    while step_recount(recount):
         disk.steps.step()
     corrected = disk.records.submit(recount.correct, frees_space=True)
     disk.finish()

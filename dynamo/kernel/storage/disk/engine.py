@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+
 KEY_BYTES_MAX = 511
 """LMDB's default limit on key length."""
 
@@ -119,7 +121,10 @@ class Engine(Protocol):
         """
 
     def snapshot(self) -> View:
-        """Return a long-lived view. Use sparingly: it prevents the reuse of freed pages."""
+        """Return a view for any thread. Drop it soon: meanwhile, every commit grows the file."""
+
+    def track_changes(self, changes: ChangedRows | None) -> None:
+        """Report the writes of all later commits to `changes`, instead of the previous one."""
 
     def load(self, table: str, key: bytes) -> None:
         """Read a value into the page cache. Thread-safe."""

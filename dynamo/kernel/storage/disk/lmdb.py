@@ -30,6 +30,7 @@ from typing import Any
 import lmdb
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
 from dynamo.kernel.storage.disk.engine import TABLES, Job, PageRun, TouchedPages, View
 from dynamo.kernel.storage.disk.files import (
     DirectoryLock,
@@ -115,6 +116,7 @@ class LmdbEngine:
         self._max_file_bytes = 0
         """The largest file size observed, used to detect truncation."""
         self._views: list[weakref.ref[LmdbView]] = []
+        self._changes: ChangedRows | None = None
         self._closed = self._needs_reopen = False
         self._used = self._file_bytes()
         self._reserve.fill(self._used)
@@ -140,6 +142,9 @@ class LmdbEngine:
 
     def snapshot(self) -> LmdbView:
         return self._begin(LmdbView)
+
+    def track_changes(self, changes: ChangedRows | None) -> None:
+        self._changes = changes
 
     def _begin(self, kind: type[LmdbView], buffers: bool = False) -> LmdbView:
         try:
@@ -306,7 +311,7 @@ class LmdbEngine:
             if available < 0:
                 raise self._full()
             transaction = LmdbTransaction(txn, self._dbs, self._read_fault)
-            outcomes = [transaction.run(job) for job in jobs]
+            outcomes = [transaction.run(job, self._changes) for job in jobs]
             if transaction.changed:
                 if growing and available < _growth(transaction, self._page_bytes):
                     raise self._full()

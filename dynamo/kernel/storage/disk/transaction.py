@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Job, Transaction
 
 J = TypeVar("J", bound=Callable[..., Any])
@@ -73,10 +74,10 @@ class JournaledTransaction(Transaction):
             self._replaced.append((table, key, old))
             self.changed = True
 
-    def run(self, job: Job) -> Any:
+    def run(self, job: Job, changes: ChangedRows | None = None) -> Any:
         """Run a job. Return its result, or the exception it raised after undoing its writes.
 
-        Raises `broken` if the store itself failed.
+        Its writes are reported to `changes`. Raises `broken` if the store itself failed.
         """
         self._replaced.clear()
         outcome: Any
@@ -88,6 +89,8 @@ class JournaledTransaction(Transaction):
                 self._undo()
         if self.broken is not None:
             raise self.broken
+        if changes is not None:
+            changes.add(self._replaced)
         return outcome
 
     def _undo(self) -> None:

@@ -105,10 +105,9 @@ def add_up(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> Non
         write_fact(txn, TOTALS, _PAIR.pack(*map(add, totals(txn), (objects, size))))
 
 
-def make_totals_agree(txn: Transaction, snapshot: View) -> None:
-    """Correct the node's totals by the amount by which they differed from the sum of all bucket
-    sizes in `snapshot`."""
-    write_fact(txn, TOTALS, _PAIR.pack(*map(sub, totals(txn), disagreement(snapshot))))
+def make_totals_agree(txn: Transaction, excess: tuple[int, int]) -> None:
+    """Correct the node's totals by an earlier result of `disagreement`."""
+    write_fact(txn, TOTALS, _PAIR.pack(*map(sub, totals(txn), excess)))
 
 
 def disagreement(view: View) -> tuple[int, int]:

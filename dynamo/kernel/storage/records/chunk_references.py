@@ -68,8 +68,11 @@ def restore_references(txn: Transaction, record: Record) -> None:
 def references(view: View, digest: bytes) -> int:
     """Return a chunk's reference count."""
     held = view.get("refs", digest)
-    if held is None:
-        return 0
+    return 0 if held is None else parse_count(digest, held)
+
+
+def parse_count(digest: bytes, held: bytes) -> int:
+    """Return the count in a row of `refs`, or `PINNED` if it is corrupt."""
     try:
         return int(_NUMBER.unpack(REFS.unseal(digest, held))[0])
     except Corrupt:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 
 import msgspec
@@ -36,6 +36,9 @@ PLACES = "places"
 CHANGES = "changes"
 FLUSH_ROWS = 512
 """Index entries flushed per commit job."""
+
+TRUNCATED_ROWS = 10_000
+"""Log rows deleted per commit job. Only earlier releases let the log grow much longer."""
 
 _HEAD = len(FORMAT)
 _SHORT = _HEAD + 8
@@ -164,12 +167,23 @@ def walk_rows(
             )
 
 
+def _truncate_log(txn: Transaction, upto: int) -> bool:
+    """Delete the oldest rows of the log. Return True if none is left up to number `upto`."""
+    rows = txn.scan(CHANGES, _FIRST_CHANGE, (upto + 1).to_bytes(8, "big"))
+    numbers = [number for number, _ in islice(rows, TRUNCATED_ROWS)]
+    for number in numbers:
+        txn.delete(CHANGES, number)
+    return len(numbers) < TRUNCATED_ROWS
+
+
 class KeyIndex:
     """One node's key index: table `places` plus the unflushed changes."""
 
     def __init__(self, view: View) -> None:
         self.pending: dict[bytes, IndexEntry] = {}
         """The entries that are newer than table `places`, by row key."""
+        self.logged = 0
+        """The entries logged since the last flush began. A key counts each time that it changes."""
         self._in_order: list[bytes] | None = None
         """The row keys of `pending` in order, or None if they have to be sorted again."""
         self._sequence = 0
@@ -184,6 +198,7 @@ class KeyIndex:
             self._sequence = int.from_bytes(number, "big")
             for entry in CHANGED.decode(data):
                 self.pending[index_row(entry.bucket_id, entry.key)] = entry
+                self.logged += 1
 
     # Called on the committer's thread.
 
@@ -210,6 +225,7 @@ class KeyIndex:
                 delta = (entry.fingerprint or 0) - (before or 0)
             self.pending[where] = entry
             changes.append((where, entry, delta))
+        self.logged += len(changes)
         return changes
 
     def entries(
@@ -253,28 +269,26 @@ class KeyIndex:
         copies = {each: copies_of(each) for each in {entry.bucket_id for _, entry in some}}
 
         @frees_space
-        def job(txn: Transaction) -> None:
+        def job(txn: Transaction) -> bool:
             put_rows(txn, some, copies)
-            if last:
-                stop = (upto + 1).to_bytes(8, "big")
-                for number in [number for number, _ in txn.scan(CHANGES, _FIRST_CHANGE, stop)]:
-                    txn.delete(CHANGES, number)
+            return last and _truncate_log(txn, upto)
 
-        def took(_: None) -> bool:
-            if last:
+        def took(is_done: bool) -> bool:
+            if is_done:
                 self._deleted, self._swept = upto, None
             del self._sweep[-FLUSH_ROWS:]
             for where, entry in some:
                 if self.pending.get(where) is entry:  # Otherwise the key has changed again.
                     del self.pending[where]
             self._in_order = None
-            return not last
+            return not is_done
 
         return committer.submit(job, took)
 
     def _begin_sweep(self, sequence: int) -> bool:
         """Start a flush that covers the log up to `sequence`."""
         self._swept = sequence
+        self.logged = 0
         self._sweep = sorted(self.pending, reverse=True)
         return True
 

@@ -1,7 +1,7 @@
 """Recounts chunk references and bucket sizes online, for example after a corrupt record.
 
-`Recount` computes the error of the stored counts in a snapshot. Commits change records and counts
-together, so the error stays constant and can be subtracted afterwards.
+Each pass of `Recount` computes the error of the stored counts at one commit, with a `MovingScan`.
+Commits change records and counts together, so the error stays constant and can be subtracted later.
 
 Millions of counts do not fit in memory. The first pass therefore compares only sums of digests in
 65,536 ranges. Further passes count the chunks of differing ranges, a bounded number at a time.
@@ -9,21 +9,19 @@ Millions of counts do not fit in memory. The first pass therefore compares only 
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Collection
 
-from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.records import (
-    actor_epochs,
-    bucket_sizes,
-    chunk_references,
-    fragment_rows,
-    proposal_rows,
-    row_keys,
-)
+from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
+from dynamo.kernel.storage.disk.moving_scan import MovingScan, SignedRow
+from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, chunk_references, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import NO_FILES, BucketSize
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.storage.records.proposal_rows import PROPOSALS
 from dynamo.kernel.storage.row_codec import FRAGMENT, PROPOSAL, RECORD_ROWS
 
 ROWS = 1000
@@ -38,6 +36,8 @@ COUNTED_MAX = 100_000
 RANGE_BYTES = 2
 """The length of the prefix that the digests of one range share."""
 
+SCANNED = (*RECORD_ROWS, FRAGMENTS, PROPOSALS, "refs")
+
 
 def needs_recount(view: View) -> bool:
     """Return True if references and sizes have to be counted again."""
@@ -46,97 +46,60 @@ def needs_recount(view: View) -> bool:
 
 
 class Recount:
-    """A recount in progress. `snapshot` has to stay valid until the end."""
+    """A recount in progress. Call `take_snapshot` before each `step`, and `close` in the end."""
 
-    def __init__(self, snapshot: View) -> None:
-        self._snapshot = snapshot
-        self._request = snapshot.get("meta", actor_epochs.DOUBTFUL)
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._request = engine.view().get("meta", actor_epochs.DOUBTFUL)
         self.surplus: dict[bytes, int] = {}
         """The chunks that `correct` changes next, and by how much each count is too high."""
         self.is_complete = False
         """True if the next `correct` is the last one."""
-        self._work = self._compare()
-        self._ranges = row_keys.Ranges()
-        self._found: dict[bytes, BucketSize] = {}
-        """The sizes of the records that were read so far."""
+        self._changes = ChangedRows(SCANNED)
+        self._snapshots: list[tuple[View, ChangedRows]] = []
+        self._pass: _Pass | None = None
+        self._ranges_left: list[list[bytes] | None] = [None]
+        """The ranges of each unfinished pass. None stands for the first pass."""
+        self._wrong_counts: list[tuple[bytes, int]] = []
+        self._size_corrections: dict[bytes, BucketSize] = {}
+        self._disagreement = 0, 0
+
+    def take_snapshot(self) -> None:
+        """Take the snapshot for the next step. Call this between two commits."""
+        self._snapshots = [(self._engine.snapshot(), self._changes)]
+        self._changes = ChangedRows(SCANNED)
+        self._engine.track_changes(self._changes)
+
+    def close(self) -> None:
+        self._engine.track_changes(None)
 
     def step(self) -> bool:
         """Read some rows, in any thread. Return False when it is time to commit `correct`.
 
         Raises `Corrupt` if a record is corrupt. Its chunks would otherwise be freed as unused.
         """
-        rows = 0
-        for chunks in self._work:
-            if chunks is None:
-                return False
-            rows += 1 + chunks // CHUNKS_PER_ROW
-            if rows >= ROWS:
-                return True
-        return False
+        snapshot, changes = self._snapshots.pop()
+        if not self._wrong_counts:
+            self._continue_pass(snapshot, changes)
+        self.surplus = dict(self._wrong_counts[: chunk_references.AT_ONCE])
+        del self._wrong_counts[: chunk_references.AT_ONCE]
+        self.is_complete = not (self._ranges_left or self._wrong_counts)
+        return not (self.surplus or self.is_complete)
 
-    def _compare(self) -> Iterator[int | None]:
-        """Do all passes. Yield the number of chunks in each row, and None if `surplus` is full."""
-        for prefixes in (yield from self._find_wrong_ranges()):
-            counts: dict[bytes, Counter[bytes]] = {prefix: Counter() for prefix in prefixes}
-            for digests in self._references(counts_sizes=False):
-                for digest in digests:
-                    if (count := counts.get(digest[:RANGE_BYTES])) is not None:
-                        count[digest] -= 1
-                yield len(digests)
-            for prefix, count in counts.items():
-                yield from self._note_surplus(prefix, count)
-        self.is_complete = True
-
-    def _find_wrong_ranges(self) -> Generator[int, None, list[list[bytes]]]:
-        """Return the prefixes of the ranges with wrong counts, grouped into passes."""
-        sums, sizes = Counter[bytes](), Counter[bytes]()
-        for digests in self._references(counts_sizes=True):
-            for digest in digests:
-                prefix = digest[:RANGE_BYTES]
-                sums[prefix] -= int.from_bytes(digest) + 1
-                sizes[prefix] += 1
-            yield len(digests)
-        for digest, _ in self._snapshot.scan("refs", b""):
-            stored = chunk_references.references(self._snapshot, digest)
-            sums[digest[:RANGE_BYTES]] += stored * (int.from_bytes(digest) + 1)
-            yield 1
-        passes, size = list[list[bytes]](), 0
-        for prefix in sorted(prefix for prefix, total in sums.items() if total):
-            if not passes or size + sizes[prefix] > COUNTED_MAX:
-                passes.append([])
-                size = 0
-            passes[-1].append(prefix)
-            size += sizes[prefix] + 2  # A range itself takes as much memory as two chunks.
-        return passes
-
-    def _note_surplus(self, prefix: bytes, count: Counter[bytes]) -> Iterator[int | None]:
-        for digest, _ in self._snapshot.scan("refs", prefix, after_prefix(prefix)):
-            count[digest] += chunk_references.references(self._snapshot, digest)
-            yield 1
-        self.surplus.update(sorted(item for item in count.items() if item[1]))
-        count.clear()
-        if len(self.surplus) >= chunk_references.AT_ONCE:
-            yield None
-            self.surplus = {}
-
-    def _references(self, *, counts_sizes: bool) -> Iterator[Collection[bytes]]:
-        """Yield the chunks referenced by each record, fragment, pending list and proposal."""
-        snapshot = self._snapshot
-        for table, codec in RECORD_ROWS.items():
-            for row, data in snapshot.scan(table, b""):
-                record = codec.decode(row, data) if data else EMPTY
-                if counts_sizes and not data:
-                    self._ranges.add(row)  # A marker row has no record.
-                elif counts_sizes and table == "records":
-                    base, rest = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
-                    bucket_sizes.count_change(self._found, base, rest, EMPTY, record)
-                yield record.chunk_digests()
-        for row, data in snapshot.scan(fragment_rows.FRAGMENTS, b""):
-            yield set(FRAGMENT.decode(row, data).own_chunks)
-        for number in chunk_references.list_numbers(snapshot):
-            yield from chunk_references.counted_groups(snapshot, number)
-        for row, data in snapshot.scan(proposal_rows.PROPOSALS, b""):
-            yield PROPOSAL.decode(row, data).record.chunk_digests()
+    def _continue_pass(self, snapshot: View, changes: ChangedRows) -> None:
+        if self._pass is None or changes.has_overflowed:
+            prefixes = self._ranges_left[0]
+            self._pass = _RangePass() if prefixes is None else _ChunkPass(prefixes)
+        if not self._pass.advance(snapshot, changes):
+            return
+        if isinstance(self._pass, _RangePass):
+            self._ranges_left += self._pass.group_wrong_ranges()
+            self._size_corrections = self._pass.compare_sizes(snapshot)
+            self._disagreement = bucket_sizes.disagreement(snapshot)
+        elif isinstance(self._pass, _ChunkPass):
+            self._wrong_counts = sorted(self._pass.surplus.items())
+        del self._ranges_left[0]
+        self._pass = None
 
     def correct(self, txn: Transaction, effects: CommitEffects) -> None:
         """Correct the counts in `surplus`, inside a job. The last call also corrects the sizes."""
@@ -145,22 +108,121 @@ class Recount:
                 effects.unused.append(digest)
         if not self.is_complete:
             return
-        stored = bucket_sizes.read_sizes(self._snapshot)
-        bucket_sizes.make_totals_agree(txn, self._snapshot)
-        found = self._by_bucket()
-        for bucket_id in {*stored, *found}:
-            was, now = stored.get(bucket_id, NO_FILES), found.get(bucket_id, NO_FILES)
-            effects.sizes[bucket_id] = now.minus(was)
+        bucket_sizes.make_totals_agree(txn, self._disagreement)
+        effects.sizes.update(self._size_corrections)
         # If another corrupt record was found meanwhile, the next start counts again.
         if txn.get("meta", actor_epochs.DOUBTFUL) == self._request:
             txn.delete("meta", actor_epochs.DOUBTFUL)
 
-    def _by_bucket(self) -> dict[bytes, BucketSize]:
-        """Return the sizes by bucket id, including the separate row ranges of long keys."""
-        found: dict[bytes, BucketSize] = {}
-        for base, size in self._found.items():
+
+class _Pass(ABC):
+    """Compares the stored counts with the records, fragments, proposals and pending lists."""
+
+    def __init__(self) -> None:
+        self._scan = MovingScan(SCANNED)
+
+    def advance(self, snapshot: View, changes: ChangedRows) -> bool:
+        """Read some rows. Return True if the pass has ended, with the result for `snapshot`."""
+        for row in self._scan.corrections(snapshot, changes):
+            self._count_row(row)
+        rows = 0
+        for row in self._scan.next_rows(snapshot):
+            rows += 1 + self._count_row(row) // CHUNKS_PER_ROW
+            if rows >= ROWS:
+                return False
+        for number in chunk_references.list_numbers(snapshot):
+            for group in chunk_references.counted_groups(snapshot, number):
+                self._add_surplus(group, -1)
+        return True
+
+    def _count_row(self, row: SignedRow) -> int:
+        """Count a row or take it back. Return its number of chunks."""
+        table, key, data, sign = row
+        digests: Collection[bytes]
+        change = -sign
+        if table == "refs":
+            digests = [key]
+            change = sign * chunk_references.parse_count(key, data)
+        elif table == FRAGMENTS:
+            digests = set(FRAGMENT.decode(key, data).own_chunks)
+        elif table == PROPOSALS:
+            digests = PROPOSAL.decode(key, data).record.chunk_digests()
+        else:
+            record = RECORD_ROWS[table].decode(key, data) if data else EMPTY
+            self._count_size(row, record)
+            digests = record.chunk_digests()
+        self._add_surplus(digests, change)
+        return len(digests)
+
+    @abstractmethod
+    def _add_surplus(self, digests: Collection[bytes], change: int) -> None:
+        """Add `change` to the amount by which the count of each of these chunks is too high."""
+
+    def _count_size(self, row: SignedRow, record: Record) -> None:  # noqa: B027
+        """Count a record's size, if this pass compares sizes."""
+
+
+class _RangePass(_Pass):
+    """The first pass, which finds the ranges with wrong counts, and the sizes of the buckets."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._sums = Counter[bytes]()
+        self._lengths = {True: Counter[bytes](), False: Counter[bytes]()}
+        """The additions to each range, and the subtractions. The larger estimates its chunks."""
+        self._ranges = row_keys.Ranges()
+        self._sizes: dict[bytes, BucketSize] = {}
+
+    def _add_surplus(self, digests: Collection[bytes], change: int) -> None:
+        lengths = self._lengths[change > 0]
+        for digest in digests:
+            prefix = digest[:RANGE_BYTES]
+            self._sums[prefix] += change * (int.from_bytes(digest) + 1)
+            lengths[prefix] += 1
+
+    def _count_size(self, row: SignedRow, record: Record) -> None:
+        table, key, data, sign = row
+        if not data:
+            self._ranges.add(key)  # A marker row has no record.
+        elif table == "records":
+            base, rest = key[: row_keys.BASE_BYTES], key[row_keys.BASE_BYTES :]
+            old, new = (EMPTY, record) if sign > 0 else (record, EMPTY)
+            bucket_sizes.count_change(self._sizes, base, rest, old, new)
+
+    def group_wrong_ranges(self) -> list[list[bytes]]:
+        """Return the prefixes of the ranges with wrong counts, grouped into passes."""
+        passes, size = list[list[bytes]](), 0
+        for prefix in sorted(prefix for prefix, total in self._sums.items() if total):
+            chunks = max(lengths[prefix] for lengths in self._lengths.values())
+            if not passes or size + chunks > COUNTED_MAX:
+                passes.append([])
+                size = 0
+            passes[-1].append(prefix)
+            size += chunks + 1  # A range itself takes as much memory as a chunk.
+        return passes
+
+    def compare_sizes(self, snapshot: View) -> dict[bytes, BucketSize]:
+        """Return what to add to each bucket's stored size. Long keys have separate row ranges."""
+        stored = bucket_sizes.read_sizes(snapshot)
+        corrections = {bucket_id: NO_FILES.minus(size) for bucket_id, size in stored.items()}
+        for base, size in self._sizes.items():
             bucket_id, head = self._ranges.origin(base)
             if bucket_sizes.is_companion(head):
                 size = BucketSize(0, size.files + size.companions, size.size)
-            found[bucket_id] = size.plus(found.get(bucket_id, NO_FILES))
-        return found
+            corrections[bucket_id] = size.plus(corrections.get(bucket_id, NO_FILES))
+        return corrections
+
+
+class _ChunkPass(_Pass):
+    """A pass that finds the wrong counts in the ranges with these prefixes."""
+
+    def __init__(self, prefixes: Collection[bytes]) -> None:
+        super().__init__()
+        self._prefixes = set(prefixes)
+        self.surplus: dict[bytes, int] = {}
+
+    def _add_surplus(self, digests: Collection[bytes], change: int) -> None:
+        for digest in digests:
+            is_counted = digest[:RANGE_BYTES] in self._prefixes
+            if is_counted and (surplus := self.surplus.pop(digest, 0) + change):
+                self.surplus[digest] = surplus

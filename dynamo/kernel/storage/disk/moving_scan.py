@@ -1,0 +1,43 @@
+"""A long scan with the result of a snapshot, which does not keep one open.
+
+LMDB reuses no page that was freed after its oldest snapshot began, so each commit would enlarge the
+file for good. This scan takes a new snapshot for each step instead. It then corrects the rows that
+it has passed and that have changed since, so its result is that of its last snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+from dynamo.kernel.storage.disk.engine import View
+
+SignedRow = tuple[str, bytes, bytes, int]
+"""A table, key and value, then 1 to count that row or -1 to take it back."""
+
+
+class MovingScan:
+    """The position of a scan of `tables`. Each step calls `corrections`, and then `next_rows`."""
+
+    def __init__(self, tables: Sequence[str]) -> None:
+        self._tables = tables
+        self._last = 0, b""
+        """The table index and the key of the last row that was passed."""
+
+    def corrections(self, view: View, changed: ChangedRows) -> Iterator[SignedRow]:
+        """Yield what turns the passed rows of the previous snapshot into those of `view`."""
+        for (table, key), old in changed.old_values.items():
+            if (self._tables.index(table), key) <= self._last:
+                if old is not None:
+                    yield table, key, old, -1
+                if (new := view.get(table, key)) is not None:
+                    yield table, key, new, 1
+
+    def next_rows(self, view: View) -> Iterator[SignedRow]:
+        """Yield the remaining rows. The caller may stop after any of them."""
+        last = self._last
+        for index, table in list(enumerate(self._tables))[last[0] :]:
+            for key, value in view.scan(table, last[1] if index == last[0] else b""):
+                if (index, key) > last:
+                    self._last = index, key
+                    yield table, key, value, 1
