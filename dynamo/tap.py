@@ -51,6 +51,7 @@ from dynamo.process.restart import RESTART_S, Restarter, end_on_signals_as_init,
 from dynamo.process.service_manager import ServiceManager
 from dynamo.process.signals import install_signal_handlers
 from dynamo.runtime import stalls
+from dynamo.runtime.heap_cleaner import clean_heap_regularly
 from dynamo.runtime.paths import exists
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ class NodeService(MultiService):
         restarter: Restarter,
     ) -> None:
         """`observer` writes the log, or is None if twistd does. `heed` installs the signal
-        handlers. `twistd` has twistd's own options."""
+        handlers and the process's timers. `twistd` has twistd's own options."""
         super().__init__()
         self._manager = manager
         self._node, self._restarter = node, restarter
@@ -395,6 +396,7 @@ def _heed(
     reactor: Any, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
 ) -> None:
     install_signal_handlers(reactor, reopen)
+    clean_heap_regularly(reactor)
     watch_restart_requests()
 
 

@@ -28,6 +28,7 @@ from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects,
 from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.process.signals import allow_more_stops
 from dynamo.runtime import stalls
+from dynamo.runtime.heap_cleaner import clean_heap_regularly
 from dynamo.runtime.process_limits import return_free_memory
 
 
@@ -103,4 +104,5 @@ def _start_member(start: supervisor_messages.Start, reactor: Any, link: Supervis
     member.start()
     freeze_objects()
     return_free_memory()
+    clean_heap_regularly(reactor)
     return member

@@ -89,5 +89,5 @@ def freeze_objects() -> None:
     gc.freeze()
     use_huge_pages()
     # Werkzeug leaves a reference cycle per request, which is cheapest to collect while still in the
-    # CPU cache. Survivors are rarely scanned again.
-    gc.set_threshold(2_000, 200, 50)
+    # CPU cache. Survivors are scanned by `heap_cleaner`, and the oldest after every fifth such scan.
+    gc.set_threshold(2_000, 200, 4)

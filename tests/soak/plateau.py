@@ -4,8 +4,9 @@ Three nodes with TLS and access keys run for two hours. A client overwrites, cre
 files, and aborts uploads and downloads. Every five minutes n3 is killed or stopped during an
 upload, and started again. The load is light, so other work can share the machine.
 
-Each minute a line gives the megabytes of each node. The medians of the last ten minutes of both
-hours must differ by less than 3 %. The logs are not judged, nor is the memory of n3.
+Each minute a line gives the megabytes of each node. Memory is the peak of that minute, and resident
+memory is anonymous plus mapped files. From the last ten minutes of the first hour to those of the
+second, the medians must grow by less than 3 %. Logs are not judged, nor is the memory of n3.
 """
 
 from __future__ import annotations
@@ -34,8 +35,9 @@ DOWN_ROUNDS = 20
 SUCCESS_MIN = 0.9
 """With a lower share of successful requests, or half of the rounds, the run proves nothing."""
 
-MEMORY = ("anonymous", "mapped")
-DISK = ("data.mdb", "disk")
+MEMORY = {"anonymous": "RssAnon", "mapped": "RssFile", "resident": "VmRSS"}
+JUDGED = ("anonymous", "resident", "data.mdb", "disk")
+"""Mapped pages count only in the sum, because they come and go with the page cache."""
 
 Sample = dict[tuple[str, str], int]
 """Bytes by node and kind. `disk` includes `data.mdb`, but not `audit`."""
@@ -51,14 +53,18 @@ def measure_folder(folder: Path) -> int:
     return size
 
 
-def take_sample(nodes: Sequence[Process]) -> Sample:
+def note_peaks(nodes: Sequence[Process], peaks: Sample) -> None:
+    for node in nodes:
+        memory = node.memory()
+        if not memory:
+            raise SystemExit(f"{node.name} has ended:\n{node.log.read_text()[-3000:]}")
+        for kind, field in MEMORY.items():
+            peaks[node.name, kind] = max(peaks.get((node.name, kind), 0), memory[field])
+
+
+def measure_disks(nodes: Sequence[Process]) -> Sample:
     sample: Sample = {}
     for node in nodes:
-        if node is not nodes[-1]:
-            node.ask("GET", "/metrics")
-            memory = node.memory()
-            sample[node.name, "anonymous"] = memory["RssAnon"]
-            sample[node.name, "mapped"] = memory["RssFile"]
         folder = node.log.with_suffix("")
         audit = measure_folder(folder / "audit")
         sample[node.name, "data.mdb"] = (folder / "store" / "data.mdb").stat().st_size
@@ -85,20 +91,28 @@ def disturb(peer: Process, churn: Churn, number: int) -> None:
         peer.restart()
 
 
-def run_load(cluster: Cluster, churn: Churn, seconds: float, rate: float) -> tuple[list[Sample], int]:
+def run_load(
+    cluster: Cluster, churn: Churn, seconds: float, rate: float
+) -> tuple[list[Sample], int]:
     """Return the samples and the number of rounds. Rounds that are late are not made up for."""
     samples: list[Sample] = []
+    peaks: Sample = {}
+    *steady, peer = cluster.nodes
     began = time.monotonic()
     rounds = 0
     while len(samples) < SAMPLES:
         next_at = time.monotonic() + 1 / rate
-        disturb(cluster.nodes[-1], churn, rounds)
+        disturb(peer, churn, rounds)
         churn.run_round(rounds)
+        note_peaks(steady, peaks)
         rounds += 1
         time.sleep(max(0.0, next_at - time.monotonic()))
         elapsed_s = time.monotonic() - began
         if elapsed_s >= seconds * (len(samples) + 1) / SAMPLES:
-            samples.append(take_sample(cluster.nodes))
+            samples.append(peaks | measure_disks(cluster.nodes))
+            peaks.clear()
+            for node in steady:
+                node.ask("GET", "/metrics")
             figures = format_sample(samples[-1])
             print(f"{elapsed_s / 60:5.1f} min  {figures}  {dict(churn.statuses)}", flush=True)
     return samples, rounds
@@ -109,7 +123,7 @@ def judge(samples: Sequence[Sample]) -> bool:
     rows = []
     results = []
     for name, kind in samples[0]:
-        if kind in MEMORY + DISK:
+        if kind in JUDGED:
             sizes = [sample[name, kind] / 1e6 for sample in samples]
             before = median(sizes[: len(sizes) // 2][-WINDOW:])
             after = median(sizes[-WINDOW:])

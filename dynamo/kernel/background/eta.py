@@ -13,6 +13,9 @@ from dynamo.kernel.background.admission import GROWTH_S, guaranteed_share
 WINDOW_S = 20.0
 """Seconds of active time over which the cost per unit of work is averaged."""
 
+SPACING_S = 0.05
+"""The least active time between the older samples, which limits their number."""
+
 
 class WorkEstimate:
     """Extrapolates a task's remaining active time, excluding pauses, from its progress."""
@@ -28,6 +31,8 @@ class WorkEstimate:
         if done < samples[-1][1]:
             samples.clear()
         if not samples or done > samples[-1][1]:
+            if len(samples) > 1 and samples[-1][0] - samples[-2][0] < SPACING_S:
+                samples.pop()
             samples.append((self._worked, done))
         while len(samples) > 2 and samples[1][0] <= self._worked - WINDOW_S:
             samples.popleft()

@@ -90,3 +90,11 @@ def test_the_work_is_done_in_the_predicted_time(
     assert work <= seconds * (1 + 1e-9)
     assert seconds <= work * tasks / FIRST * (1 + 1e-9)
     assert seconds <= GROWTH_S + work * tasks / FULL * (1 + 1e-9)
+
+
+def test_a_task_with_very_short_steps_keeps_few_samples() -> None:
+    estimate = WorkEstimate()
+    for done in range(1, 30_001):
+        estimate.add_step(0.001, done)
+    assert len(estimate._samples) < 500
+    assert estimate.left(5000) == pytest.approx(5.0)

@@ -21,7 +21,16 @@ from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.records.verdicts import UNRECOVERABLE
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import NodeState
-from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, failing, now, record, step_recount
+from tests.support.disk import (
+    BUCKET_ID,
+    DamageHeard,
+    Disk,
+    draft,
+    failing,
+    now,
+    record,
+    step_recount,
+)
 from tests.support.examples import examples
 
 

@@ -32,7 +32,17 @@ from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import MemoryEngine
-from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record, step_recount
+from tests.support.disk import (
+    BUCKET_ID,
+    Disk,
+    Steps,
+    build_records,
+    draft,
+    failing,
+    now,
+    record,
+    step_recount,
+)
 from tests.support.examples import examples
 from tests.support.logs import hearing
 from tests.support.memory_chunks import MemoryChunks

@@ -13,7 +13,16 @@ from dynamo.kernel.storage.disk import changed_rows
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, chunk_references, recount
 from tests.kernel.storage.test_corrupt_rows import break_record
-from tests.support.disk import BUCKET_ID, Disk, build_records, build_sweep, draft, now, record, step_recount
+from tests.support.disk import (
+    BUCKET_ID,
+    Disk,
+    build_records,
+    build_sweep,
+    draft,
+    now,
+    record,
+    step_recount,
+)
 
 
 def fill(disk: Disk, files: int, chunks: int) -> list[bytes]:

@@ -24,7 +24,17 @@ from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.recount import Recount
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record, step_recount
+from tests.support.disk import (
+    BUCKET_ID,
+    Disk,
+    Steps,
+    build_records,
+    draft,
+    failing,
+    now,
+    record,
+    step_recount,
+)
 from tests.support.examples import examples
 
 KEYS = (b"k", b"l")
