@@ -89,5 +89,5 @@ def freeze_objects() -> None:
     gc.freeze()
     use_huge_pages()
     # Werkzeug leaves a reference cycle per request, which is cheapest to collect while still in the
-    # CPU cache. Survivors are scanned by `heap_cleaner`, and the oldest after every fifth such scan.
+    # CPU cache. `heap_cleaner` scans the survivors, and a full collection may follow five scans.
     gc.set_threshold(2_000, 200, 4)
