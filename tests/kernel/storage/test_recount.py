@@ -128,17 +128,17 @@ def test_writes_during_a_recount_reuse_the_free_pages_of_the_file(
     now(records.merge_all([(BUCKET_ID, b"%d" % n, record("old"), False) for n in range(1000)]))
     sweep = build_sweep(records)
 
-    def write() -> None:
+    def write(name: str) -> None:
         asked = {"actor": "me", "stamp": 1, "context": None}
-        now(records.store_client_write(BUCKET_ID, b"k", draft("new"), **asked))
+        now(records.store_client_write(BUCKET_ID, b"k", draft(name), **asked))
 
-    for _ in range(10):
-        write()
+    for number in range(10):
+        write(f"before {number}")
     engine.commit([actor_epochs.request_recount])
     before = engine.bytes_used()
     writes = 0
     while recount.needs_recount(engine.view()) and now(Deferred.fromCoroutine(sweep.step())):
-        write()
+        write(f"during {writes}")
         writes += 1
     engine.close()
     assert 50 <= writes < 60
