@@ -6,23 +6,24 @@ This is safe against concurrent expirations and client writes:
   same marker, and it never hides a newer version.
 - A removal targets one version (`Version.removal`). A concurrent lock or overwrite survives it.
 
-The process may be paused at any time, so the rules are reread before each change.
+The process may be paused at any time, so each change follows a recent read of the rules and of the
+versions that justify it. For a noncurrent version, these are only a few of its successors.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import attrs
 import msgspec
 
-from dynamo.errors import NoSuchBucket, NotReady
+from dynamo.errors import NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.conditional_writes.rules.proposals import position_after
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
 from dynamo.features.s3.multipart.outcome import UploadOutcome
-from dynamo.features.versioning.reader import VersionScan
+from dynamo.features.versioning.reader import VersionScan, read_version_records
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
@@ -43,10 +44,9 @@ from dynamo.kernel.model.documents import join_documents, make_documents
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, with_author
 from dynamo.kernel.model.formats.versions import NULL, make_id
 from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.model.size_limits import VERSIONS_MAX
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
-
-CHANGES_MAX = 1000
-"""Maximum versions of one file expired per scan."""
+from dynamo.runtime.outcomes import all_results
 
 _Change = tuple[FileVersion, Action]
 
@@ -58,23 +58,39 @@ class FileExpiry:
 
     audit: AuditLog
 
-    async def expire_file(self, bucket: str, key: str) -> bool:
-        """Apply the bucket's rules to a file. Return False if expired versions may remain."""
-        done: set[str] = set()
-        # Re-evaluate before each change: a client may lock a version or remove a delete marker.
-        while len(done) < CHANGES_MAX:
+    async def expire_current(self, name: str, key: str) -> None:
+        """Expire a file's current version, or its lone delete marker, if that is due.
+
+        Raises `NotReady` if the read was too slow, and the errors of reads and writes.
+        """
+        previous = None
+        for _ in range(VERSIONS_MAX):  # Removing a sibling reveals the next one.
             client_left = require_recent_read(self.coordinator.clock)
-            try:
-                found = await self.coordinator.find_bucket(bucket)
-                change = await self._next(found, key)
-                if change is None or change[0].id in done:
-                    return change is None
-                done.add(change[0].id)
-                await self._carry_out(found, *change, client_left)
-            except (NoSuchBucket, NotReady):
-                # After `NotReady`, this process was paused. The next scan decides again.
-                break
-        return False
+            bucket = await self.coordinator.find_bucket(name)
+            change = await self._review_current(bucket, key)
+            if change is None or change == previous:
+                return
+            await self._carry_out(bucket, *change, client_left)
+            if change[1] == "hide" or bucket.properties.conflicts == "latest":
+                return
+            previous = change
+
+    async def expire_noncurrent(
+        self, name: str, key: str, version_id: str, successors: Sequence[str]
+    ) -> None:
+        """Remove a noncurrent version if it is due, judged only by those `successors` that exist.
+
+        A client may have locked it, or deleted newer versions. Raises like `expire_current`.
+        """
+        client_left = require_recent_read(self.coordinator.clock)
+        bucket = await self.coordinator.find_bucket(name)
+        review = self._start_review(bucket)
+        has_successor = False
+        for file in await self._read_versions(bucket, key, [version_id], successors):
+            action = review.review(file)
+            if file.id == version_id and has_successor and action == "delete":
+                await self._carry_out(bucket, file, action, client_left)
+            has_successor = has_successor or file.version.is_readable
 
     async def _carry_out(
         self, bucket: Bucket, file: FileVersion, action: Action, client_left: Callable[[], bool]
@@ -101,24 +117,45 @@ class FileExpiry:
         except NoSuchBucket:
             return
 
-    async def _next(self, bucket: Bucket, key: str) -> _Change | None:
-        """Return a file's first expired version and its action, from a quorum read, or None."""
-        properties, coordinator = bucket.properties, self.coordinator
-        rules, versioning = decode_rules(properties.document(LIFECYCLE)), versioning_of(properties)
-        now_ms = self.coordinator.wall_ms()
+    def _start_review(self, bucket: Bucket) -> FileReview:
+        rules = decode_rules(bucket.properties.document(LIFECYCLE))
+        versioning = versioning_of(bucket.properties)
+        return FileReview(rules, versioning, self.coordinator.wall_ms(), self.day_ms)
+
+    async def _review_current(self, bucket: Bucket, key: str) -> _Change | None:
+        """Return a file's current version and its action if one is due, from a quorum read."""
 
         async def look(merge: MergedScan) -> _Change | None:
-            review = FileReview(rules, versioning, now_ms, self.day_ms)
-            versions = VersionScan(merge, VersionOrder(latest_null=latest_null(properties)))
+            review = self._start_review(bucket)
+            versions = VersionScan(merge, VersionOrder(latest_null=latest_null(bucket.properties)))
             while (file := await versions.next()) is not None:
-                action = review.review(file)
-                if action is not None:
+                if (action := review.review(file)) is not None:
                     return file, action
+                if file.version.is_readable:
+                    break
             marker = review.finish()
-            return None if marker is None else (marker, "delete")
+            # Removing the marker would reveal any older version.
+            if marker is None or await versions.next() is not None:
+                return None
+            return marker, "delete"
 
-        quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
-        return await coordinator.replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, look)
+        replicas = self.coordinator.replicas
+        quorum = replicas.quorum_for(bucket, STRICT, "read")
+        return await replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, look)
+
+    async def _read_versions(
+        self, bucket: Bucket, key: str, *groups: Sequence[str]
+    ) -> list[FileVersion]:
+        """Read groups of adjacent versions from a quorum. Return the live ones, newest first."""
+        replicas = self.coordinator.replicas
+        quorum = replicas.quorum_for(bucket, STRICT, "read")
+        replies = await all_results(
+            read_version_records(replicas, bucket.bucket_id, quorum, key, ids) for ids in groups
+        )
+        records = {name: record for reply in replies for name, record in reply.items()}
+        order = VersionOrder(latest_null=latest_null(bucket.properties))
+        files = [file for name in sorted(records) for file in order.add(name, records[name])]
+        return files + order.finish()
 
     async def _hide(
         self, bucket: Bucket, file: FileVersion, client_left: Callable[[], bool]

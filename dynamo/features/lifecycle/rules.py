@@ -5,6 +5,7 @@ The semantics follow "Managing the lifecycle of objects" in the AWS documentatio
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Literal
 
@@ -155,33 +156,61 @@ Action = Literal["hide", "delete"]
 
 @attrs.define
 class FileReview:
-    """Evaluates the rules for one file. Call `review` per version, newest first, then `finish`."""
+    """Evaluates the rules for one file. Call `review` per version, newest first, then `finish`.
+
+    A noncurrent version that is due counts as removed when the older ones are evaluated. Omitting
+    versions never makes a noncurrent one due, because it then has fewer and later successors.
+    """
 
     rules: Sequence[LifecycleRule]
     versioning: Versioning
     now_ms: int
     day_ms: int = DAY_MS
     _newer: FileVersion | None = None
-    """The previously reviewed version."""
+    """The last reviewed version that stays."""
 
     _old_count: int = 0
-    """Number of noncurrent versions so far."""
+    """Number of noncurrent versions so far that stay."""
 
     _has_unreadable: bool = False
     """True if a version is unreadable on all replicas. Such a version never expires."""
+
+    _noncurrent_rules: Sequence[LifecycleRule] = ()
+    """The rules that can remove noncurrent versions of this file."""
+
+    _kept_max: int = 0
+    _successors: deque[str] = attrs.field(factory=deque)
+
+    @property
+    def successors(self) -> tuple[str, ...]:
+        """The ids of the newer versions whose existence proves that the last one is due."""
+        return tuple(self._successors)
 
     def review(self, file: FileVersion) -> Action | None:
         """Return the action that is due for a version, or None."""
         if not file.version.is_readable:
             self._has_unreadable = True
             return None
-        newer, self._newer = self._newer, file
-        if newer is None:
+        if self._newer is None:
+            self._select_rules(file.key)
+            self._keep(file)
             return None if file.is_delete_marker else self._review_current(file)
+        replaced_ms = wall_ms_of(self._newer.version.stamp)
+        if self._is_outdated(file, replaced_ms) and not self._is_locked(file):
+            return "delete"
         self._old_count += 1
-        if self._is_outdated(file, wall_ms_of(newer.version.stamp)):
-            return None if self._is_locked(file) else "delete"
+        self._keep(file)
         return None
+
+    def skippable_after_ms(self) -> int | None:
+        """Return a time such that the remaining versions written after it need no review, or None.
+
+        They were replaced too recently to be due, and enough newer ones have been counted.
+        """
+        if self._old_count <= self._kept_max:
+            return None
+        days = [rule.noncurrent_days or 0 for rule in self._noncurrent_rules]
+        return max(self.now_ms - min(days) * self.day_ms, 0) if days else 0
 
     def finish(self) -> FileVersion | None:
         """Return the file's delete marker if it is the only version and has expired."""
@@ -200,6 +229,23 @@ class FileReview:
                 return marker
         return None
 
+    def _select_rules(self, key: str) -> None:
+        self._noncurrent_rules = [
+            rule
+            for rule in self.rules
+            if rule.is_enabled
+            and rule.noncurrent_days is not None
+            and key.startswith(rule.filter.prefix or "")
+        ]
+        counts = (rule.noncurrent_kept or 0 for rule in self._noncurrent_rules)
+        self._kept_max = max(counts, default=0)
+
+    def _keep(self, file: FileVersion) -> None:
+        self._newer = file
+        self._successors.append(file.id)
+        if len(self._successors) > self._kept_max + 1:
+            self._successors.popleft()
+
     def _review_current(self, file: FileVersion) -> Action | None:
         expiry = expiry_of(self.rules, file.key, file.version, self.day_ms)
         if expiry is None or expiry[0] > self.now_ms:
@@ -212,15 +258,12 @@ class FileReview:
 
     def _is_outdated(self, file: FileVersion, replaced_ms: int) -> bool:
         """Return True if a rule removes this version, which was replaced at `replaced_ms`."""
-        for rule in self.rules:
-            days, kept = rule.noncurrent_days, rule.noncurrent_kept
-            if not rule.is_enabled or days is None:
-                continue
-            if self._old_count <= (kept or 0) or not rule.filter.matches(file.key, file.version):
-                continue
-            if self._is_over(replaced_ms, days):
-                return True
-        return False
+        return any(
+            self._old_count >= (rule.noncurrent_kept or 0)
+            and self._is_over(replaced_ms, rule.noncurrent_days or 0)
+            and rule.filter.matches(file.key, file.version)
+            for rule in self._noncurrent_rules
+        )
 
     def _is_over(self, begin_ms: int, days: int) -> bool:
         return end_of(begin_ms, days, self.day_ms) <= self.now_ms

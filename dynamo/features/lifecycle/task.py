@@ -5,7 +5,8 @@ Each file is handled by its first healthy owner, which passes candidates to
 
 A scan reads only the prefixes of enabled rules, and the list of incomplete uploads, which expire
 even without a rule. It runs after midnight UTC, when expirations fall due, and when the rules
-change. A scan that takes several steps stores its cursor.
+change. A scan that takes several steps stores its cursor. It seeks past the versions of a file that
+are too recent to expire.
 """
 
 from __future__ import annotations
@@ -14,10 +15,13 @@ from collections import deque
 from collections.abc import Awaitable
 from functools import partial
 from itertools import chain, islice
+from math import inf
+from typing import NamedTuple
 
 import attrs
 
-from dynamo.errors import DynamoError
+from dynamo.bounds import backoff
+from dynamo.errors import DynamoError, NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.lifecycle.cursors import ScanCursor, read_cursors, rules_digest, write_cursor
 from dynamo.features.lifecycle.expiry import FileExpiry
@@ -29,18 +33,31 @@ from dynamo.features.lifecycle.rules import (
     decode_rules,
     is_given_up,
 )
-from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, versioning_of
+from dynamo.features.versioning.rules.file_versions import (
+    SALT_MAX,
+    FileVersion,
+    VersionOrder,
+    versioning_of,
+)
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
+from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
 RETRIES_A_DAY = 10
-"""How often per day a bucket is scanned if its last scan had failures or was short, or if tests
-have shortened the day."""
+"""How often per day a bucket is scanned if its last scan was short, or if tests have shortened the
+day. Scans with failures are repeated at least as often."""
+
+RETRY_S = 60.0
+"""The delay after a scan with failures. It doubles while they recur."""
+
+FAILURES_MAX = 3
+"""Consecutive failures after which a scan leaves the rest of a file to the next scan."""
 
 STORE_MS = 30_000
 """Milliseconds between two writes of a running scan's cursor."""
@@ -51,6 +68,23 @@ IDLE_MAX_S = 60.0
 STEP_RECORDS = 256
 
 log = make_logger()
+
+
+class _Candidate(NamedTuple):
+    """A version that has expired according to this node's records."""
+
+    key: str
+    version_id: str = ""
+    """The id of a noncurrent version, or "" for the current one."""
+
+    successors: tuple[str, ...] = ()
+
+
+class _FailedScans(NamedTuple):
+    """The consecutive scans of a bucket that had failures."""
+
+    number: int
+    why: str
 
 
 @attrs.define
@@ -72,8 +106,15 @@ class _BucketScan:
     key: str = ""
     """The key of the current file."""
 
-    is_due: bool = False
-    """True if a version of the current file has expired."""
+    why_failed: str = ""
+    """The scan's last failure, or ""."""
+
+    failing_key: str = ""
+    failures: int = 0
+    """The number of consecutive failures of the file `failing_key`."""
+
+    def has_given_up(self, key: str) -> bool:
+        return key == self.failing_key and self.failures >= FAILURES_MAX
 
 
 @attrs.define(eq=False)
@@ -87,7 +128,7 @@ class Lifecycle(Task):
 
     audit: AuditLog
     done: int = 0
-    """Files and uploads that were handed to `FileExpiry`."""
+    """Files, versions and uploads that `FileExpiry` has handled."""
 
     _cursors: dict[bytes, ScanCursor] = attrs.field(init=False)
     _stored: set[bytes] = attrs.field(init=False)
@@ -95,8 +136,9 @@ class Lifecycle(Task):
 
     _due: deque[bytes] = attrs.field(factory=deque)
     _requested: set[bytes] = attrs.field(factory=set)
-    """The ids of the buckets that need a full scan because the task was hurried."""
+    """The ids of the buckets that need a full scan before it is due."""
 
+    _failed: dict[bytes, _FailedScans] = attrs.field(factory=dict)
     _current: _BucketScan | None = None
     _expiry: FileExpiry = attrs.field(init=False)
 
@@ -109,6 +151,14 @@ class Lifecycle(Task):
     def progress(self) -> tuple[int, int | None]:
         return self.done, None
 
+    def why_failing(self) -> str:
+        """Return a failure that the repetition of a scan has not resolved."""
+        return next((scans.why for scans in self._failed.values() if scans.number > 1), "")
+
+    def member_appeared(self, name: str) -> None:
+        self._requested.update(self._failed)
+        self._failed.clear()
+
     def hurry(self) -> None:
         self._requested = set(self.coordinator.buckets.table.live)
 
@@ -118,6 +168,7 @@ class Lifecycle(Task):
             for bucket_id in sorted(self._cursors.keys() - live.keys()):
                 await self._store(bucket_id, None)
                 del self._cursors[bucket_id]
+                self._failed.pop(bucket_id, None)
             self._due.extend(each for each, bucket in live.items() if self._is_scan_due(bucket))
         while self._current is None and self._due:
             if (bucket := live.get(self._due.popleft())) is not None:
@@ -160,12 +211,17 @@ class Lifecycle(Task):
         is_last = len(page) < STEP_RECORDS
         is_short = is_last and not scan.after
         if is_short or self._expiry.day_ms != DAY_MS:
-            self._repeat_soon(scan)
-        files, uploads = self._find_due(scan, page, corrupt)
-        for key in files:
-            await self._attempt(scan, self._expiry.expire_file(bucket.name, key))
+            self._repeat_within(scan, inf)
+        candidates, uploads = self._find_due(scan, page, corrupt)
+        for candidate in candidates:
+            if not scan.has_given_up(candidate.key):
+                await self._attempt(scan, candidate.key, self._expire(bucket.name, candidate))
         for upload in uploads:
-            await self._attempt(scan, self._expiry.abandon_upload(bucket.name, *upload))
+            await self._attempt(scan, upload[0], self._expiry.abandon_upload(bucket.name, *upload))
+        if is_last:
+            self._record_outcome(scan)
+        else:
+            _skip_versions(scan)
         after = None if is_last else max(_key_before(scan.key), scan.cursor.after or b"")
         cursor = self._cursors[bucket.bucket_id] = scan.cursor._replace(after=after)
         self._current = None if is_last else scan
@@ -180,18 +236,38 @@ class Lifecycle(Task):
             )
             (self._stored.discard if cursor is None else self._stored.add)(bucket_id)
 
-    async def _attempt(self, scan: _BucketScan, work: Awaitable[bool | None]) -> None:
+    def _expire(self, name: str, candidate: _Candidate) -> Awaitable[None]:
+        if candidate.version_id:
+            return self._expiry.expire_noncurrent(name, *candidate)
+        return self._expiry.expire_current(name, candidate.key)
+
+    async def _attempt(self, scan: _BucketScan, key: str, work: Awaitable[None]) -> None:
         try:
-            if await work is False:
-                self._repeat_soon(scan)
-            self.done += 1
+            await work
+        except NoSuchBucket:
+            return  # The next step ends the scan.
         except DynamoError as error:
             log.debug("A lifecycle rule could not be applied to a file yet: {why}", why=error)
-            self._repeat_soon(scan)
+            scan.why_failed = f"{key!r} in bucket {scan.bucket.name!r} cannot expire: {error}"
+            scan.failures = scan.failures + 1 if key == scan.failing_key else 1
+            scan.failing_key = key
+            self._repeat_within(scan, inf)  # The cursor keeps this if the scan is interrupted.
+        else:
+            scan.failures = 0
+            self.done += 1
 
-    def _repeat_soon(self, scan: _BucketScan) -> None:
-        soon_ms = self.coordinator.wall_ms() + self._expiry.day_ms // RETRIES_A_DAY
-        scan.cursor = scan.cursor._replace(next_ms=min(scan.cursor.next_ms, soon_ms))
+    def _record_outcome(self, scan: _BucketScan) -> None:
+        """Schedule the repetition of a finished scan if it had failures."""
+        earlier = self._failed.pop(scan.bucket.bucket_id, _FailedScans(0, ""))
+        if scan.why_failed:
+            self._failed[scan.bucket.bucket_id] = _FailedScans(earlier.number + 1, scan.why_failed)
+            self._repeat_within(scan, backoff(earlier.number, RETRY_S, DAY_MS / 1000))
+
+    def _repeat_within(self, scan: _BucketScan, seconds: float) -> None:
+        """Bring the next scan forward, to at least `RETRIES_A_DAY` scans a day."""
+        delay_ms = round(min(seconds * 1000, self._expiry.day_ms // RETRIES_A_DAY))
+        next_ms = min(scan.cursor.next_ms, self.coordinator.wall_ms() + delay_ms)
+        scan.cursor = scan.cursor._replace(next_ms=next_ms)
 
     def _read_page(self, scan: _BucketScan, corrupt: set[bytes]) -> list[tuple[bytes, Record]]:
         """Read the next records under the scan's prefixes, in a reader thread."""
@@ -204,9 +280,9 @@ class Lifecycle(Task):
 
     def _find_due(
         self, scan: _BucketScan, page: list[tuple[bytes, Record]], corrupt: set[bytes]
-    ) -> tuple[list[str], list[tuple[str, str, int]]]:
-        """Return the files to expire and the uploads to abort in a page of records."""
-        files: list[str] = []
+    ) -> tuple[list[_Candidate], list[tuple[str, str, int]]]:
+        """Return the versions to expire and the uploads to abort in a page of records."""
+        files: list[_Candidate] = []
         uploads: dict[tuple[str, str, int], None] = {}
         for raw, record in page:
             scan.after, name = raw, raw.decode()
@@ -227,28 +303,26 @@ class Lifecycle(Task):
             return files, list(uploads)
         for version in scan.order.finish():
             files += self._review(scan, version)
-        return [*files, *self._close(scan)], list(uploads)
+        return [*files, *_close_file(scan)], list(uploads)
 
-    def _review(self, scan: _BucketScan, version: FileVersion) -> list[str]:
-        """Evaluate a version. If it starts a new file, return the previous file if that is due."""
-        ended: list[str] = []
+    def _review(self, scan: _BucketScan, version: FileVersion) -> list[_Candidate]:
+        """Return a version if it is due, after the previous file's delete marker if that is."""
+        candidates: list[_Candidate] = []
         if version.key != scan.key:
-            ended, scan.key = self._close(scan), version.key
+            candidates = _close_file(scan)
+            scan.key = version.key
             scan.review = None
             if self._is_responsible(scan.bucket, version.key):
                 versioning = versioning_of(scan.bucket.properties)
                 scan.review = FileReview(
                     scan.rules, versioning, self.coordinator.wall_ms(), self._expiry.day_ms
                 )
-        if scan.review is not None and scan.review.review(version) is not None:
-            scan.is_due = True
-        return ended
-
-    def _close(self, scan: _BucketScan) -> list[str]:
-        """Finish the current file. Return a list with its key if an action is due."""
-        is_due = scan.is_due or (scan.review is not None and scan.review.finish() is not None)
-        scan.is_due = False
-        return [scan.key] if is_due else []
+        if scan.review is None:
+            return candidates
+        successors = scan.review.successors
+        if scan.review.review(version) is not None:
+            candidates.append(_Candidate(scan.key, version.id if successors else "", successors))
+        return candidates
 
     def _should_abort(self, scan: _BucketScan, name: str, upload: tuple[str, str, int]) -> bool:
         """Return True if a multipart upload has expired and this node is responsible for it."""
@@ -264,6 +338,22 @@ class Lifecycle(Task):
         ring, copies = view.ring, bucket.properties.n or self.coordinator.buckets.defaults.n
         owners = ring.ranking(ring.partition(bucket.bucket_id, key.encode()))[:copies]
         return next(filter(view.is_healthy, owners), None) == view.name
+
+
+def _close_file(scan: _BucketScan) -> list[_Candidate]:
+    """Finish the current file. Return its delete marker if that is due."""
+    is_due = scan.review is not None and scan.review.finish() is not None
+    return [_Candidate(scan.key)] if is_due else []
+
+
+def _skip_versions(scan: _BucketScan) -> None:
+    """Move the scan past those versions of the current file that it would not expire."""
+    after_ms: int | None = 0
+    if scan.review is not None and not scan.has_given_up(scan.key):
+        after_ms = scan.review.skippable_after_ms()
+    if after_ms is not None and scan.key:
+        last_skipped = make_id((after_ms + 1) << LOGICAL_BITS, SALT_MAX)
+        scan.after = max(scan.after, record_key(scan.key, last_skipped).encode())
 
 
 def _scan_prefixes(rules: tuple[LifecycleRule, ...]) -> list[bytes]:

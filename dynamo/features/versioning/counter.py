@@ -39,6 +39,8 @@ class VersionCounter:
         name, is_companion, _ = key.partition(b"\0")
         if (count is None and not is_companion) or not name:
             return
+        if count is not None and not (old.siblings() or new.siblings()):
+            return  # Purging a file's tombstones must not walk the remaining ones each time.
         if version_id := version_id_of(key.decode()):
             file = version_counts.OwnedVersions(txn, bucket_id, name)
             version_counts.update_counts(txn, count, file, version_id, old, new)

@@ -6,6 +6,7 @@ A file's version records are co-located, so finding the newest usually takes one
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 
 import attrs
 
@@ -15,9 +16,11 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.folders import position_before
 from dynamo.kernel.model.formats.versions import NULL, VERSION_PREFIX, record_key, version_id_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
+from dynamo.kernel.wire.peer_messages import Scan
 
 NEWEST = 2
 """Records fetched to find the current version: the null version and the newest other one."""
@@ -114,6 +117,32 @@ async def find_newest(
         return await replicas.scan_file(
             bucket.bucket_id, quorum, key, NEWEST, find, full=full, with_body=with_body
         )
+
+
+async def read_version_records(
+    replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, ids: Iterable[str]
+) -> dict[str, Record]:
+    """Read some versions of a file without content, and return their records by record key.
+
+    Adjacent versions take one round trip, and those between the others are skipped. Raises
+    `QuorumNotMet`.
+    """
+    wanted = sorted(record_key(key, version_id).encode() for version_id in ids)
+
+    async def read(merge: MergedScan) -> dict[str, Record]:
+        records = {}
+        entry = await merge.next()
+        for raw in wanted:
+            if entry is not None and entry[0] < raw:
+                merge.skip_dead(position_before(raw))
+                entry = await merge.next()
+            if entry is not None and entry[0] == raw:
+                records[raw.decode()] = entry[1]
+        return records
+
+    after = position_before(wanted[0])
+    first = Scan(bucket_id, after, key.encode(), len(wanted), quorum.strict, file=True)
+    return await replicas.scanner.scan(quorum, first, read)
 
 
 async def find_attempts(

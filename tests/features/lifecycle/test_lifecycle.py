@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import pytest
 
-from dynamo.errors import DynamoError, QuorumNotMet
+from dynamo.errors import DynamoError, NotReady, QuorumNotMet
 from dynamo.features.lifecycle import task as task_module
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.rules import (
@@ -42,9 +42,13 @@ class Expiring:
     """A bucket with lifecycle rules, and the background task of each node."""
 
     def __init__(
-        self, *rules: LifecycleRule, versioning: str = "Enabled", conflicts: str = "latest"
+        self,
+        *rules: LifecycleRule,
+        versioning: str = "Enabled",
+        conflicts: str = "latest",
+        size: int = 3,
     ) -> None:
-        self.cluster = TestCluster(conflicts=conflicts, quorum="strict")
+        self.cluster = TestCluster(size, n=size, conflicts=conflicts, quorum="strict")
         self.bucket = VersionedBucket(self.cluster, versioning)
         texts = {LIFECYCLE: encode_rules(rules)}
         coordinator = self.cluster.nodes["n1"].coordinator
@@ -66,11 +70,24 @@ class Expiring:
             while self.cluster.run(self.tasks[name].step()):
                 pass
 
-    def expire(self, key: str, meanwhile: Callable[[], Awaitable[object]]) -> None:
-        """Apply the rules to a file. Do something else right before the file is changed."""
+    def expiring(self, expiry: FileExpiry) -> Coroutine[Any, Any, None]:
+        """Find the due versions of the file "k" now, and return the work that expires them."""
+        review = expiry._start_review(self.cluster.nodes["n1"].buckets.get("b"))
+        files = self.bucket.page().versions
+        due = [(file.id, review.successors) for file in files if review.review(file) == "delete"]
+
+        async def work() -> None:
+            for version_id, successors in due:
+                await expiry.expire_noncurrent("b", "k", version_id, successors)
+            await expiry.expire_current("b", "k")
+
+        return work()
+
+    def expire(self, meanwhile: Callable[[], Awaitable[object]]) -> None:
+        """Apply the rules to the file "k". Do something else right before it is changed."""
         racing: Any = Racing(self.cluster.nodes["n1"].coordinator, meanwhile)
         expiry = FileExpiry(racing, int(DAY_S * 1000), self.expiries["n1"].audit)
-        self.cluster.run(expiry.expire_file("b", key))
+        self.cluster.run(self.expiring(expiry))
 
     def delete_rules(self, at: str) -> None:
         """Delete all rules of the bucket through the node `at`."""
@@ -123,7 +140,7 @@ def test_a_version_is_kept_if_its_file_is_restored_while_the_node_is_paused() ->
     bucket.put("k", b"x")
     marker = bucket.delete("k")
     cluster.pass_time(101 * DAY_S)
-    expiring = cluster.begin(world.expiries["n1"].expire_file("b", "k"))
+    expiring = cluster.begin(world.expiring(world.expiries["n1"]))
     cluster.pass_time(0.001)
     cluster.nodes["n1"].machine.pause()
     for other in ("n2", "n3"):
@@ -131,7 +148,8 @@ def test_a_version_is_kept_if_its_file_is_restored_while_the_node_is_paused() ->
     bucket.delete("k", marker, at="n2")
     cluster.pass_time(60)
     cluster.nodes["n1"].machine.resume()
-    cluster.wait(expiring)
+    with pytest.raises(NotReady):
+        cluster.wait(expiring)
     assert bucket.content("k", at="n2") == b"x"
 
 
@@ -141,7 +159,7 @@ def test_a_file_is_kept_if_its_rule_is_deleted_while_the_node_is_paused() -> Non
     cluster = world.cluster
     world.bucket.put("k", b"x")
     cluster.pass_time(2 * DAY_S)
-    expiring = cluster.begin(world.expiries["n1"].expire_file("b", "k"))
+    expiring = cluster.begin(world.expiring(world.expiries["n1"]))
     cluster.pass_time(0.001)
     cluster.nodes["n1"].machine.pause()
     for other in ("n2", "n3"):
@@ -149,7 +167,8 @@ def test_a_file_is_kept_if_its_rule_is_deleted_while_the_node_is_paused() -> Non
     world.delete_rules(at="n2")
     cluster.pass_time(60)
     cluster.nodes["n1"].machine.resume()
-    cluster.wait(expiring)
+    with pytest.raises(NotReady):
+        cluster.wait(expiring)
     assert world.bucket.content("k", at="n2") == b"x"
 
 
@@ -158,7 +177,7 @@ def test_deleting_a_rule_during_expiry_spares_the_remaining_versions() -> None:
     for _ in range(5):
         world.bucket.put("k", b"x")
     world.cluster.pass_time(2 * DAY_S)
-    world.expire("k", lambda: world.deleting_rules("n2"))
+    world.expire(lambda: world.deleting_rules("n2"))
     assert world.versions() == ["k"] * 4
 
 
@@ -199,7 +218,7 @@ def test_an_expired_version_is_hidden_once_although_two_nodes_act() -> None:
     world.bucket.put("k", b"x")
     world.cluster.pass_time(2 * DAY_S)
     for each in [
-        world.cluster.begin(world.expiries[name].expire_file("b", "k")) for name in ("n1", "n2")
+        world.cluster.begin(world.expiries[name].expire_current("b", "k")) for name in ("n1", "n2")
     ]:
         world.cluster.wait(each)
     assert world.versions() == ["k!", "k"]
@@ -215,6 +234,15 @@ def test_old_versions_and_the_last_delete_marker_expire() -> None:
     world.pass_days(2)
     world.pass_days(1)
     assert world.versions() == []
+
+
+def test_all_siblings_of_a_file_expire_in_one_scan() -> None:
+    world = Expiring(rule(days=1), versioning="", conflicts="siblings")
+    for body in (b"a", b"b", b"c"):
+        world.cluster.put("n1", "k", body, context={})
+    assert len(world.cluster.live("n1", "k")) == 3
+    world.pass_days(2)
+    assert world.cluster.bodies("n1", "k") == []
 
 
 def test_no_bucket_is_starved() -> None:
@@ -258,7 +286,7 @@ def test_a_file_that_is_written_while_it_expires_is_kept() -> None:
         world.bucket.put("k", b"old")
         world.bucket.switch(versioning)
         world.cluster.pass_time(2 * DAY_S)
-        world.expire("k", partial(world.bucket.putting, "k", b"new", "n2"))
+        world.expire(partial(world.bucket.putting, "k", b"new", "n2"))
         for at in world.cluster.names:
             assert world.bucket.content("k", at=at) == b"new", (conflicts, versioning)
 
@@ -279,7 +307,7 @@ def test_a_version_that_is_locked_while_it_expires_is_kept(is_null: bool) -> Non
             coordinator, "b", "k", lambda _: texts, options=STRICT, version_id=old
         )
 
-    world.expire("k", lock)
+    world.expire(lock)
     for at in cluster.names:
         assert bucket.content("k", old, at=at) == b"old"
 
@@ -344,7 +372,7 @@ def test_file_is_kept_if_its_delete_marker_is_deleted_while_its_versions_expire(
         world.bucket.put("k", b"%d" % i)
     marker = world.bucket.delete("k")
     world.cluster.pass_time(2 * DAY_S)
-    expiring = world.cluster.begin(world.expiries["n1"].expire_file("b", "k"))
+    expiring = world.cluster.begin(world.expiring(world.expiries["n1"]))
     world.cluster.pass_time(0.02)
     world.bucket.delete("k", marker)
     world.cluster.wait(expiring)
@@ -389,7 +417,7 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
     class Unreadable:
         day_ms = int(DAY_S * 1000)
 
-        async def expire_file(self, bucket: str, key: str) -> None:
+        async def expire_current(self, bucket: str, key: str) -> None:
             tried.append(key)
             raise QuorumNotMet("read", 1, 2)
 
