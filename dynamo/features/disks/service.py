@@ -222,8 +222,10 @@ class DiskService:
     async def _reject_duplicate(self, folder: str, seen: DiskProbe, listed: DiskList) -> None:
         """Raise `Refused` if a directory duplicates the label of a disk mounted elsewhere."""
         for disk in listed.disks:
-            is_elsewhere = is_at(disk, seen) and disk.folder != folder
-            if is_elsewhere and is_at(disk, await self._probe(disk.folder)):
+            if not is_at(disk, seen) or disk.folder == folder:
+                continue
+            original = await self._probe(disk.folder)
+            if original is SILENT or is_at(disk, original):  # A slow disk is still mounted.
                 raise Refused(
                     "bad_folder",
                     f"{folder} is the disk {disk.folder} under another path, or a copy of it. To "

@@ -19,6 +19,7 @@ from dynamo.errors import BadRequest, Refused
 from dynamo.features.disks import folders
 from dynamo.features.disks.command import describe_plan
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
+from dynamo.features.disks.rules.disk_list import SILENT
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisks
@@ -96,6 +97,19 @@ def test_a_new_disk_adds_its_space_and_a_dry_run_leaves_no_trace(
     assert (os.listdir(folder), len(states(machine))) == ([], 2)
     change(machine, add=folder)
     assert (os.listdir(folder), states(machine)[2]) == ([folders.LABEL], ("c", "stays", 3))
+
+
+def test_a_copy_does_not_replace_a_disk_that_is_slow_to_answer(
+    machine: Machine, small: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy = machine.mount("copy")
+    shutil.copytree(small, copy, dirs_exist_ok=True)
+    probe = DiskService._probe
+    monkeypatch.setattr(
+        DiskService, "_probe", lambda own, at: succeed(SILENT) if at == small else probe(own, at)
+    )
+    with pytest.raises(Refused, match="under another path, or a copy"):
+        change(machine, add=copy)
 
 
 def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -> None:
