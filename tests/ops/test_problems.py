@@ -105,6 +105,8 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (neighbour(refilling=5), "disk_refills", "note", False, "5 partitions are left"),
     (neighbour(clock_ahead_s=3.0), "clock_off", "warn", False, "n2 is 3 s ahead of the clock"),
     (found(paused=("scrub",)), "task_paused", "note", False, "scrub is paused"),
+    (found(stalled={"scrub": ""}), "task_stalled", "warn", False, "5 min. Its current step"),
+    (found(stalled={"reaper": "So"}), "task_stalled", "warn", False, "Its last failure: So."),
     (found(late_scrub_age_s=40 * 86400), "scrub_late", "warn", False, "for 40 days"),
     (found(change_waits=("For n2.",)), "change_waits", "note", False, "is blocked. For n2."),
     (

@@ -13,7 +13,9 @@ from twisted.logger import formatEvent
 from dynamo.errors import StorageFault
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
+from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.storage.disk.health import HANGS_S
+from dynamo.ops.problems import stall_watch
 from dynamo.ops.problems.examiner import LOOK_S, WAITS_S
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.sim.shell import Cluster
@@ -97,6 +99,28 @@ def test_blocked_datagrams_are_reported_unless_a_flood_explains_them(monkeypatch
     world.run_for(WAITS_S)
     assert told(world, "n1") == {}
     assert list(told(world, "n2")) == ["gossip_flooded"]
+
+
+def test_a_task_that_handles_its_errors_is_reported_until_it_succeeds(monkeypatch: Any) -> None:
+    """The advised command ends the problem once the cause is gone."""
+    monkeypatch.setattr(stall_watch, "STALLED_S", 30.0)
+    world = world_of(2)
+    node = world.node("n1")
+
+    async def refuse(*_: object) -> None:
+        raise StorageFault("It burns.")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RepairContext, "ask_roots", refuse)
+        node.background.runner.hurry("antientropy")
+        world.run_for(45)
+        (problem,) = told(world, "n1").values()
+    assert (problem.code, problem.about) == ("task_stalled", "antientropy")
+    assert problem.says.endswith("Replicas cannot be compared with n2: It burns.")
+    assert problem.do[0].command.endswith("/v1/background/antientropy/hurry")
+    node.background.runner.hurry("antientropy")
+    world.run_for(LOOK_S + 1)
+    assert told(world, "n1") == {}
 
 
 def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> None:

@@ -43,13 +43,20 @@ class StaleProposals(Task):
 
     _due: list[bytes] = attrs.field(factory=list)
 
+    _failures: dict[bytes, str] = attrs.field(factory=dict)
+    """Why a proposal could not be resolved, by row. Each scan drops the rows that are gone."""
+
+    def why_failing(self) -> str:
+        return next(iter(self._failures.values()), "")
+
     async def step(self) -> bool:
         """Resolve one proposal, or scan for stale ones. Return True if more work is pending."""
         if not self._due:
             await self._scan()
             return bool(self._due)
         records = self.acceptor.records
-        proposal = PROPOSAL.read(records.engine.view(), self._due.pop())
+        row = self._due.pop()
+        proposal = PROPOSAL.read(records.engine.view(), row)
         try:
             if proposal is not None:
                 decided = await self.writer.close(proposal)
@@ -62,6 +69,9 @@ class StaleProposals(Task):
                 )
         except DynamoError as error:
             log.debug("A stale Paxos proposal cannot be resolved yet: {why}", why=error)
+            self._failures[row] = f"An abandoned conditional write cannot be resolved: {error}"
+        else:
+            self._failures.pop(row, None)
         if self._due:
             return True
         self._seen.clear()
@@ -71,6 +81,7 @@ class StaleProposals(Task):
         acceptor = self.acceptor
         rows = islice(proposal_rows.walk(acceptor.records.engine.view()), ROWS)
         found = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}
+        self._failures = {r: self._failures[r] for r, _ in sorted(found) if r in self._failures}
         if acceptor.has_forgotten or any(not ballot for _, ballot in found):
             log.error(
                 "The Paxos state for conditional writes is corrupt on disk. This node will vote "

@@ -73,6 +73,7 @@ class FragmentCollector(Task):
     a sequence number, which reveals whether a file was added again during a purge round."""
 
     freed: int = attrs.field(default=0, init=False)
+    _failure: str = attrs.field(default="", init=False)
     _added: int = attrs.field(default=0, init=False)
     _unneeded: set[bytes] = attrs.field(factory=set, init=False)
     """Deleted buckets of which no member has a record."""
@@ -87,6 +88,9 @@ class FragmentCollector(Task):
 
     def progress(self) -> tuple[int, int]:
         return self.freed, len(self.candidates)
+
+    def why_failing(self) -> str:
+        return self._failure
 
     def why_waiting(self) -> str:
         """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
@@ -140,9 +144,12 @@ class FragmentCollector(Task):
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched else REST_S
         try:
-            return await self._free_buckets() or await self._free_contents()
-        except DynamoError:
+            has_freed = await self._free_buckets() or await self._free_contents()
+        except DynamoError as error:
+            self._failure = str(error)
             return False
+        self._failure = ""
+        return has_freed
 
     def _leads(self, bucket_id: bytes, key: bytes) -> bool:
         plan = self.plans.of(bucket_id)

@@ -239,6 +239,9 @@ class ScanningTask(Task):
         lasting = (v for item, (n, v) in self.retries.items() if item[0] == bucket_id and n > 2)
         return next((verdict.why for verdict in lasting), "")
 
+    def why_failing(self) -> str:
+        return next((each.why for _, each in self.retries.values() if each.outcome == "failed"), "")
+
     def progress(self) -> tuple[int, int | None]:
         return self.done, None if self._scanning else len(self.queue.due)
 

@@ -40,6 +40,7 @@ OF_ANY_PROCESS = frozenset(
         "disk_full",
         "disk_fills",
         "task_paused",
+        "task_stalled",
         "log_fails",
         "hints_stay",
         "many_versions",

@@ -40,6 +40,9 @@ IDLE_BEAT_S = 1.0
 SLICE_S = 0.05
 """Seconds for which a long step works between two pauses."""
 
+LONG_STEP_S = 60.0
+"""The age from which a step shows progress by calling `throttle`, although it may still fail."""
+
 State = Literal["running", "idle", "paused"]
 
 log = make_logger()
@@ -58,6 +61,12 @@ class TaskRun:
 
     faults: int = 0
     """Number of consecutive failed steps."""
+
+    error: str = ""
+    """The error that the last step raised, or ""."""
+
+    advances: int = 0
+    """Counts the signs of progress: steps without a failure, and the pauses of long steps."""
 
     running: Deferred[bool] | None = None
 
@@ -116,6 +125,16 @@ class TaskStatus:
     """The fraction of time that the task gets regardless of client latency."""
 
     hurried: bool = False
+
+
+@attrs.frozen
+class UnfinishedWork:
+    """A task that is in a step or has failed. It is stalled while `progress` stays the same."""
+
+    name: str
+    progress: tuple[int, int]
+    why: str
+    """The last failure, or "" if the task is only in a step."""
 
 
 @attrs.frozen
@@ -196,6 +215,8 @@ class Runner:
         run, now = self._runs[name], self._clock.seconds()
         if run.running is None:
             return
+        if now - run.began >= LONG_STEP_S:
+            run.advances += 1
         if now - run.working_since >= SLICE_S:
             # Ring changes wait for running steps, so a long step must not starve.
             self._set_pause(run, now, guaranteed_share(now - run.began, self._restoring(run)))
@@ -284,6 +305,16 @@ class Runner:
     def step_counts(self) -> dict[str, int]:
         """Return the number of steps of each task, including those that failed."""
         return {run.task.name: run.steps for run in self._runs.values()}
+
+    def list_unfinished(self) -> list[UnfinishedWork]:
+        """Return the tasks that are in a step or have failed, except those that may not run."""
+        unfinished = []
+        for name, run in self._runs.items():
+            why = run.error or run.task.why_failing()
+            if (why or run.running is not None) and not run.paused and self._may_run(run.task):
+                done, _ = run.task.progress() or (0, None)
+                unfinished.append(UnfinishedWork(name, (run.advances, done), why))
+        return unfinished
 
     # Scheduling.
 
@@ -384,8 +415,11 @@ class Runner:
 
     def _stepped(self, more: bool, run: TaskRun) -> None:
         run.running, run.faults, run.busy = None, 0, more
+        run.error = ""
         if self._stopping:
             return
+        if not run.task.why_failing():
+            run.advances += 1
         if more:
             self._schedule(run, max(run.task.busy_s, self._wait(run)))
         else:
@@ -396,6 +430,7 @@ class Runner:
         if self._stopping:
             return
         run.faults += 1
+        run.error = failure.getErrorMessage() or type(failure.value).__name__
         if failure.check(DynamoError, CancelledError):
             log.debug(
                 "Background task {task} was interrupted and will be retried: {why}",

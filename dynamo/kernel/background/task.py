@@ -55,6 +55,11 @@ class Task(ABC):
         progress = self.progress()
         return None if progress is None else progress[1]
 
+    def why_failing(self) -> str:
+        """Return why work is being retried, or "". A task that handles errors must tell them here,
+        until an attempt has succeeded."""
+        return ""
+
     def granted_share(self) -> float:
         """Return the fraction of time that the peers involved allow this task."""
         return 1.0

@@ -156,6 +156,9 @@ class Cleanup(Task):
         """Return how many records were deleted, and how many are left (0, or None if unknown)."""
         return self.dropped, None if self._work or self.waits_for else 0
 
+    def why_failing(self) -> str:
+        return self.waits_for if self.context.view.layout.stage == "steady" else ""
+
     def _may_delete(self) -> bool:
         """Return True if deleting is allowed now. Discard work planned for another layout."""
         view, layout = self.context.view, self.context.view.layout

@@ -114,6 +114,9 @@ class DiskRecovery(Task):
     def _log_progress(self) -> None:
         self.puller.log_progress(BEGINNING, "complete")
 
+    def why_failing(self) -> str:
+        return self.why_waiting() if self.is_restoring() else ""
+
     def why_waiting(self) -> str:
         """Return why recovery is blocked, or "" if no more data can be recovered."""
         return "" if self._has_the_rest else self.puller.state.waits_for

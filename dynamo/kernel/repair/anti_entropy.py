@@ -95,6 +95,9 @@ class AntiEntropy(Task):
     _written: int = -1
     """The commit count at the last step, used to detect an idle node."""
 
+    _failures: dict[tuple[str, int | None], str] = attrs.field(factory=dict)
+    """The unresolved failures by peer and partition. That of a comparison has no partition."""
+
     def __attrs_post_init__(self) -> None:
         self.context.records.buckets.copies_watchers.append(self._copies_changed)
 
@@ -111,6 +114,9 @@ class AntiEntropy(Task):
             await self.new_owners.settle()
         return False
 
+    def why_failing(self) -> str:
+        return next(iter(self._failures.values()), "")
+
     async def _take_state(self) -> bool:
         """Copy the `MovedState` of all members that are up. Return False if one has failed."""
         view = self.context.view
@@ -124,7 +130,10 @@ class AntiEntropy(Task):
             return False
         ready = [d for d in self._found if d.ready_at <= now][:AT_ONCE]
         if ready:
+            repaired = self.counters.repaired
             await all_results(self._repair_partition(each, now) for each in ready)
+            if self.counters.repaired > repaired:
+                self._failures.clear()
             return True
         peer = self._next(now)
         if peer is None:
@@ -169,6 +178,7 @@ class AntiEntropy(Task):
             self._shared.clear()
             self._rounds = {}
         self._ring = (view.ring.version, copy_counts)
+        self._failures.clear()
         peers = {peer for copies in copy_counts for peer in self.shared_partitions(copies)}
         for name in sorted(peers - {*self._rounds}):
             self._rounds[name] = PeerSchedule(now)
@@ -242,8 +252,12 @@ class AntiEntropy(Task):
             log.debug("Partitions could not be compared with {peer}: {why}", peer=peer, why=error)
             known.left.appendleft((copies, partitions))
             known.held_until = now + RETRY_S
+            self._failures[peer, None] = f"Replicas cannot be compared with {peer}: {error}"
             return
+        self._failures.pop((peer, None), None)
         for partition, same in equal.items():
+            if same:
+                self._failures.pop((peer, partition), None)
             if same is None:
                 known.again = True
             elif not same:
@@ -290,14 +304,21 @@ class AntiEntropy(Task):
             elif await found.step(now):
                 self._forget(found)
                 await self._check(found)
+                self._failures.pop((found.peer, found.partition), None)
         except DynamoError as error:
             log.debug(
                 "A partition could not be repaired with {peer}: {why}", peer=found.peer, why=error
             )
-            self._abort_repair(found, now)
-        except Exception:
-            self._abort_repair(found, now)
+            self._fail_repair(found, now, error)
+        except Exception as error:
+            self._fail_repair(found, now, error)
             raise
+
+    def _fail_repair(self, found: PartitionSync, now: float, error: Exception) -> None:
+        self._abort_repair(found, now)
+        if self._initiates(found.peer, found.partition):  # Otherwise the peer retries it.
+            why = f"A partition cannot be repaired with {found.peer}: {error}"
+            self._failures[found.peer, found.partition] = why
 
     async def _check(self, found: PartitionSync) -> None:
         """Compare a repaired partition again, and record the keys that could not be repaired."""

@@ -65,6 +65,12 @@ class BucketCleanup(Task):
     _put_off: int = 0
     """The number of consecutive generations that were postponed."""
 
+    _failures: dict[bytes, tuple[bytes, str]] = attrs.field(factory=dict)
+    """By bucket id, where and why a search failed, until a later one has passed that key."""
+
+    def why_failing(self) -> str:
+        return next((why for _, why in self._failures.values()), self.expiry.why_failed)
+
     def progress(self) -> tuple[int, int]:
         """Return the numbers of freed and remaining bucket generations."""
         return self.freed, sum(each.is_purged for each in self._waiting)
@@ -107,6 +113,9 @@ class BucketCleanup(Task):
             try:
                 after = self._searched or b""
                 self._searched = await self.isolated.save_some(gone.bucket_id, after, self)
+                failed_at, _ = self._failures.get(gone.bucket_id, (b"", ""))
+                if self._searched is None or self._searched > failed_at:
+                    self._failures.pop(gone.bucket_id, None)
                 if after and self._searched is None and not gone.is_purged:
                     fact = SCANNED + gone.bucket_id, b"%d" % gone.generation
                     await self.records.submit(
@@ -114,6 +123,8 @@ class BucketCleanup(Task):
                     )
                 return True
             except DynamoError as error:
+                why = f"Files of the deleted bucket {gone.name!r} cannot be moved: {error}"
+                self._failures[gone.bucket_id] = after, why
                 log.debug(
                     "The deleted bucket {name} is kept for now, because it has files that belong "
                     "to the new one: {why}",

@@ -35,6 +35,9 @@ class BucketExpiry:
     records: RecordStore
     health: DiskHealth
     shortage: SpaceShortage = attrs.field(init=False)
+    why_failed: str = attrs.field(default="", init=False)
+    """Why the last purge failed, or "" if it succeeded or none is due."""
+
     _due_since: dict[str, float] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
@@ -43,10 +46,14 @@ class BucketExpiry:
     async def step(self) -> bool:
         """Purge some buckets that are due. Return True if there were any."""
         try:
-            return await self._relieve_shortage() or await self._expire()
+            has_purged = await self._relieve_shortage() or await self._expire()
         except DynamoError as error:
             log.debug("Deleted buckets cannot be purged yet: {why}", why=error)
+            self.why_failed = f"Deleted buckets cannot be purged: {error}"
             return False
+        if has_purged or not self._due_since:
+            self.why_failed = ""
+        return has_purged
 
     async def _expire(self) -> bool:
         table, now = self.buckets.table, self.buckets.clock.seconds()

@@ -18,6 +18,7 @@ OWN_PROBLEMS = frozenset(
         "files_lost",
         "copies_damaged",
         "task_paused",
+        "task_stalled",
         "gossip_flooded",
         "log_fails",
         "certificate_ends",

@@ -29,6 +29,7 @@ from dynamo.ops.problems.rules.snapshot import (
     Problem,
     Snapshot,
 )
+from dynamo.ops.problems.stall_watch import StallWatch
 from dynamo.ops.processes import HostProcesses
 from dynamo.ops.redundancy.watch import RedundancyWatch
 from dynamo.runtime import stalls
@@ -71,6 +72,7 @@ class SelfCheck:
     """The unresolved problems that have been announced, with their start times."""
 
     _checks: Repeater = attrs.field(init=False)
+    _tasks: StallWatch = attrs.field(init=False)
     _has_adopted_pauses: bool = False
 
     _was_whole: bool = False
@@ -82,6 +84,7 @@ class SelfCheck:
     def __attrs_post_init__(self) -> None:
         self.view, self.clock = self.kernel.cluster.view, self.kernel.env.reactor
         self._checks = Repeater(self.clock, self._check_periodically)
+        self._tasks = StallWatch(self.kernel.background.runner)
 
     def start(self) -> None:
         self.examiner.speed.start()
@@ -98,6 +101,7 @@ class SelfCheck:
             self.examiner.snapshot(self.redundancy.availability()),
             has_unavailable_data=self.redundancy.has_unavailable_data,
             has_failing_disks=self.redundancy.has_failing_disks,
+            stalled=self._tasks.stalled(),
         )
         sources: list[ProblemSource] = [self.redundancy, *self.features]
         found = find_problems(seen, (p for each in sources for p in each.problems()))
@@ -185,6 +189,7 @@ class SelfCheck:
         self.view.gossip.count_lost_datagrams()
         self.examiner.check_disk()
         problems = {(problem.code, problem.about): problem for problem, _ in self.problems()}
+        self._tasks.look({code for code, _ in problems})
         self.view.is_disk_failing = any(problem.stops for problem in self._disk_problems())
         # Less serious problems are logged only if the next check still finds them.
         lasting = self.clock.seconds() - LOOK_S

@@ -24,6 +24,7 @@ from dynamo.ops.problems.rules.host_rules import check_log_remedy, process_probl
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
 from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_speed, speed_up
+from dynamo.ops.problems.rules.task_rules import task_problems
 from dynamo.text.phrases import format_count, format_names, format_time
 
 LONG_OUTAGE_S = 3600.0
@@ -65,7 +66,7 @@ def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[P
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
     found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
-    found += [*_waiting_problems(seen), *_exposure_problems(seen)]
+    found += [*task_problems(seen), *_waiting_problems(seen), *_exposure_problems(seen)]
     # The survey of redundancy also sees the partitions whose owners are all down.
     is_reported = any(problem.code in ("quorum_lost", "partitions_unreadable") for problem in found)
     found += (p for p in of_features if not (is_reported and p.code == "partitions_unreadable"))
@@ -340,16 +341,6 @@ def _clock(about: str, says: str) -> Problem:
 
 
 def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
-    for task in seen.paused:
-        resume = seen.ask(f"/v1/background/{task}/resume", " -X POST")
-        yield Problem(
-            "task_paused",
-            "note",
-            task,
-            f"The background task {task} is paused on {seen.name}.",
-            "The task does not run until it is resumed or the node restarts.",
-            (Remedy("Resume it.", resume),),
-        )
     if seen.change_waits:
         says = f"The ring change is blocked. {' '.join(seen.change_waits)}"
         yield Problem("change_waits", "note", seen.name, says, "Files are served as before.")

@@ -270,6 +270,9 @@ class Snapshot:
     paused: tuple[str, ...] = ()
     """Names of paused background tasks."""
 
+    stalled: Mapping[str, str] = attrs.field(factory=dict)
+    """The background tasks that make no progress, with their last failure, or "" if they hang."""
+
     change_waits: tuple[str, ...] = ()
     """The reasons why the ring change is blocked."""
 

@@ -1,0 +1,80 @@
+"""Problem rules for background tasks that are paused or stalled."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from dynamo.ops.problems.rules import speed_rules
+from dynamo.ops.problems.rules.bucket_rules import OUTAGE_CODES
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Snapshot
+from dynamo.text.phrases import format_time
+
+STALLED_S = 300.0
+"""How long a task must fail or hang without progress before that is a problem."""
+
+_CAUSES = frozenset(
+    (
+        *OUTAGE_CODES,
+        *speed_rules.CODES,
+        *("node_away", "process_away", "disk_away", "port_closed", "tcp_blocked"),
+        *("not_joined", "configuration_differs", "neighbour_differs", "change_waits"),
+        *("directory_outdated", "directory_replaced", "disk_fails", "disk_hangs", "disk_full"),
+    )
+)
+"""The problems that can stop any task."""
+
+_DAMAGE = ("copies_damaged", "files_lost", "fragments_missing")
+_CAUSES_BY_TASK = {
+    "antientropy": ("disk_refills", *_DAMAGE),
+    "clearing": ("disk_refills", "joining", "leaving", *_DAMAGE),
+    "coding": ("coding_waits", *_DAMAGE),
+    "fragments": ("conversion_waits", *_DAMAGE),
+    "freeing": ("freeing_waits",),
+    "handoff": ("hints_stay",),
+    "mending": _DAMAGE,
+    "rebuilding": ("conversion_waits", *_DAMAGE),
+    "tombstones": ("tombstones_wait",),
+}
+"""The problems that already report the failures of one task, or their cause."""
+
+
+def is_explained(task: str, codes: Collection[str]) -> bool:
+    """Return True if a problem with one of these codes explains why a task makes no progress."""
+    return any(code in _CAUSES or code in _CAUSES_BY_TASK.get(task, ()) for code in codes)
+
+
+def task_problems(seen: Snapshot) -> Iterator[Problem]:
+    for task in seen.paused:
+        resume = seen.ask(f"/v1/background/{task}/resume", " -X POST")
+        yield Problem(
+            "task_paused",
+            "note",
+            task,
+            f"The background task {task} is paused on {seen.name}.",
+            "The task does not run until it is resumed or the node restarts.",
+            (Remedy("Resume it.", resume),),
+        )
+    for task, why in seen.stalled.items():
+        if task not in seen.paused:
+            yield _stalled(seen, task, why)
+
+
+def _stalled(seen: Snapshot, task: str, why: str) -> Problem:
+    remedies: tuple[Remedy, ...] = (Remedy(f"Restart {seen.name}. The task then continues."),)
+    reason = "Its current step does not end."
+    if why:
+        reason = f"Its last failure: {why.rstrip('.')}."
+        hurry = seen.ask(f"/v1/background/{task}/hurry", " -X POST")
+        remedies = (
+            Remedy("Remove the cause. The task retries by itself, or at once with:", hurry),
+            Remedy(f"If the cause is unclear, check the log of {seen.name}, and restart it."),
+        )
+    return Problem(
+        "task_stalled",
+        "warn",
+        task,
+        f"The background task {task} on {seen.name} has made no progress for over "
+        f"{format_time(STALLED_S)}. {reason}",
+        "Requests are served, but the repair or cleanup that this task does is delayed.",
+        remedies,
+    )

@@ -1,0 +1,40 @@
+"""Detects background tasks that have stopped making progress."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import attrs
+
+from dynamo.kernel.background.runner import Runner, UnfinishedWork
+from dynamo.ops.problems.examiner import LOOK_S
+from dynamo.ops.problems.rules.task_rules import STALLED_S, is_explained
+
+
+@attrs.define(eq=False)
+class StallWatch:
+    """Counts the self-checks during which a task failed or stayed in one step, without progress.
+
+    Unlike a timer, this does not blame a task for a pause of the process. The count restarts while
+    another problem explains the failure, so the task also has time to recover afterwards.
+    """
+
+    runner: Runner
+    _unchanged: dict[str, tuple[UnfinishedWork, int]] = attrs.field(factory=dict)
+
+    def look(self, codes: Collection[str]) -> None:
+        """Examine the tasks. Call this every `LOOK_S` with the codes of the present problems."""
+        self._unchanged = {
+            work.name: (work, self._count_looks(work) + 1)
+            for work in self.runner.list_unfinished()
+            if not is_explained(work.name, codes)
+        }
+
+    def stalled(self) -> dict[str, str]:
+        """Return the stalled tasks with their last failure, which is "" if a step hangs."""
+        looks_max = STALLED_S / LOOK_S
+        return {name: w.why for name, (w, looks) in self._unchanged.items() if looks > looks_max}
+
+    def _count_looks(self, work: UnfinishedWork) -> int:
+        before, looks = self._unchanged.get(work.name, (work, 0))
+        return looks if before.progress == work.progress else 0
