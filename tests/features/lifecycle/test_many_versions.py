@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -29,8 +30,9 @@ def add_versions(world: Expiring, count: int) -> None:
     record = world.cluster.nodes["n1"].owned(record_key("k", version_id))
     stamp = record.versions[0].stamp
     keys = [record_key("k", make_id(stamp + 1, salt)).encode() for salt in range(count - 1)]
-    for node in world.cluster.nodes.values():
-        world.cluster.wait(node.records.merge_all([(bucket_id, k, record, True) for k in keys]))
+    for node, at in product(world.cluster.nodes.values(), range(0, len(keys), 50)):
+        batch = [(bucket_id, key, record, True) for key in keys[at : at + 50]]
+        world.cluster.wait(node.records.merge_all(batch))
 
 
 def count_versions(world: Expiring) -> int:
@@ -67,7 +69,7 @@ def test_newer_versions_do_not_add_to_the_cost_of_expiry(kept: int) -> None:
 
 @pytest.mark.long
 def test_one_scan_expires_any_number_of_versions_at_a_constant_cost_each() -> None:
-    assert records_read(1100, 1) <= 11 * records_read(100, 1)
+    assert records_read(1100, 1) <= 7 * 1100
 
 
 @pytest.mark.parametrize("seed", range(50))
