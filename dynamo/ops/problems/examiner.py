@@ -11,6 +11,7 @@ from dynamo import __version__
 from dynamo.config import Config
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import by_host, host_of, member_name
@@ -174,6 +175,11 @@ class Examiner:
             set_aside=health.set_aside,
             limit=health.limit,
         )
+
+    def has_full_peer(self) -> bool:
+        """Return True if another member's disk had no room for a chunk at its last handshake."""
+        spaces = filter(None, (info.disk for info in self._view.peers.infos()))
+        return any(usable_bytes(space) < CHUNK_BYTES for space in spaces)
 
     def _disks(self) -> dict[str, HostDisk]:
         peers = self._view.peers.by_name.items()

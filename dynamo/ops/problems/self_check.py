@@ -189,7 +189,7 @@ class SelfCheck:
         self.view.gossip.count_lost_datagrams()
         self.examiner.check_disk()
         problems = {(problem.code, problem.about): problem for problem, _ in self.problems()}
-        self._tasks.look({code for code, _ in problems})
+        self._look_at_tasks({code for code, _ in problems})
         self.view.is_disk_failing = any(problem.stops for problem in self._disk_problems())
         # Less serious problems are logged only if the next check still finds them.
         lasting = self.clock.seconds() - LOOK_S
@@ -200,6 +200,14 @@ class SelfCheck:
         }
         self._announce_changes(found)
         self.on_look(next((problem for problem in problems.values() if problem.stops), None))
+
+    def _look_at_tasks(self, codes: set[str]) -> None:
+        # Other members report these problems themselves.
+        if self.redundancy.has_failing_disks:
+            codes.add("disk_fails")
+        if self.examiner.has_full_peer():
+            codes.add("disk_full")
+        self._tasks.look(codes)
 
     def _announce_changes(self, found: Mapping[tuple[str, str], Problem]) -> None:
         """Announce the problems that appeared or were resolved since the last check."""
