@@ -251,14 +251,14 @@ class ClusterView(Protocol):
         Members that do not respond within a second are skipped, so this is not enough to authorize.
         """
 
-    def may_lack_permissions(self) -> bool:
-        """Return True if `require_permissions` must precede an authorization."""
+    def may_lack_metadata(self) -> bool:
+        """Return True if `require_metadata` must precede a decision by the bucket table."""
 
-    async def require_permissions(self, *, is_operator: bool = False) -> None:
-        """Wait until no reachable member can have newer access keys and permissions.
+    async def require_metadata(self, *, needs_tcp: bool = False) -> None:
+        """Wait until no reachable member can have newer buckets, access keys or permissions.
 
-        Raises `NotReady` if that takes too long. Without a reachable member, it returns. An
-        operator is not refused because TCP connections fail, since that has to be diagnosed.
+        Raises `NotReady` if that takes too long. Without a reachable member, it returns. With
+        `needs_tcp`, a member to which TCP connections fail is not reachable, although it gossips.
         """
 
     def report_request(self, name: str, ok: bool) -> None:

@@ -136,7 +136,7 @@ def test_a_paused_node_never_serves_a_revoked_key_however_long_it_catches_up(
     world.schedule.callLater(1, machine.resume)
     assert cluster.ask("n4") == first
     assert cluster.ask("n4") == first
-    finish(world, world.node("n4").view.require_permissions(is_operator=True))
+    finish(world, world.node("n4").view.require_metadata(needs_tcp=True))
 
 
 def test_skewed_node_validates_presigned_urls_and_keys_like_its_peers() -> None:

@@ -250,7 +250,7 @@ class ScriptedView:
     def may_be_stale(self) -> bool:
         return self.has_slept
 
-    may_lack_writes = may_lack_permissions = may_be_stale
+    may_lack_writes = may_lack_metadata = may_be_stale
 
     def patience_s(self) -> float:
         return 0.0
@@ -269,7 +269,7 @@ class ScriptedView:
                 assert isinstance(reply, BucketsReply)
                 await self._cluster.nodes[self.name].buckets.merge(reply.buckets)
 
-    async def require_permissions(self, *, is_operator: bool = False) -> None:
+    async def require_metadata(self, *, needs_tcp: bool = False) -> None:
         await self.catch_up()
 
     def report_request(self, name: str, ok: bool) -> None: ...

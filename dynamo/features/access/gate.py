@@ -46,7 +46,7 @@ class AccessGate:
         if need == "greeting":
             request.access = LimitedAccess(self.state, self._known_client(request), request)
             return None
-        if self.view.may_lack_permissions():
+        if self.view.may_lack_metadata():
             return self._check_later(request, arguments)
         rest = self._check_now(request, arguments)
         if rest is None and "bucket" in arguments:
@@ -67,8 +67,8 @@ class AccessGate:
 
         `host_bucket` is the bucket in a virtual-hosted-style request.
         """
-        if self.view.may_lack_permissions():
-            await self.view.require_permissions()
+        if self.view.may_lack_metadata():
+            await self.view.require_metadata()
         self.authenticate(request, host_bucket, s3_action).require_usable_key()
 
     def authenticate(
@@ -86,8 +86,9 @@ class AccessGate:
         return access
 
     async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
+        # An operator must be able to diagnose failing connections.
         is_operator = self._known_client(request).kind in ("admin", "metrics")
-        await self.view.require_permissions(is_operator=is_operator)
+        await self.view.require_metadata(needs_tcp=is_operator)
         if (rest := self._check_now(request, arguments)) is not None:
             await rest
         elif "bucket" in arguments:

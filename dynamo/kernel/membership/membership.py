@@ -79,9 +79,9 @@ APPEARED = frozenset(("joined", "returned", "replaced"))
 """Gossip events after which a member needs a new handshake."""
 CATCH_UP_S = 5.0
 """Seconds after a process pause during which missed writes may still arrive."""
-PERMISSIONS_S = 5.0
-"""Seconds after which a request that waits for newer permissions is refused."""
-PERMISSIONS_POLL_S = 0.05
+METADATA_S = 5.0
+"""Seconds after which a request that waits for newer metadata is refused."""
+METADATA_POLL_S = 0.05
 STRANGERS_KEPT = 16
 NOWHERE = "unknown.invalid:1"
 """An unroutable placeholder address for members not yet known to gossip."""
@@ -292,11 +292,11 @@ class Membership:
                 return
             await self._handshake_with(sorted(self.peers.unmet), left)
 
-    def may_lack_permissions(self) -> bool:
+    def may_lack_metadata(self) -> bool:
         return self.may_be_stale() or bool(self.own.list_unmerged(self.layout, self.gossip.heard))
 
-    async def require_permissions(self, *, is_operator: bool = False) -> None:
-        deadline = self._clock.seconds() + PERMISSIONS_S
+    async def require_metadata(self, *, needs_tcp: bool = False) -> None:
+        deadline = self._clock.seconds() + METADATA_S
         await self.catch_up()
         while names := self.own.list_unmerged(
             self.layout, self.gossip.heard, needs_tcp=is_operator
@@ -306,8 +306,8 @@ class Membership:
                     f"{self.name} has not received the latest buckets and access keys from "
                     f"{format_names(names)}. Try again, or use another node."
                 )
-            await deferLater(self._clock, PERMISSIONS_POLL_S)  # type: ignore[arg-type]
-            if self._since_stale_s() < PERMISSIONS_POLL_S:  # The process was paused meanwhile.
+            await deferLater(self._clock, METADATA_POLL_S)  # type: ignore[arg-type]
+            if self._since_stale_s() < METADATA_POLL_S:  # The process was paused meanwhile.
                 await self.catch_up()
 
     def report_request(self, name: str, ok: bool) -> None:

@@ -211,7 +211,7 @@ class Alone:
     def may_be_stale(self) -> bool:
         return False
 
-    def may_lack_permissions(self) -> bool:
+    def may_lack_metadata(self) -> bool:
         return self.may_be_stale()
 
 
@@ -224,7 +224,7 @@ class Returning(Alone):
     async def catch_up(self) -> None:
         pass
 
-    async def require_permissions(self, *, is_operator: bool = False) -> None:
+    async def require_metadata(self, *, needs_tcp: bool = False) -> None:
         pass
 
 

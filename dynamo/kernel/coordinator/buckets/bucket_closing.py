@@ -128,8 +128,10 @@ class BucketClosing:
 
         Raise `NoSuchBucket` if it was deleted during the write, and another bucket has its name.
         """
-        if self.buckets.view.may_be_stale():
-            await self.buckets.catch_up()
+        view = self.buckets.view
+        if view.may_lack_metadata():
+            await view.require_metadata(needs_tcp=True)
+            self.replicas.require_joined()
         known = self.buckets.table.get(bucket.name)
         if known.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)
