@@ -33,6 +33,9 @@ class ClientPermissions(Identity):
     issuer = ""
     """The identity provider that has confirmed `subject`, if any."""
 
+    issuer_name = ""
+    display_name = ""
+
     def author(self) -> str:
         """Return the client's identity to record in a version, or "" if access is open."""
         return ""

@@ -99,6 +99,11 @@ def role_arn(key_id: str) -> str:
     return f"arn:aws:iam::{ROLE_ACCOUNT}:role/{key_id}"
 
 
+def name_session(key_id: str, session_name: str) -> tuple[str, str]:
+    """Return the ARN and the user ID of temporary credentials."""
+    return f"arn:aws:sts::{key_id}:assumed-role/{key_id}/{session_name}", f"{key_id}:{session_name}"
+
+
 def decode_credential(data: bytes) -> str:
     """Return an id or a secret from a header. Some clients send UTF-8, and others Latin-1."""
     try:

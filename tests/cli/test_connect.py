@@ -104,8 +104,10 @@ def test_no_node_is_asked_if_the_address_is_given() -> None:
     assert result.stdout == settings_for("aws", "https://s3.example.com")
 
 
-def test_connect_does_not_print_a_session_token_as_the_secret(store, monkeypatch):
+@pytest.mark.parametrize("client", S3_CLIENTS)
+def test_connect_includes_a_session_token(monkeypatch, client):
     monkeypatch.setenv("DYNAMO_KEY", f"DT{'A' * 20}.its-secret.its-token")
-    result = run_command("connect", "aws", "--s3", "http://127.0.0.1:9001", url=store.url)
-    assert "= its-secret\n" in result.stdout
+    result = run_command("connect", client, "--s3", "http://127.0.0.1:9001", url="127.0.0.1:1")
+    assert result.stdout.count("its-secret") == result.stdout.count("its-token") == 1
+    assert "its-secret.its-token" not in result.stdout
     assert "session token" in result.stderr

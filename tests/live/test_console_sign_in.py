@@ -6,7 +6,7 @@ import json
 import os
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
@@ -45,12 +45,18 @@ async def cluster(tmp_path, monkeypatch):
 
 @pytest_twisted.async_yield_fixture()
 async def provider(cluster):
+    async with running_provider(cluster, f"{cluster.balancer.url}/") as url:
+        yield url
+
+
+@asynccontextmanager
+async def running_provider(cluster, console):
     """Run the provider with a certificate of the balancer's private CA, and yield its URL."""
     (port,) = free_ports(1)
     url = f"https://127.0.0.1:{port}"
     script = ROOT / "tests/support/oidc_provider/provider.mjs"
     certificate = cluster.balancer.folder / "balancer.pem"
-    command = ["node", script, str(port), certificate, f"{cluster.balancer.url}/", SECRET]
+    command = ["node", script, str(port), certificate, console, SECRET]
     process = subprocess.Popen(command, cwd=TOOLS, preexec_fn=die_with_parent)
 
     async def is_ready():

@@ -54,11 +54,7 @@ class Balancer:
         self.program = program
         self.folder = folder / program
         self.folder.mkdir()
-        self.ports = dict(zip((443, 9443, 8080, 9080), free_ports(4), strict=True))
-        """Maps each port of the shipped file to the port of this process."""
-        self.url = f"https://127.0.0.1:{self.ports[443]}"
-        self.s3_url = f"https://127.0.0.1:{self.ports[9443]}"
-        self.plain_url = f"http://127.0.0.1:{self.ports[8080]}"
+        self.use_ports(dict(zip((443, 9443, 8080, 9080), free_ports(4), strict=True)))
         self.log = self.folder / "log"
         self.ca = self.folder / "ca.pem"
         self.ca.write_bytes(client_authorities([SECRET], "live"))
@@ -66,6 +62,13 @@ class Balancer:
         (self.folder / "balancer.pem").touch(0o600)
         (self.folder / "balancer.pem").write_bytes(issued.certificate + issued.key)
         self._process: subprocess.Popen[bytes] | None = None
+
+    def use_ports(self, ports: Mapping[int, int]) -> None:
+        """Map each port of the shipped file to the port of this process."""
+        self.ports = ports
+        self.url = f"https://127.0.0.1:{ports[443]}"
+        self.s3_url = f"https://127.0.0.1:{ports[9443]}"
+        self.plain_url = f"http://127.0.0.1:{ports[8080]}"
 
     async def start(self, text: str) -> None:
         """Start with the output of `dynamo connect`, after enabling its lines for TLS."""

@@ -27,8 +27,8 @@ def key_set(*numbers):
 
 def make_token(cluster, key=1, kid=None, **claims):
     """Sign a token with the key of this number. A claim with the value None is omitted."""
-    expiry = cluster.wall_ms() // 1000 + 600
-    claims = {"iss": URL, "aud": "store", "sub": "ann", "exp": expiry, **claims}
+    now = cluster.wall_ms() // 1000
+    claims = {"iss": URL, "aud": "store", "sub": "ann", "iat": now, "exp": now + 600, **claims}
     payload = json.dumps({name: value for name, value in claims.items() if value is not None})
     headers = {"kid": kid or f"key-{key}"}
     return jwt.PyJWS().encode(payload.encode(), private_key(key), "ES256", headers)

@@ -103,6 +103,7 @@ def sign_in(send: Send, site: Site) -> None:
     issuer.pages["/token"] = {"id_token": make_token(site.cluster, aud="console", nonce=nonce)}
     verifier = started["verifier"]
     call("POST", "/v1/sign-in/{issuer}/finish", redirect_uri="/", code="code", verifier=verifier)
+    call("POST", "/v1/issuers/{issuer}/logout", subject="ann")
     send("DELETE", "/v1/trust-rules/{rule_id}", b"", rule_id=rule["id"])
     send("DELETE", "/v1/issuers/{issuer}", b"")
 

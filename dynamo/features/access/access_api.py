@@ -8,9 +8,10 @@ from typing import Literal
 
 import attrs
 import msgspec
+from msgspec.structs import replace
 
 from dynamo.features.access.keys_api import KeyJson, KeysApi
-from dynamo.features.access.permissions import access_of
+from dynamo.features.access.permissions import RequestAccess, access_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -27,6 +28,10 @@ class _TemporarySession(msgspec.Struct):
 
     subject: str
     expires: Moment
+    issuer: str | None
+    """The URL of the issuer that has confirmed `subject`. Without one, the client chose it."""
+
+    display_name: str | None
 
 
 class _Access(msgspec.Struct):
@@ -74,12 +79,21 @@ class AccessApi:
         content = _Access(
             access="keys" if client.is_limited else "open",
             client=client.kind,
-            key=self.keys.describe(client.key_id) if client.kind == "key" else None,
+            key=self._describe_key(client) if client.kind == "key" else None,
             s3=self.s3 if is_known else None,
             cluster=self.cluster if is_known else None,
             nodes=list(islice(self.nodes(), NODES_MAX)) if is_known else [],
         )
         if client.session is not None:
             expires = timestamp(client.session.expires_s * 1000)
-            content.session = _TemporarySession(client.subject, expires)
+            content.session = _TemporarySession(
+                client.subject, expires, client.issuer or None, client.display_name or None
+            )
         return json_answer(content, headers=[(b"Cache-Control", b"no-store")])
+
+    def _describe_key(self, client: RequestAccess) -> KeyJson:
+        """Omit the key's authors, and the permissions of which a session policy leaves a part."""
+        key = replace(self.keys.describe(client.key_id), created_by=None, rotated_by=None)
+        if client.session is not None and client.session.policy:
+            return replace(key, rights=[], in_all_buckets=[], policy=None)
+        return key

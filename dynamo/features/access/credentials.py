@@ -23,7 +23,7 @@ import msgspec
 
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.keys import KEY_ID_PREFIX, AccessKeys
-from dynamo.features.access.rules.operation import StsSession
+from dynamo.features.access.rules.operation import VerifiedSession
 from dynamo.features.access.rules.signature_v2 import SignatureV2, read_signature_v2
 from dynamo.features.access.rules.signature_v4 import (
     ClientSignature,
@@ -44,7 +44,7 @@ PARAMETERS_MAX = 64
 class SessionVerifier(Protocol):
     """Implemented by `dynamo.features.identity.sessions.Sessions`."""
 
-    def verify(self, session_id: str, token: str, now: float) -> tuple[StsSession, str]:
+    def verify(self, session_id: str, token: str, now: float) -> tuple[VerifiedSession, str]:
         """Return a session and its secret. Raise `AccessDenied` unless it is valid at `now`."""
 
 
@@ -73,7 +73,7 @@ class Principal(msgspec.Struct, frozen=True):
     secret: str = ""
     """The secret used to authenticate. A key has two valid secrets during a rotation overlap."""
 
-    session: StsSession | None = None
+    session: VerifiedSession | None = None
     """Set for temporary credentials. `key_id` is then their parent, but `secret` is their own."""
 
     session_token: str = ""

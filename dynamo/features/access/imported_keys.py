@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import BucketExists
 from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, check_id
-from dynamo.features.access.rules.entries import KeyPolicy, StoredKey, key_entry_name
+from dynamo.features.access.rules.entries import KeyAuthor, KeyPolicy, StoredKey, key_entry_name
 from dynamo.features.access.rules.identity_policy import validate_policy
 
 
@@ -24,7 +24,7 @@ class ImportResult(msgspec.Struct):
 
 
 async def import_key(
-    keys: AccessKeys, wanted: NewKey, expires_ms: int | None, policy: KeyPolicy
+    keys: AccessKeys, wanted: NewKey, expires_ms: int | None, policy: KeyPolicy, author: KeyAuthor
 ) -> ImportResult:
     """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
     check_id(wanted.id)
@@ -35,7 +35,9 @@ async def import_key(
     if not known.exists:
         if known.generation:
             return ImportResult("revoked")
-        new = StoredKey(wanted.id, b"", expires_ms, policy=policy, imported_secret=sealed)
+        new = StoredKey(
+            wanted.id, b"", expires_ms, policy=policy, imported_secret=sealed, created_by=author
+        )
         try:
             await keys.create(wanted, new)
         except BucketExists:
@@ -53,7 +55,9 @@ async def import_key(
         elif previous is None:
             raise KeyExists(wanted.id)
         elif previous == secret:
-            new = replace(new, secret=sealed, imported_secret=sealed, old_secret=b"")
+            new = replace(
+                new, secret=sealed, imported_secret=sealed, old_secret=b"", rotated_by=author
+            )
         else:
             result.kept.append("secret")
         is_local = previous is not None if old.policy is None else not old.policy.minio_user

@@ -32,6 +32,7 @@ from dynamo.features.access.rules.entries import (
     FIRST,
     FORMER_ADMIN,
     NAME_BYTES_MAX,
+    KeyAuthor,
     KeyPolicy,
     Right,
     StoredKey,
@@ -46,7 +47,12 @@ from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, IDENTITY_POLICIES, RELEASE_0_6
+from dynamo.kernel.wire.protocol import (
+    DEDUPLICATED_RETRIES,
+    IDENTITY_POLICIES,
+    RELEASE_0_6,
+    RELEASE_0_7,
+)
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
 KEY_ID_PREFIX = "DK"
@@ -128,6 +134,7 @@ class AccessKeys:
         email: str = "",
         key_id: str | None = None,
         secret: str | None = None,
+        author: KeyAuthor | None = None,
     ) -> NewKey:
         """Create an access key, generating the ID and secret unless they are given.
 
@@ -140,8 +147,9 @@ class AccessKeys:
             known = await self.buckets.latest(key_entry_name(made.id))
         if known.generation and not known.exists:
             await self._disallow_all(made.id)  # The revocation may have been interrupted.
+        key = StoredKey(name, b"", expires_ms, create_buckets, email, created_by=author)
         try:
-            await self.create(made, StoredKey(name, b"", expires_ms, create_buckets, email))
+            await self.create(made, key)
         except BucketExists:
             known = await self.buckets.find(key_entry_name(made.id))
             if self.unseal(made.id, decode_key(known.properties.entry).secret) != made.secret:
@@ -151,7 +159,9 @@ class AccessKeys:
                 raise BadRequest("bad_parameter", why) from None
         return made
 
-    async def rotate(self, key_id: str, secret: str | None, old_until_ms: int) -> NewKey:
+    async def rotate(
+        self, key_id: str, secret: str | None, old_until_ms: int, author: KeyAuthor | None = None
+    ) -> NewKey:
         """Replace a key's secret, with a random one if `secret` is None.
 
         The old secret stays valid until `old_until_ms`; 0 means no overlap. Raises `NoSuchKey`,
@@ -169,7 +179,7 @@ class AccessKeys:
             old = b"" if not old_until_ms else key.old_secret if is_repeated else key.secret
             until_ms = min(old_until_ms, key.old_until_ms) if is_repeated else old_until_ms
             return msgspec.structs.replace(
-                key, secret=sealed, old_secret=old, old_until_ms=until_ms
+                key, secret=sealed, old_secret=old, old_until_ms=until_ms, rotated_by=author
             )
 
         with rejecting(unless=lambda: is_proposed):
@@ -184,6 +194,8 @@ class AccessKeys:
             self.require_policies()
             if any(each.needs_release_0_6 for each in documents):
                 self.buckets.require_version(RELEASE_0_6, "This policy needs release 0.6")
+            if any(each.needs_release_0_7 for each in documents):
+                self.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
         await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
 
     async def change(self, key_id: str, edit: Callable[[StoredKey], StoredKey]) -> None:
@@ -347,6 +359,15 @@ class AccessKeys:
         if key.old_secret and now * 1000 < key.old_until_ms:
             return secret, self.unseal(key_id, key.old_secret)
         return (secret,)
+
+    def limit_to_secret(self, key_id: str, secret: str, until: float) -> float:
+        """Return the Unix time `until`, or the end of a key's secret if that is earlier."""
+        key = self.table.keys.get(key_id)
+        if key is not None and key.expires_ms is not None:
+            until = min(until, key.expires_ms / 1000)
+        if key is not None and secret != self.unseal(key_id, key.secret):
+            until = min(until, key.old_until_ms / 1000)
+        return until
 
     def unseal(self, key_id: str, sealed: bytes) -> str:
         """Decrypt a secret of a key. Raise `NotReady` if this node cannot."""

@@ -11,7 +11,14 @@ from dynamo.config.validation import TOKEN_CHARS_MIN
 from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, SettingsFull
 from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.permissions import access_of
-from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, KeyPolicy, Right, RightName
+from dynamo.features.access.rules.entries import (
+    ALL_BUCKETS,
+    RIGHTS,
+    KeyAuthor,
+    KeyPolicy,
+    Right,
+    RightName,
+)
 from dynamo.features.access.rules.identity_policy import review_policy
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.errors import Answer, json_answer
@@ -149,6 +156,12 @@ class KeyJson(msgspec.Struct):
     disabled: bool
     """True if an import found the key disabled or deleted in MinIO."""
 
+    created_by: KeyAuthor | None
+    """Null if that is not known, as for keys from before release 0.7.0."""
+
+    rotated_by: KeyAuthor | None
+    """The author of the latest rotation."""
+
 
 class _MadeKey(KeyJson):
     """An access key with its new secret."""
@@ -226,6 +239,7 @@ class KeysApi:
             email=wanted.email,
             key_id=wanted.id,
             secret=wanted.secret,
+            author=access_of(request).as_key_author(),
         )
         request.audit_note = AuditNote(target=made.id, is_change=True)
         return self._show_secret(made, 201)
@@ -242,7 +256,10 @@ class KeysApi:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
         wanted = await read_json(request, _KeyRotation)
         until_ms = int((self._wall_clock() + wanted.overlap) * 1000) if wanted.overlap else 0
-        made = await self._keys.rotate(decode_path(key_id.encode()), wanted.secret, until_ms)
+        author = access_of(request).as_key_author()
+        made = await self._keys.rotate(
+            decode_path(key_id.encode()), wanted.secret, until_ms, author
+        )
         return self._show_secret(made, 200)
 
     def _show_secret(self, made: NewKey, status: int) -> Answer:
@@ -366,6 +383,8 @@ class KeysApi:
     )
     async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
         """Remove an access key's grants in a bucket."""
+        if request.access.key_id:
+            access_of(request).require_permanent("change who has access")
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
         return await self._take(request, found.bucket_id, key_id)
 
@@ -446,6 +465,8 @@ class KeysApi:
             policy=None if key.policy is None else _describe_policy(key.policy),
             imported=bool(key.imported_secret),
             disabled=key.is_disabled,
+            created_by=key.created_by,
+            rotated_by=key.rotated_by,
             in_all_buckets=[
                 _RightInAll(r.right, r.prefix or None)
                 for r in self._keys.table.rights(ALL_BUCKETS, key_id)

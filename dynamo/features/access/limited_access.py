@@ -30,6 +30,7 @@ from dynamo.features.access.rules.operation import (
     Arguments,
     ObjectPermissions,
 )
+from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.s3_actions import ACTIONS, OF_VERSIONS
 from dynamo.features.access.rules.session_limits import is_denied_everything, outlasts_session
 from dynamo.features.access.rules.signature_v4 import FrameSigner, presign_query
@@ -125,7 +126,8 @@ class LimitedAccess(RequestAccess):
         if client.session is not None:
             self.session = client.session
             self.subject = client.session.subject
-            self.issuer = client.session.issuer
+            if client.session.person is not None:
+                self.attribute_to(client.session.person)
         self._first_policy = policy_of(self._table, self.key_id)
         self.is_provisional = request.body.is_arriving
         self._granted: list[AccessOperation] = []
@@ -145,6 +147,12 @@ class LimitedAccess(RequestAccess):
     @property
     def ignores_acl_headers(self) -> bool:
         return is_imported(self._table, self.key_id)
+
+    def attribute_to(self, person: Person) -> None:
+        self.subject = person.subject
+        self.issuer = person.issuer
+        self.issuer_name = person.issuer_name
+        self.display_name = person.display_name
 
     def author(self) -> str:
         known = self._table.keys.get(self.key_id)
@@ -168,9 +176,12 @@ class LimitedAccess(RequestAccess):
         signer = self.key_id
         now = self._state.credentials.wall_clock()
         until = now + seconds
-        if client.session is not None:
+        if client.session is None:
+            until = self._state.credentials.keys.limit_to_secret(signer, client.secret, until)
+        else:
             signer = client.session.id
             until = min(until, client.session.expires_s)
+            seconds = max(min(seconds, client.session.expires_s - int(now)), 1)
             parameters = [*parameters, (b"X-Amz-Security-Token", client.session_token.encode())]
         host = self._request.head.fields.get(b"host", b"")
         query = presign_query(method, path, host, signer, client.secret, now, seconds, parameters)

@@ -9,12 +9,14 @@ from urllib.parse import quote, urlencode
 from dynamo.features.access.credentials import FormSignature
 from dynamo.features.access.rules.acl import decode_acl
 from dynamo.features.access.rules.bucket_rules import ACL
+from dynamo.features.access.rules.entries import KeyAuthor
 from dynamo.features.access.rules.operation import (
     NO_ARGUMENTS,
     Arguments,
     ObjectPermissions,
-    StsSession,
+    VerifiedSession,
 )
+from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.features.access.rules.statements import Scope
 from dynamo.features.tags.rules import TAGS, decode_tags, tags_of
@@ -51,13 +53,19 @@ class RequestAccess(ClientPermissions):
     `dynamo.features.access.limited_access.LimitedAccess` overrides them to enforce permissions.
     """
 
-    session: StsSession | None = None
+    session: VerifiedSession | None = None
 
     arguments = NO_ARGUMENTS
     """The parsed arguments of the request. A check uses them unless it is given others."""
 
     def set_arguments(self, arguments: Arguments) -> None:
         """Replace `arguments` for the following checks."""
+
+    def attribute_to(self, person: Person) -> None:
+        """Name a person as the client, for the audit log. This grants nothing."""
+
+    def as_key_author(self) -> KeyAuthor:
+        return KeyAuthor(self.subject or self.kind, self.issuer, self.display_name)
 
     def presign(
         self, method: bytes, path: bytes, parameters: Parameters, seconds: int

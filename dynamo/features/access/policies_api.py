@@ -15,7 +15,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
 from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KEY_ID, read_end_ms
-from dynamo.features.access.permissions import object_permissions
+from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.condition_values import find_values
 from dynamo.features.access.rules.decision import Decision, decide, decide_listing
@@ -151,7 +151,8 @@ class PoliciesApi:
         expires_ms = None if sent.expires is None else read_end_ms(sent.expires, self.wall_clock())
         policy = KeyPolicy(tuple(sorted(sent.policies.items())), sent.session_policy, sent.user)
         wanted = NewKey(decode_path(key_id.encode()), sent.secret)
-        return json_answer(await import_key(self.keys, wanted, expires_ms, policy))
+        author = access_of(request).as_key_author()
+        return json_answer(await import_key(self.keys, wanted, expires_ms, policy, author))
 
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
     @describe(

@@ -42,6 +42,7 @@ FILE_AND_KEY: Named = {
 }
 _PARAMETERS: Named = {
     **FILE_AND_KEY,
+    "issuer": about(str, "Filter by the name or URL of the issuer that confirmed the subject."),
     "since": about(str, "Start of the time range, such as `2026-12-24T18:00:00Z`, or `2h` ago."),
     "until": about(str, "End of the time range."),
     "only": about(Literal["deletes"], "Only deletes of files, versions and buckets."),
@@ -94,6 +95,8 @@ class AuditApi:
         silent = [each for each in silent if host_of(each.node) not in replies]
         found = {name: reply.entries for name, reply in replies.items()}
         entries, end = merge_findings(found, asked, before, limit)
+        if issuer := given.get("issuer"):
+            entries = [each for each in entries if issuer in (each.issuer, each.issuer_name)]
         dropped = [
             _Dropped(name, kind, timestamp(number // 1000))
             for name, reply in sorted(replies.items())

@@ -36,6 +36,7 @@ _KINDS = {"expiry": "expiries"}
 @click.command()
 @click.argument("path", type=STORED_PATH, metavar="[BUCKET/PATH]", required=False)
 @click.option("--key", metavar="KEY", help="Filter by access key ID or name, or by subject.")
+@click.option("--issuer", metavar="NAME", help="Only the subjects of this issuer.")
 @click.option("--since", metavar="TIME", help="Start time: 14:30, '2026-12-24 18:00', or 2h (ago).")
 @click.option("--until", metavar="TIME", help="End time, in the same formats as --since.")
 @click.option("--deletes", is_flag=True, help="Only deletes of files, versions and buckets.")
@@ -49,7 +50,13 @@ _KINDS = {"expiry": "expiries"}
 )
 @with_cluster
 def command(
-    session: Session, path: str | None, key: str | None, deletes: bool, limit: int, **times: str
+    session: Session,
+    path: str | None,
+    key: str | None,
+    issuer: str | None,
+    deletes: bool,
+    limit: int,
+    **times: str,
 ) -> None:
     """Show who deleted or changed what, and when.
 
@@ -61,6 +68,7 @@ def command(
     query = {name: _read_time(name, text, now) for name, text in times.items() if text is not None}
     query |= {"file": f"{place.bucket}/{place.key}"} if place else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
+    query |= {"issuer": issuer} if issuer else {}
     entries, silent = list[Any](), dict[str, str]()
 
     def fetch(position: dict[str, str]) -> NodeAnswer:
@@ -125,7 +133,7 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     when = moment(entry["time"], now, with_seconds=True)
     client = format_access_key(key, name)
     if "subject" in entry:
-        client = f"{entry['subject']} as {client}"
+        client = f"{_name_holder(entry)} as {client}"
     return (
         when,
         client,
@@ -134,6 +142,12 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
         entry["address"] or MISSING,
         entry["node"],
     )
+
+
+def _name_holder(entry: Mapping[str, Any]) -> str:
+    issuer = f" at {entry['issuer_name']}" if "issuer_name" in entry else ""
+    display_name = f" ({entry['display_name']})" if "display_name" in entry else ""
+    return f"{entry['subject']}{issuer}{display_name}"
 
 
 def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterable[str]:

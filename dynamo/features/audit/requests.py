@@ -72,6 +72,8 @@ def describe_request(request: Request) -> AuditEntry:
         name="" if author is None else author.name,
         subject=client.subject,
         issuer=client.issuer,
+        issuer_name=client.issuer_name,
+        display_name=client.display_name,
         address=request.source.address,
         action=action,
         target=((note and note.target) or unquote(request.path.decode("ascii")))[:TARGET_CHARS_MAX],

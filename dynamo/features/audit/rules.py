@@ -79,6 +79,15 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     issuer: str = ""
     """The identity provider that confirmed the subject."""
 
+    issuer_name: str = ""
+    display_name: str = ""
+    """The subject's name at the time of the login. People may be able to change it."""
+
+    def has_subject(self, subject: str) -> bool:
+        """Release 0.6.0 recorded the users of the console as `NAME (SUBJECT)`."""
+        is_older = bool(self.issuer) and not self.issuer_name
+        return self.subject == subject or (is_older and self.subject.endswith(f" ({subject})"))
+
 
 class AuditQuery(msgspec.Struct, frozen=True):
     file: str = ""
@@ -96,14 +105,14 @@ class AuditQuery(msgspec.Struct, frozen=True):
         """Return True if an entry matches. The caller has already filtered by kind."""
         if not self.least <= entry.number <= self.most:
             return False
-        if self.key and self.key not in (entry.key, entry.name, entry.subject):
+        if self.key and self.key not in (entry.key, entry.name) and not entry.has_subject(self.key):
             return False
         is_end_of_bucket = entry.kind == "delete" and entry.file == self._bucket
         return is_within(entry.file, self.file) or is_end_of_bucket
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
-        found = [[_quoted(self.key)]] if self.key else []
+        found = [[_quoted(self.key), _quoted(f"({self.key})")[1:]]] if self.key else []
         if self.file:
             found.append([_quoted(self.file)[:-1], _quoted(self._bucket)])
         return found

@@ -126,7 +126,6 @@ class BackupApi:
     @_described(Refused("settings_changed", "The access settings changed during the restore."))
     async def restore_entries(self, request: Request) -> Answer:
         """Restore access keys, permissions, revocations and remotes."""
-        access_of(request).require_permanent("restore permissions")
         wanted = await _read(request, protocol.EntriesToRestore)
         self.catalog.require_restores()
         return _answer(await self.catalog.restore_entries(wanted))
@@ -185,6 +184,7 @@ class BackupApi:
 
 async def _read(request: Request, kind: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
+    access_of(request).require_permanent("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)
     request.audit_note = AuditNote(is_change=kind in _CHANGES)
     size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))

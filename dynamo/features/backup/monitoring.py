@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
+from dynamo.features.access.permissions import access_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -30,6 +31,7 @@ class LastBackupApi:
     @describe("Backups", body=LastBackup, answers={200: LastBackup})
     async def record_backup(self, request: Request) -> Answer:
         """Record a complete backup, for `dynamo status` and the metrics."""
+        access_of(request).require_permanent("back up or restore the cluster")
         backup = await read_json(request, LastBackup)
         self.coordinator.replicas.require_joined()
         content = BucketProperties(entry=msgspec.json.encode(backup))

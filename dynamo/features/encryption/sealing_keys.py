@@ -72,7 +72,8 @@ class SealingKeys:
         """Import another cluster's sealing key, for decryption only. Raises `QuorumNotMet`."""
         await self.make()
         if key not in self.all():
-            name = f"{SEALING}/{self.random_bytes(ID_BYTES).hex()}"
+            # This name sorts after those of the cluster's own keys, so it never becomes active.
+            name = f"{SEALING}/restored-{self.random_bytes(ID_BYTES).hex()}"
             await self.buckets.make(name, BucketProperties(entry=self._wrap(key)), change=False)
 
     def all(self) -> list[bytes]:

@@ -8,6 +8,7 @@ and enforces their limits.
     sessions        issues and verifies temporary credentials
     sts             the STS actions of the S3 port
     registry        stores issuers and trust rules, which `issuers_api` manages
+    logouts         records who was logged out
     web_identity    verifies an identity token, and chooses its access key
     issuer_client   sends requests to an issuer
     issuer_cache    decides when signing keys are fetched again

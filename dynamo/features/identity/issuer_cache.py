@@ -72,6 +72,11 @@ class IssuerCache:
             raise bad_token(f"{unknown} If it is new, add the issuer again with current --keys.")
         raise bad_token(f"{unknown} The issuer does not publish it, or it is too weak.")
 
+    def announces(self, claim: str) -> bool:
+        """Return True if the last fetched discovery document lists a claim as supported."""
+        supported = self._discovery.claims_supported
+        return isinstance(supported, list) and claim in supported
+
     def can_verify(self, token: IdentityToken) -> bool:
         """Return True if a cached key, however old, has signed the token."""
         return token.is_signed_by(self._keys)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from urllib.parse import quote, urlencode
 
 import attrs
@@ -40,6 +40,18 @@ class Discovery(msgspec.Struct, frozen=True):
     token_endpoint: str | None = None
     userinfo_endpoint: str | None = None
     token_endpoint_auth_methods_supported: list[str] | None = None
+    claims_supported: Any = None
+    authorization_response_iss_parameter_supported: Any = None
+
+    def route(self, public: str, internal: str) -> Discovery:
+        """Give browsers the issuer's public address, and the nodes its internal one."""
+        return msgspec.structs.replace(
+            self,
+            authorization_endpoint=_rebase(self.authorization_endpoint, internal, public),
+            jwks_uri=_rebase(self.jwks_uri, public, internal),
+            token_endpoint=_rebase(self.token_endpoint, public, internal),
+            userinfo_endpoint=_rebase(self.userinfo_endpoint, public, internal),
+        )
 
 
 class TokenResponse(msgspec.Struct, frozen=True):
@@ -80,20 +92,22 @@ class IssuerClient:
         headers = _bearer(self._unseal(issuer, issuer.token))
         discovery = Discovery(issuer.url, issuer.keys_url)
         if issuer.client_id or not (issuer.keys or issuer.keys_url):
-            url = f"{issuer.url.rstrip('/')}/.well-known/openid-configuration"
+            base = (issuer.internal_url or issuer.url).rstrip("/")
+            url = f"{base}/.well-known/openid-configuration"
             discovery = await self._request(issuer, url, Discovery, headers)
             if discovery.issuer != issuer.url:
                 raise IssuerFailed(
                     f"The discovery document names the issuer {quote_value(discovery.issuer)} "
                     f"instead of {issuer.url!r}. Add the issuer with exactly that URL. If the "
-                    "nodes cannot reach it, also give --keys-url or --keys."
+                    "nodes cannot reach it, also give --internal-url, --keys-url or --keys."
                 )
+            discovery = discovery.route(issuer.url.rstrip("/"), base)
         if issuer.keys:
             return discovery, parse_key_set(issuer.keys.encode())
         url = issuer.keys_url or discovery.jwks_uri
-        data = await self._request(issuer, url, msgspec.Raw, headers)
+        data = await self._request(issuer, url, bytes, headers)
         try:
-            return discovery, parse_key_set(bytes(data))
+            return discovery, parse_key_set(data)
         except ValueError as error:
             raise IssuerFailed(f"The issuer's key set {error}.") from None
 
@@ -115,8 +129,13 @@ class IssuerClient:
         url = discovery.token_endpoint or ""
         return await self._request(issuer, url, TokenResponse, headers, urlencode(form).encode())
 
-    async def fetch_user_info(self, issuer: Issuer, url: str, access_token: str) -> Claims:
-        return await self._request(issuer, url, dict[str, Any], _bearer(access_token))
+    async def fetch_user_info(self, issuer: Issuer, url: str, access_token: str) -> Claims | str:
+        """Return the claims, or the token that contains them if the issuer signs its response."""
+        body = await self._request(issuer, url, bytes, _bearer(access_token))
+        try:
+            return msgspec.json.decode(body, type=dict[str, Any])
+        except (ValueError, msgspec.MsgspecError, RecursionError):
+            return body.decode("latin-1").strip()
 
     async def _request(
         self,
@@ -145,6 +164,8 @@ class IssuerClient:
             raise IssuerFailed(f"{failed} {_explain_status(response.status, response.body)}")
         if response.is_cut:
             raise IssuerFailed(f"{failed} The response is incomplete or too large.")
+        if kind is bytes:
+            return cast("T", response.body)
         try:
             return msgspec.json.decode(response.body, type=kind)
         except (ValueError, msgspec.MsgspecError, RecursionError) as error:
@@ -155,6 +176,11 @@ class IssuerClient:
         if text is None:
             raise NotReady(f"This node cannot decrypt the credentials for {issuer.url}.")
         return text
+
+
+def _rebase(url: str | None, old: str, new: str) -> str:
+    url = url or ""
+    return new + url.removeprefix(old) if url.startswith(f"{old}/") else url
 
 
 def _bearer(token: str) -> dict[bytes, bytes]:

@@ -10,11 +10,13 @@ import msgspec
 from msgspec import Meta
 
 from dynamo.errors import BadRequest, NotOffered, Refused
-from dynamo.features.access.keys import AccessKeys, NoSuchKey
+from dynamo.features.access.credentials import Credentials
+from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerClient, IssuerFailed
 from dynamo.features.identity.registry import IssuerRegistry, NoSuchIssuer
 from dynamo.features.identity.rules.identity_token import parse_key_set
+from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX, DURATION_S_MIN
 from dynamo.features.identity.rules.trust import Issuer, TrustRule
 from dynamo.http.certificates import read_authorities
 from dynamo.http.errors import Answer, json_answer
@@ -26,6 +28,7 @@ from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.keys import role_arn
 from dynamo.text.pem import read_certificates
 from dynamo.text.urls import parse_url
+from dynamo.text.values import SECONDS
 
 BODY_BYTES_MAX = 64 * 1024
 ISSUER_NAME: Named = {"issuer": about(str, "The name of an issuer.")}
@@ -62,6 +65,26 @@ class _NewIssuer(msgspec.Struct, forbid_unknown_fields=True):
     scopes: tuple[str, ...] = ("profile", "email")
     """The scopes that the console requests besides `openid`."""
 
+    internal_url: _Text = ""
+    """The address at which the nodes reach the issuer, if it differs from `url`."""
+
+    max_session: Annotated[int, Meta(ge=DURATION_S_MIN, le=DURATION_S_MAX), SECONDS] | None = None
+    """The longest duration of a new session, in seconds."""
+
+
+class _Logout(msgspec.Struct, forbid_unknown_fields=True):
+    """The person or workload whose sessions are to end."""
+
+    subject: Annotated[str, Meta(min_length=1)]
+    """The claim `sub`."""
+
+
+class _LoggedOut(msgspec.Struct):
+    """The sessions have ended."""
+
+    keys: list[str]
+    """The IDs of the access keys that the person has created, or rotated last. They stay valid."""
+
 
 class _NewTrustRule(msgspec.Struct, forbid_unknown_fields=True):
     """Lets matching tokens act as an access key. It needs either `key_id` or `admin`."""
@@ -95,6 +118,8 @@ class _Issuer(msgspec.Struct):
     client_id: str | None
     scopes: tuple[str, ...]
     rules: list[_TrustRule]
+    internal_url: str | None
+    max_session: int | None
 
 
 class _Issuers(msgspec.Struct):
@@ -107,7 +132,7 @@ class _Issuers(msgspec.Struct):
 class IssuersApi:
     registry: IssuerRegistry
     client: IssuerClient
-    keys: AccessKeys
+    credentials: Credentials
 
     app = ApiRoutes()
 
@@ -156,6 +181,32 @@ class IssuersApi:
         await self.registry.remove_issuer(_check_name(issuer))
         return Answer(204, [])
 
+    @app.route("/v1/issuers/<issuer>/logout", methods=["POST"])
+    @describe(
+        "Keys",
+        path=ISSUER_NAME,
+        body=_Logout,
+        answers={200: _LoggedOut},
+        errors=(
+            NoSuchIssuer,
+            NotOffered,
+            Refused("too_many_logouts", "Too many people were logged out within a day."),
+        ),
+    )
+    async def log_out_person(self, request: Request, issuer: str) -> Answer:
+        """End one person's sessions on all nodes, and list the access keys that they made."""
+        subject = (await read_json(request, _Logout)).subject
+        request.audit_note = AuditNote(target=f"{subject} at {issuer}", is_change=True)
+        settings = await self.registry.fetch_issuer(_check_name(issuer))
+        await self.registry.log_out(settings, subject, self.credentials.wall_clock())
+        key_ids = {
+            key_id
+            for key_id, key in self.credentials.keys.table.keys.items()
+            for author in (key.created_by, key.rotated_by)
+            if author is not None and (author.issuer, author.subject) == (settings.url, subject)
+        }
+        return json_answer(_LoggedOut(sorted(key_ids)))
+
     @app.route("/v1/trust-rules", methods=["POST"])
     @describe(
         "Keys",
@@ -199,10 +250,10 @@ class IssuersApi:
 
     async def _build_issuer(self, wanted: _NewIssuer) -> Issuer:
         async def seal(secret: str) -> bytes:
-            return await self.keys.sealing.seal(wanted.url, secret) if secret else b""
+            return await self.credentials.keys.sealing.seal(wanted.url, secret) if secret else b""
 
         return Issuer(
-            id=self.keys.random_bytes(8).hex(),
+            id=self.credentials.keys.random_bytes(8).hex(),
             url=wanted.url,
             audiences=wanted.audiences,
             ca=wanted.ca and _read_ca(wanted.ca),
@@ -212,6 +263,8 @@ class IssuersApi:
             client_id=wanted.client_id,
             client_secret=await seal(wanted.client_secret),
             scopes=wanted.scopes if wanted.client_id else (),
+            internal_url=wanted.internal_url,
+            session_s_max=wanted.max_session,
         )
 
     def _describe(self, name: str, issuer: Issuer) -> _Issuer:
@@ -224,6 +277,8 @@ class IssuersApi:
             client_id=issuer.client_id or None,
             scopes=issuer.scopes,
             rules=[_describe_rule(*each) for each in self.registry.list_rules(issuer).items()],
+            internal_url=issuer.internal_url or None,
+            max_session=issuer.session_s_max,
         )
 
 
@@ -238,7 +293,7 @@ def _check_name(name: str) -> str:
 
 
 def _check_issuer(wanted: _NewIssuer) -> None:
-    for url in (wanted.url, wanted.keys_url or wanted.url):
+    for url in (wanted.url, *filter(None, (wanted.keys_url, wanted.internal_url))):
         try:
             parse_url(url)
         except ValueError as error:

@@ -11,7 +11,10 @@ from msgspec.structs import replace
 from dynamo.errors import BucketExists, CallersFault, NoSuchBucket, Refused
 from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.rules.entries import key_entry_name
+from dynamo.features.identity.logouts import Logouts
+from dynamo.features.identity.rules.qualifiers import QualifierIndex
 from dynamo.features.identity.rules.trust import (
+    IDENTITY_PREFIXES,
     ISSUER_PREFIX,
     TRUST_PREFIX,
     Issuer,
@@ -21,7 +24,8 @@ from dynamo.features.identity.rules.trust import (
 )
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.wire.protocol import RELEASE_0_6
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
+from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from dynamo.text.keys import is_key_id
 
 ISSUERS_MAX = 100
@@ -44,9 +48,20 @@ class IssuerRegistry:
         self._buckets = buckets
         self.issuers: dict[str, Issuer] = {}
         self._rules: dict[str, TrustRule] = {}
+        self._qualifiers: QualifierIndex | None = None
+        self.logouts = Logouts(buckets)
         buckets.table.watch_entries(self._update)
 
+    def index_qualifiers(self) -> QualifierIndex:
+        """Implement `dynamo.features.access.policy_problems.IssuerNames`."""
+        if self._qualifiers is None:
+            rules = filter(self._is_in_effect, self._rules.values())
+            self._qualifiers = QualifierIndex(self.issuers, rules)
+        return self._qualifiers
+
     def _update(self, entry: Bucket) -> None:
+        if entry.name.startswith((*IDENTITY_PREFIXES, ACCESS_KEY_PREFIX)):
+            self._qualifiers = None
         name = entry.name.partition("/")[2]
         if entry.name.startswith(ISSUER_PREFIX):
             self.issuers.pop(name, None)
@@ -93,8 +108,11 @@ class IssuerRegistry:
                     f"The issuer {name} has the URL {known.url}, and its trust rules apply only "
                     "to that URL. Choose another name, or remove the issuer first.",
                 )
-            return _encode(replace(issuer, id=known.id))
+            return _encode(issuer.succeed(known))
 
+        if issuer.needs_release_0_7:
+            needs = "An internal URL or a limit for sessions needs release 0.7"
+            self._buckets.require_version(RELEASE_0_7, needs)
         if name not in self.issuers and len(self.issuers) >= ISSUERS_MAX:
             raise Refused("too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first.")
         entry_name = ISSUER_PREFIX + name
@@ -112,6 +130,14 @@ class IssuerRegistry:
         if not entry.exists:
             raise NoSuchIssuer(name)
         return decode_issuer(entry.properties.entry)
+
+    async def log_out(self, issuer: Issuer, subject: str, now: float) -> None:
+        """End a person's sessions, under each name that their provider has been added with."""
+        twins = {
+            each.id: each for each in self.issuers.values() if each.provider == issuer.provider
+        }
+        for each in ({issuer.id: issuer} | twins).values():
+            await self.logouts.add(each, subject, now)
 
     async def add_rule(self, rule: TrustRule) -> str:
         """Store a rule idempotently, and return its ID. Raises `NoSuchKey` and `Refused`."""

@@ -16,15 +16,16 @@ from dynamo.http.routes import ApiRoutes
 class IdentityService:
     def __init__(self, access: AccessControl, http: HttpClients) -> None:
         self._access = access
-        self.sessions = Sessions(access.credentials)
-        access.credentials.sessions = self.sessions
         registry = IssuerRegistry(access.keys.buckets)
+        self.sessions = Sessions(access.credentials, registry)
+        access.credentials.sessions = self.sessions
+        access.policy_problems.issuers = registry
         client = IssuerClient(http, access.keys.sealing, access.credentials.trusts_network)
         self.web_identity = WebIdentity(registry, client, access.credentials)
 
     def routes(self) -> tuple[ApiRoutes, ...]:
         identity = self.web_identity
         return (
-            IssuersApi(identity.registry, identity.client, self._access.keys).app,
+            IssuersApi(identity.registry, identity.client, self._access.credentials).app,
             SignInApi(identity, self.sessions, self._access.gate).app,
         )

@@ -6,28 +6,30 @@ import base64
 import hmac
 
 import attrs
+from msgspec.structs import asdict
 
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.keys import ID_CHARS
 from dynamo.features.access.rules.entries import key_entry_name
-from dynamo.features.access.rules.operation import StsSession
+from dynamo.features.access.rules.operation import StsSession, VerifiedSession
+from dynamo.features.access.rules.people import Person
+from dynamo.features.identity.registry import IssuerRegistry
 from dynamo.features.identity.rules.session_token import (
     TOKEN_CHARS_MAX,
+    LoginFacts,
     TokenContent,
     derive_secret,
     open_token,
     seal_token,
 )
 from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_MAX, check_policy
+from dynamo.features.identity.rules.trust import ISSUER_PREFIX
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.kernel.wire.protocol import RELEASE_0_6
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp
-
-SUBJECT_CHARS_MAX = 255
-"""The limit of the claim `sub` in OpenID Connect."""
 
 
 @attrs.frozen
@@ -46,6 +48,9 @@ class VerifiedLogin:
     secret: str = attrs.field(default="", repr=False)
     """The key's secret that the subject used, if any. Its sessions must not outlast that secret."""
 
+    facts: LoginFacts | None = None
+    duration_s_max: int = DURATION_S_MAX
+
 
 @attrs.frozen
 class TemporaryCredentials:
@@ -62,7 +67,8 @@ class TemporaryCredentials:
 class Sessions:
     """Implements `dynamo.features.access.credentials.SessionVerifier`."""
 
-    def __init__(self, credentials: Credentials) -> None:
+    def __init__(self, credentials: Credentials, registry: IssuerRegistry) -> None:
+        self._registry = registry
         self._credentials = credentials
         self._keys = credentials.keys
         self._entries = credentials.keys.buckets.table
@@ -87,21 +93,17 @@ class Sessions:
         current_secret = self._list_parent_secrets(login.key_id, now)[0]
         parent_secret = login.secret or current_secret
         entries = list(login.entries)
-        expires_s = int(now) + min(duration_s, DURATION_S_MAX)
+        expires_s = int(now) + min(duration_s, login.duration_s_max)
         if login.key_id is not None:
             entries.append(self._entries.get(key_entry_name(login.key_id)))
             # Clients refresh their credentials by the announced expiry.
-            key = self._keys.table.keys[login.key_id]
-            if key.expires_ms is not None:
-                expires_s = min(expires_s, key.expires_ms // 1000)
-            if parent_secret != current_secret:
-                expires_s = min(expires_s, key.old_until_ms // 1000)
+            expires_s = int(self._keys.limit_to_secret(login.key_id, parent_secret, expires_s))
         suffix = base64.b32encode(self._keys.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
         session = StsSession(
             id=SESSION_ID_PREFIX + suffix,
             key_id=login.key_id,
             name=name,
-            subject=login.subject[:SUBJECT_CHARS_MAX],
+            subject=login.subject,
             issuer=login.issuer,
             issued_ms=int(now * 1000),
             expires_s=expires_s,
@@ -109,7 +111,7 @@ class Sessions:
         )
         secret = derive_secret(sealing_key, session.id, parent_secret)
         generations = {entry.name: entry.generation for entry in entries}
-        token = seal_token(sealing_key, TokenContent(session, secret, generations))
+        token = seal_token(sealing_key, TokenContent(session, secret, generations), login.facts)
         if len(token) > TOKEN_CHARS_MAX:
             raise BadRequest(
                 "session_too_large",
@@ -118,15 +120,42 @@ class Sessions:
             )
         return TemporaryCredentials(session.id, secret, token, expires_s)
 
-    def verify(self, session_id: str, token: str, now: float) -> tuple[StsSession, str]:
-        for sealing_key in self._keys.sealing.all():
-            if (content := open_token(sealing_key, session_id, token)) is not None:
-                self._require_valid(sealing_key, content, now)
-                return content.session, content.secret
-        raise AccessDenied(
-            "bad_session",
-            "The session token is damaged, or belongs to other credentials or another cluster.",
+    def verify(self, session_id: str, token: str, now: float) -> tuple[VerifiedSession, str]:
+        # The other sealing keys may come from a backup, which lacks the latest revocations.
+        sealing_key = self._keys.sealing.all()[0]
+        if (opened := open_token(sealing_key, session_id, token)) is None:
+            raise AccessDenied(
+                "bad_session",
+                "The session token is damaged, or belongs to other credentials or another cluster.",
+            )
+        content, facts = opened
+        self._require_valid(sealing_key, content, now)
+        key_id = content.session.key_id
+        key_name = "" if key_id is None else self._keys.table.keys[key_id].name
+        person = self._find_person(content, facts)
+        session = VerifiedSession(**asdict(content.session), key_name=key_name, person=person)
+        return session, content.secret
+
+    def _find_person(self, content: TokenContent, facts: LoginFacts) -> Person | None:
+        """Return a session's holder. Raise `AccessDenied` if their login has ended."""
+        session = content.session
+        entry_name = next((name for name in content.entries if name.startswith(ISSUER_PREFIX)), "")
+        if not entry_name:
+            return None
+        issuer_name = entry_name.removeprefix(ISSUER_PREFIX)
+        issuer = self._registry.issuers[issuer_name]
+        if self._registry.logouts.find_stamp(issuer, session.subject) > facts.logout:
+            raise _revoked("an administrator has logged out their holder")
+        if facts.client and issuer.find_admission(facts.client) != facts.admission:
+            raise _revoked("their audience was withdrawn from the issuer")
+        person = Person(
+            issuer=session.issuer,
+            issuer_name=issuer_name,
+            subject=session.subject,
+            display_name=facts.display_name,
+            claims={**facts.claims, "sub": (session.subject,), "iss": (session.issuer,)},
         )
+        return self._registry.index_qualifiers().qualify(person, session.key_id)
 
     def _require_valid(self, sealing_key: bytes, content: TokenContent, now: float) -> None:
         session = content.session

@@ -9,7 +9,6 @@ import base64
 import hashlib
 from collections import Counter
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Annotated
 from urllib.parse import quote, urlencode
 
@@ -20,22 +19,25 @@ from msgspec import Meta
 from dynamo.errors import AccessDenied, NotOffered
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.limited_access import LimitedAccess
+from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerFailed
 from dynamo.features.identity.issuers_api import ISSUER_NAME
 from dynamo.features.identity.registry import NoSuchIssuer
+from dynamo.features.identity.rules.claims import KnownClaims, add_user_info, without_user_info
 from dynamo.features.identity.rules.identity_token import (
     IdentityToken,
     bad_token,
     parse_token,
     quote_value,
 )
-from dynamo.features.identity.rules.trust import Claims, Issuer, find_claim
+from dynamo.features.identity.rules.trust import Claims, Issuer
 from dynamo.features.identity.sessions import Sessions, VerifiedLogin
 from dynamo.features.identity.web_identity import WebIdentity
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
+from dynamo.log import make_logger
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
@@ -46,6 +48,8 @@ EXCHANGES_MAX = 64
 
 _NO_STORE = (b"Cache-Control", b"no-store")
 _ERRORS = (NoSuchIssuer, IssuerFailed, NotOffered)
+
+log = make_logger()
 
 
 class _SignInOptions(msgspec.Struct):
@@ -163,10 +167,11 @@ class SignInApi:
             claims = await self._fetch_claims(found, sent)
         finally:
             self._exchanges -= Counter([issuer])
-        logins = self.identity.match_rules(found, found.client_id, claims)
+        access_of(request).attribute_to(claims.to_person(issuer))
+        logins = self.identity.match_rules(found, found.client_id, claims, is_console=True)
         if not logins:
             raise AccessDenied("access_denied", self.identity.explain_mismatch(found, claims))
-        sessions = await self._issue_sessions(request, logins.values(), _name_user(claims))
+        sessions = await self._issue_sessions(request, logins.values())
         return json_answer(_SignInSessions(sessions), headers=[_NO_STORE])
 
     def _find_issuer(self, request: Request, name: str) -> Issuer:
@@ -181,11 +186,13 @@ class SignInApi:
             raise AccessDenied("not_private", "Single sign-on needs TLS. Use https.")
         return issuer
 
-    async def _fetch_claims(self, issuer: Issuer, sent: _SignInCode) -> Claims:
+    async def _fetch_claims(self, issuer: Issuer, sent: _SignInCode) -> KnownClaims:
         """Redeem the code, and return the user's verified claims."""
         client = self.identity.client
         cache = self.identity.cache_of(issuer)
         discovery = await cache.discover()
+        if sent.iss is None and discovery.authorization_response_iss_parameter_supported is True:
+            raise bad_token("The response lacks the parameter `iss`, which the issuer announces.")
         form = {
             "code": sent.code,
             "code_verifier": sent.verifier,
@@ -196,18 +203,31 @@ class SignInApi:
         token.require_current(self.identity.credentials.wall_clock())
         _require_own_token(token, issuer, sent.verifier)
         await cache.verify_signature(token)
-        rules = self.identity.registry.list_rules(issuer).values()
-        is_complete = all(find_claim(token.claims, name) for r in rules for name in r.claims)
-        if not is_complete and (url := discovery.userinfo_endpoint):
-            # Some issuers report groups only there. Without them, the user matches fewer rules.
-            with suppress(IssuerFailed):
-                user_info = await client.fetch_user_info(issuer, url, response.access_token)
-                if user_info.get("sub") == token.registered.sub:
-                    return {**user_info, **token.claims}
-        return token.claims
+        if not (url := discovery.userinfo_endpoint):
+            return KnownClaims(token.claims)
+        # Some issuers report groups, or that an address is unverified, only there.
+        try:
+            user_info = await self._fetch_user_info(issuer, url, response.access_token)
+            if user_info.get("sub") != token.registered.sub:
+                raise IssuerFailed("The response is about another subject.")
+        except (IssuerFailed, AccessDenied) as error:
+            gap = f"The issuer's UserInfo could not be read. {error}"
+            log.warn("Logins through {url} may be refused. {why}", url=issuer.url, why=gap)
+            return without_user_info(token.claims, gap)
+        return add_user_info(token.claims, user_info)
+
+    async def _fetch_user_info(self, issuer: Issuer, url: str, access_token: str) -> Claims:
+        response = await self.identity.client.fetch_user_info(issuer, url, access_token)
+        if not isinstance(response, str):
+            return response
+        signed = parse_token(response, {"iss": issuer.url, "aud": issuer.client_id, "exp": 0})
+        if signed.registered.iss != issuer.url or not signed.find_audience([issuer.client_id]):
+            raise IssuerFailed("The response has another issuer or audience.")
+        await self.identity.cache_of(issuer).verify_signature(signed)
+        return signed.claims
 
     async def _issue_sessions(
-        self, request: Request, logins: Iterable[VerifiedLogin], user: str
+        self, request: Request, logins: Iterable[VerifiedLogin]
     ) -> list[_SignInSession]:
         """Skip keys that are expired or disabled, and raise `AccessDenied` if none remains."""
         assert self.gate is not None
@@ -216,8 +236,7 @@ class SignInApi:
         refusals = []
         for login in logins:
             try:
-                named = attrs.evolve(login, subject=user)
-                issued = await self.sessions.issue(named, duration_s=SESSION_S)
+                issued = await self.sessions.issue(login, duration_s=SESSION_S)
                 client = credentials.open_session(issued.id, issued.token)
             except AccessDenied as error:
                 refusals.append(error)
@@ -238,15 +257,12 @@ def _require_own_token(token: IdentityToken, issuer: Issuer, verifier: str) -> N
     client_id = issuer.client_id
     if not token.find_audience([client_id]) or claims.get("azp", client_id) != client_id:
         raise bad_token(f"The token's audience or authorized party is not {client_id!r}.")
+    if "azp" not in claims and not {client_id, *issuer.audiences}.issuperset(token.audiences):
+        raise bad_token("The token has further audiences, but no authorized party (`azp`).")
+    if token.issued_at is None:
+        raise bad_token("The token lacks the claim `iat`, which an ID token must have.")
     if claims.get("nonce") != _derive_nonce(verifier):
         raise bad_token("The token's nonce belongs to another login. Log in again.")
-
-
-def _name_user(claims: Claims) -> str:
-    """Name a user for the audit log. `sub` is included, because users can change their names."""
-    subject: str = claims["sub"]
-    names = [*find_claim(claims, "preferred_username"), *find_claim(claims, "email"), subject]
-    return subject if names[0] == subject else f"{names[0][:80]} ({subject})"
 
 
 def _derive_nonce(verifier: str) -> str:

@@ -11,6 +11,7 @@ from dynamo.errors import AccessDenied, BadRequest, DynamoError, NotOffered
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.limited_access import LimitedAccess
+from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.rules.sts_requests import (
     SessionRequest,
     decode_parameters,
@@ -25,7 +26,7 @@ from dynamo.http.errors import Answer, error_headers, status_of
 from dynamo.http.query import count_parameters, find_values, parse_query
 from dynamo.http.request import AuditNote, Request
 from dynamo.rest.write_headers import read_small
-from dynamo.text.keys import ROLE_ACCOUNT
+from dynamo.text.keys import ROLE_ACCOUNT, name_session
 from dynamo.text.timestamps import timestamp
 
 NAMESPACE = "https://sts.amazonaws.com/doc/2011-06-15/"
@@ -35,7 +36,21 @@ BODY_BYTES_MAX = 128 * 1024
 PARAMETERS_MAX = 200
 """Enough for the 50 session tags that AWS allows."""
 
-_HEADERS = ((b"Content-Type", b"text/xml"), (b"Cache-Control", b"no-store"))
+_ANY_ORIGIN = (b"Access-Control-Allow-Origin", b"*")
+"""Any web page may call STS. With `*`, browsers send neither cookies nor stored passwords."""
+
+_HEADERS = (
+    (b"Content-Type", b"text/xml"),
+    (b"Cache-Control", b"no-store"),
+    _ANY_ORIGIN,
+    (b"Access-Control-Expose-Headers", b"Date, X-Amzn-RequestId"),
+)
+_PREFLIGHT = (
+    _ANY_ORIGIN,
+    (b"Access-Control-Allow-Methods", b"GET, POST"),
+    (b"Access-Control-Allow-Headers", b"*, Authorization"),
+    (b"Access-Control-Max-Age", b"3600"),
+)
 
 _ERRORS = {
     "unknown_action": (400, "InvalidAction"),
@@ -67,6 +82,9 @@ class SecurityTokenService:
     gate: AccessGate | None
 
     async def serve(self, request: Request, request_id: str) -> Answer | None:
+        if _is_preflight(request):
+            request.operation = "Preflight"
+            return Answer(200, [*_PREFLIGHT])
         if not _may_be_sts(request):
             return None
         request.more_headers = (*request.more_headers, (b"X-Amzn-RequestId", request_id.encode()))
@@ -141,7 +159,7 @@ class SecurityTokenService:
         request.audit_note = AuditNote(request.operation, is_change=True)
         wanted = read_session_request(parameters)
         token = read_identity_token(parameters)
-        login = await self.web_identity.log_in(token, wanted.role)
+        login = await self.web_identity.log_in(token, wanted.role, access_of(request))
         assert login.key_id is not None, "only the console starts sessions of the admin"
         return await self._issue(gate, request, login, wanted) + _elements(
             SubjectFromWebIdentityToken=login.subject,
@@ -166,6 +184,13 @@ class SecurityTokenService:
         arn, user_id = _name_caller(client)
         user = _elements(Arn=arn, AssumedRoleId=user_id)
         return element("Credentials", None, credentials) + element("AssumedRoleUser", None, user)
+
+
+def _is_preflight(request: Request) -> bool:
+    if request.method != b"OPTIONS":
+        return False
+    method = request.head.fields.get(b"access-control-request-method")
+    return method == b"POST" or bool(method and find_values(request.head.query, b"Action"))
 
 
 def _may_be_sts(request: Request) -> bool:
@@ -202,8 +227,7 @@ def _name_caller(client: Principal) -> tuple[str, str]:
     key_id = client.key_id or ROLE_ACCOUNT
     if client.session is None:
         return f"arn:aws:iam::{key_id}:user/{key_id}", key_id
-    name = client.session.name
-    return f"arn:aws:sts::{key_id}:assumed-role/{key_id}/{name}", f"{key_id}:{name}"
+    return name_session(key_id, client.session.name)
 
 
 def _describe_caller(client: Principal) -> str:

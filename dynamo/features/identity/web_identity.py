@@ -9,16 +9,20 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import AccessDenied
 from dynamo.features.access.credentials import Credentials
+from dynamo.features.access.permissions import RequestAccess
 from dynamo.features.identity.issuer_cache import IssuerCache
 from dynamo.features.identity.issuer_client import IssuerClient, IssuerFailed
 from dynamo.features.identity.registry import ISSUERS_MAX, IssuerRegistry
+from dynamo.features.identity.rules.claims import KnownClaims, without_user_info
 from dynamo.features.identity.rules.identity_token import (
     IdentityToken,
     bad_token,
     parse_token,
     quote_value,
 )
-from dynamo.features.identity.rules.trust import Claims, Issuer, describe_claims
+from dynamo.features.identity.rules.session_token import LoginFacts
+from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
+from dynamo.features.identity.rules.trust import Issuer, describe_claims, name_client
 from dynamo.features.identity.sessions import VerifiedLogin
 from dynamo.text.keys import role_arn
 from dynamo.text.phrases import names
@@ -38,7 +42,7 @@ class WebIdentity:
             cache = self._caches[issuer.id] = IssuerCache(issuer, self.client)
         return cache
 
-    async def log_in(self, text: str, role: str | None) -> VerifiedLogin:
+    async def log_in(self, text: str, role: str | None, client: RequestAccess) -> VerifiedLogin:
         """Verify a token for STS, and choose the access key with the ID or name `role`.
 
         Raises `AccessDenied` and `IssuerFailed`.
@@ -46,66 +50,98 @@ class WebIdentity:
         token = parse_token(text)
         token.require_current(self.credentials.wall_clock())
         refusals: list[AccessDenied | IssuerFailed] = []
-        for issuer, audience in self._find_issuers(token):
+        for name, issuer, audience in self._find_issuers(token):
             try:
                 await self.cache_of(issuer).verify_signature(token)
-                return self._choose_key(issuer, audience, token.claims, role)
+                claims = self._read_claims(issuer, token)
+                client.attribute_to(claims.to_person(name))
+                self._require_new(issuer, token)
+                return self._choose_key(issuer, audience, claims, role)
             except (AccessDenied, IssuerFailed) as error:
                 refusals.append(error)
         # Prefer the refusal of the issuer that has signed the token.
         raise min(refusals, key=lambda error: error.code != "access_denied")
 
-    def _find_issuers(self, token: IdentityToken) -> list[tuple[Issuer, str]]:
+    def _read_claims(self, issuer: Issuer, token: IdentityToken) -> KnownClaims:
+        """STS has no access token with which it could ask UserInfo about an address."""
+        is_open = "email" in token.claims and token.claims.get("email_verified") is None
+        if is_open and self.cache_of(issuer).announces("email_verified"):
+            gap = "The issuer supports email_verified, but the token lacks it. Have it included."
+            return without_user_info(token.claims, gap)
+        return KnownClaims(token.claims)
+
+    def _require_new(self, issuer: Issuer, token: IdentityToken) -> None:
+        """Refuse a token that somebody has kept from before their logout."""
+        issued_at = token.issued_at or self.credentials.wall_clock() - DURATION_S_MAX
+        if self.registry.logouts.has_happened_since(issuer, token.registered.sub, issued_at):
+            raise bad_token(
+                "An administrator has logged out the token's subject. Get a new token from the "
+                "issuer. It needs the claim `iat`."
+            )
+
+    def _find_issuers(self, token: IdentityToken) -> list[tuple[str, Issuer, str]]:
         """Return the issuers with the token's URL and audience, the probable signer first.
 
         There may be several, because Kubernetes clusters have the same URL by default.
         """
         claims = token.registered
-        issuers = [i for _, i in sorted(self.registry.issuers.items()) if i.url == claims.iss]
+        issuers = [(n, i) for n, i in sorted(self.registry.issuers.items()) if i.url == claims.iss]
         if not issuers:
             raise bad_token(
                 f"The token's issuer {quote_value(claims.iss)} is not trusted. The admin can add "
                 "exactly this URL with `dynamo issuer add`. A final slash makes a difference."
             )
-        found = [(i, audience) for i in issuers if (audience := token.find_audience(i.audiences))]
+        found = [(n, i, aud) for n, i in issuers if (aud := token.find_audience(i.audiences))]
         if not found:
             raise bad_token(
                 f"The token's audience {quote_value(claims.aud)} is not accepted. Request a token "
                 "for an audience that `dynamo issuer ls` shows."
             )
         if len(found) > 1:
-            found.sort(key=lambda each: not self.cache_of(each[0]).can_verify(token))
+            found.sort(key=lambda each: not self.cache_of(each[1]).can_verify(token))
         return found
 
     def match_rules(
-        self, issuer: Issuer, audience: str, claims: Claims
+        self, issuer: Issuer, audience: str, claims: KnownClaims, *, is_console: bool
     ) -> Mapping[str | None, VerifiedLogin]:
         """Return the logins that verified claims allow, by access key. None is the admin."""
+        person = claims.to_person("")
+        client = name_client(audience, is_console=is_console)
+        facts = LoginFacts(
+            client,
+            issuer.find_admission(client) or "",
+            self.registry.logouts.find_stamp(issuer, person.subject),
+            person.display_name,
+            {name: values for name, values in person.claims.items() if name not in ("sub", "iss")},
+        )
         return {
             rule.key_id: VerifiedLogin(
                 rule.key_id,
-                claims["sub"],
+                person.subject,
                 issuer.url,
                 audience,
                 self.registry.list_entries(rule_id),
+                facts=facts,
+                duration_s_max=issuer.session_s_max or DURATION_S_MAX,
             )
             for rule_id, rule in self.registry.list_rules(issuer).items()
-            if rule.matches(claims)
+            if rule.matches(claims.values)
         }
 
-    def explain_mismatch(self, issuer: Issuer, claims: Claims, role: str | None = None) -> str:
-        seen = describe_claims(claims, self.registry.list_rules(issuer).values())
+    def explain_mismatch(self, issuer: Issuer, claims: KnownClaims, role: str | None = None) -> str:
+        rules = self.registry.list_rules(issuer).values()
+        seen = describe_claims(claims.values, rules, "unknown" if claims.gap else "missing")
         scope = "" if role is None else f" for the access key {quote_value(role)}"
-        return (
-            f"No trust rule{scope} matches the token's claims: {seen}. The admin can add a rule "
-            "with `dynamo key trust`."
-        )
+        advice = claims.gap or "The admin can add a rule with `dynamo key trust`."
+        return f"No trust rule{scope} matches the token's claims: {seen}. {advice}"
 
     def _choose_key(
-        self, issuer: Issuer, audience: str, claims: Claims, role: str | None
+        self, issuer: Issuer, audience: str, claims: KnownClaims, role: str | None
     ) -> VerifiedLogin:
-        logins = self.match_rules(issuer, audience, claims)
+        logins = self.match_rules(issuer, audience, claims, is_console=False)
         keys = self.credentials.keys.table.keys
+        if role and role not in keys and all(key.name != role for key in keys.values()):
+            role = role.rpartition("/")[2]  # On AWS, a path may precede the name.
         allowed = sorted(key_id for key_id in logins if key_id is not None)
         if role in keys:
             chosen = [key_id for key_id in allowed if key_id == role]

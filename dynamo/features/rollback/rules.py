@@ -8,7 +8,9 @@ from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, StoredKey, right_of
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.identity.rules.trust import ISSUER_PREFIX
+from dynamo.features.access.rules.statements import Policy
+from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
+from dynamo.features.identity.rules.trust import ISSUER_PREFIX, LOGOUT_PREFIX, decode_issuer
 from dynamo.features.rollback.messages import RollbackObstacle
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import REMOTE_PREFIX, WEBHOOK_PREFIX
@@ -85,7 +87,29 @@ _NEW_ELEMENTS = (
     "Rewrite them without the condition keys, actions and principals that the changelog lists for "
     "0.6.0, such as s3:TlsVersion."
 )
+_NO_CLAIMS = "Rewrite them without claims such as jwt:sub, and without roles as principals."
+_LOGOUTS = RollbackObstacle(
+    "logouts",
+    "0.7.0",
+    "Older releases would accept the sessions that `dynamo issuer logout` has ended.",
+    "Wait until 12 hours after the last logout.",
+)
 _NAMED = {
+    "bucket_policy_claims": (
+        "0.7.0",
+        "Older releases cannot apply the policies of these buckets",
+        _NO_CLAIMS,
+    ),
+    "identity_policy_claims": (
+        "0.7.0",
+        "Older releases cannot read the policies of these access keys, and deny all their requests",
+        _NO_CLAIMS,
+    ),
+    "issuer_settings": (
+        "0.7.0",
+        "Older releases ignore --max-session and --internal-url of these issuers",
+        "Add each issuer again without these options.",
+    ),
     "bucket_policy_elements": (
         "0.6.0",
         "Older releases misread the policies of these buckets, and may admit the wrong clients",
@@ -165,25 +189,45 @@ def bucket_obstacles(states: Collection[Bucket]) -> Iterator[RollbackObstacle]:
     holders = {grant.key_id for grant in grants if grant and grant.bucket_id == ALL_BUCKETS}
     yield from _named_obstacles("global_grants", holders)
     stored = [bucket for state in states for bucket in state.stored_buckets().values()]
-    misread = {
-        b.name for b in stored if (policy := rules_of(b).policy) and policy.needs_release_0_6
-    }
-    yield from _named_obstacles("bucket_policy_elements", misread)
+    policies = [(b.name, policy) for b in stored if (policy := rules_of(b).policy)]
+    yield from _policy_obstacles("bucket", policies)
+
+
+def identity_obstacles(states: Collection[Bucket], now_ms: int) -> Iterator[RollbackObstacle]:
+    """Yield the obstacles among the issuers and logouts."""
+    entries = {state.name: state.properties.entry for state in states if state.exists}
+    issuers = [
+        name.removeprefix(ISSUER_PREFIX)
+        for name, content in entries.items()
+        if name.startswith(ISSUER_PREFIX) and decode_issuer(content).needs_release_0_7
+    ]
+    yield from _named_obstacles("issuer_settings", issuers)
+    logouts_ms = [int(entries[name]) for name in entries if name.startswith(LOGOUT_PREFIX)]
+    if logouts_ms and now_ms < max(logouts_ms) + DURATION_S_MAX * 1000:
+        yield _LOGOUTS
+
+
+def _policy_obstacles(kind: str, policies: list[tuple[str, Policy]]) -> Iterator[RollbackObstacle]:
+    """Yield the obstacles among policies, which are given with the names of their holders."""
+    with_elements = {name for name, policy in policies if policy.needs_release_0_6}
+    yield from _named_obstacles(f"{kind}_policy_elements", with_elements)
+    with_claims = {name for name, policy in policies if policy.needs_release_0_7}
+    yield from _named_obstacles(f"{kind}_policy_claims", with_claims)
 
 
 def key_obstacles(keys: Mapping[str, StoredKey]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among the access keys, which are given by id."""
     policies = {key_id: key.policy for key_id, key in keys.items() if key.policy}
     yield from _named_obstacles("identity_policies", policies)
-    unreadable = [key_id for key_id, policy in policies.items() if _has_new_elements(policy)]
-    yield from _named_obstacles("identity_policy_elements", unreadable)
+    documents = [(key_id, each) for key_id in policies for each in _parse(policies[key_id])]
+    yield from _policy_obstacles("identity", documents)
 
 
-def _has_new_elements(policy: KeyPolicy) -> bool:
+def _parse(policy: KeyPolicy) -> list[Policy]:
     try:
-        return any(document.needs_release_0_6 for document in validate_policy(policy))
+        return validate_policy(policy)
     except PolicyError:
-        return False  # This release denies the key everything too.
+        return []  # This release denies the key everything too.
 
 
 def setting_obstacles(given: Collection[str]) -> Iterator[RollbackObstacle]:

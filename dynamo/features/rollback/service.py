@@ -56,6 +56,8 @@ class LocalObstacles:
         if obstacle := rules.BY_PROTOCOL.get(self._kernel.cluster.view.protocol.oldest):
             yield obstacle
         yield from rules.bucket_obstacles(storage.buckets.states.values())
+        now_ms = self._kernel.coordinator.wall_ms()
+        yield from rules.identity_obstacles(storage.buckets.states.values(), now_ms)
         yield from rules.key_obstacles(self._access.keys)
 
     def _find_in_files(self) -> list[RollbackObstacle]:

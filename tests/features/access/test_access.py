@@ -128,6 +128,7 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/issuers": NOBODY_ELSE,
     "PUT /v1/issuers/<issuer>": NOBODY_ELSE,
     "DELETE /v1/issuers/<issuer>": NOBODY_ELSE,
+    "POST /v1/issuers/<issuer>/logout": NOBODY_ELSE,
     "POST /v1/trust-rules": NOBODY_ELSE,
     "DELETE /v1/trust-rules/<rule_id>": NOBODY_ELSE,
     "GET /v1/sign-in": ALL - {"expired", "revoked"},

@@ -12,7 +12,7 @@ from dynamo.features.access.rules.decision import (
     COMPOSITE_ACTIONS,
     decide,
 )
-from dynamo.features.access.rules.operation import ObjectPermissions, StsSession
+from dynamo.features.access.rules.operation import ObjectPermissions, VerifiedSession
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS
 from tests.features.access.policies import document
 from tests.features.access.test_decision import (
@@ -87,7 +87,7 @@ def test_adding_a_deny_never_allows_more(own, of_bucket, grant, statement):
 @settings(max_examples=50)
 @given(POLICY, POLICY, GRANT, st.lists(STATEMENT, min_size=1, max_size=3))
 def test_a_session_gets_what_both_its_parent_and_its_policy_allow(own, of_bucket, grant, limits):
-    session = StsSession("id", "app", "job", "job", "", 0, 0, json.dumps(document(*limits)))
+    session = VerifiedSession("id", "app", "job", "job", "", 0, 0, json.dumps(document(*limits)))
     allowed = list_allowed(own, of_bucket, grant, session)
     of_parent = list_allowed(own, of_bucket, grant)
     assert allowed <= of_parent

@@ -27,13 +27,17 @@ def trust(site, key_id):
     return json.loads(site.admin("POST", "/v1/trust-rules", body).body)["id"]
 
 
-def can_log_in(site, role="app", key=1):
+def log_in(site, role="app", key=1):
     form = {
         "Action": "AssumeRoleWithWebIdentity",
         "RoleArn": f"arn:aws:iam::000000000000:role/{role}",
         "WebIdentityToken": make_token(site.s3.cluster, key),
     }
-    return site.send("POST", "/", urlencode(form).encode(), {"Content-Type": FORM}).status == 200
+    return site.send("POST", "/", urlencode(form).encode(), {"Content-Type": FORM})
+
+
+def can_log_in(site, role="app", key=1):
+    return log_in(site, role, key).status == 200
 
 
 @pytest.fixture
@@ -133,3 +137,24 @@ def test_a_node_that_knows_no_issuers_still_gets_the_files(site, monkeypatch):
     monkeypatch.setattr(table, "IDENTITY_PREFIXES", ())
     assert "issuer idp needs release 0.6" in new.run("restore dir", 1).stderr
     assert new.can_read("shop/private", "owner")
+
+
+def test_no_session_is_valid_in_a_new_cluster(site):
+    def can_read(cluster, session):
+        headers = {"Authorization": f"Bearer {session}"}
+        return cluster.send("GET", "/shop/private", b"", headers).status == 200
+
+    site.set_grant("shop", "app")
+    sessions = []
+    for _ in range(3):
+        site.admin("DELETE", f"/v1/trust-rules/{site.rule}")
+        trust(site, "app")
+        credentials = log_in(site).texts("*/Credentials/*")
+        sessions.append(".".join(credentials[:3]))
+    assert [can_read(site, each) for each in sessions] == [False, False, True]
+    site.snapshot()
+    site.admin("POST", "/v1/issuers/idp/logout", {"subject": "ann"})
+    new = Secured(site)
+    new.run("restore dir")
+    assert not any(can_read(new, each) for each in sessions)
+    assert can_read(new, ".".join(log_in(new).texts("*/Credentials/*")[:3]))

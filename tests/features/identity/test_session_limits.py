@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
 
+from dynamo.features.identity.sessions import VerifiedLogin
 from dynamo.text.timestamps import timestamp
 from tests.features.access.policies import allow, deny, document
 from tests.features.access.test_identity_policies import (
@@ -14,11 +16,14 @@ from tests.features.access.test_identity_policies import (
     FROM_HERE,
     NOBODY,
     ROOT,
+    api_requests,
     assert_all_routes_reject,
     open_bucket,
+    s3_requests,
     xml,
 )
 from tests.features.identity.sts_store import StsStore, sts_error
+from tests.support.cluster import API_PORT, S3_PORT
 
 V1 = "/v1/buckets/box"
 
@@ -120,3 +125,38 @@ def test_a_session_does_not_restore_a_public_acl(store):
     assert store.call(store.assume(), f"POST {V1}/restore", wanted).status == 200
     assert store.call(ROOT, "GET /box/page").body == b"old"
     assert store.call(NOBODY, "GET /box/page").status == 403
+
+
+def list_refused(store, session, lines, port):
+    """Return the requests that are refused because the credentials are temporary."""
+    needs = re.compile(b"needs (a permanent access key|the admin token itself)")
+    answers = {line: store.call(session, line, BODIES.get(line, b""), port) for line in lines}
+    return {line for line, answer in answers.items() if needs.search(answer.body)}
+
+
+@pytest.mark.long
+def test_no_route_lets_the_session_of_a_key_change_grants_policies_or_deliveries(store):
+    changes = re.compile(r"(PUT|POST|DELETE) /v1/buckets/box/(keys|mirrors|webhooks)")
+    lines = set(filter(changes.match, api_requests()))
+    assert len(lines) == 8
+    assert list_refused(store, store.assume(), sorted(lines), API_PORT) == lines
+    names = "policy|publicAccessBlock|ownershipControls|replication|notification"
+    lines = set(filter(re.compile(rf"(PUT|DELETE) /box\?({names})").match, s3_requests()))
+    assert len(lines) == 9
+    assert list_refused(store, store.assume(), sorted(lines), S3_PORT) == lines
+
+
+@pytest.mark.long
+def test_no_route_lets_an_admin_session_back_up_restore_or_add_trust(store):
+    session = store.cluster.run(store.features.identity.sessions.issue(VerifiedLogin(None, "ann")))
+    forbidden = re.compile("(GET|POST) /v1/backup/|PUT /v1/(token|issuers)|POST /v1/trust-rules")
+    lines = set(filter(forbidden.match, api_requests()))
+    assert len(lines) == 16
+    assert list_refused(store, session.bearer, sorted(lines), API_PORT) == lines
+
+
+def test_a_session_with_a_policy_is_not_told_the_permissions_of_its_parent(store):
+    store.set_policy(allow("*", "hidden/*"), key="root")
+    limited = store.call(store.assume(allow("GetObject", "box/open")), "GET /v1/access")
+    assert not re.search(b"box|hidden", limited.body)
+    assert json.loads(store.call(store.assume(), "GET /v1/access").body)["key"]["rights"]

@@ -6,12 +6,14 @@ import base64
 import json
 from urllib.parse import parse_qsl, urlsplit
 
+import jwt
 import pytest
 
 from tests.features.access.test_identity_policies import request
 from tests.features.identity.oidc_store import OidcStore
 from tests.support.cluster import API_PORT
-from tests.support.issuer import DISCOVERY, URL
+from tests.support.issuer import DISCOVERY, URL, private_key
+from tests.support.s3 import ADMIN
 
 CONSOLE = {"redirect_uri": "https://localhost/"}
 
@@ -42,7 +44,8 @@ def test_a_user_gets_a_session_for_each_match_and_cannot_add_trust(store):
     sessions = sign_in(store, groups=["ops"], preferred_username="Ann")["sessions"]
     admin, key = (each["credential"] for each in sessions)
     assert store.can_read(key)
-    assert json.loads(store.call(key, "GET /v1/access").body)["session"]["subject"] == "Ann (ann)"
+    login = json.loads(store.call(key, "GET /v1/access").body)["session"]
+    assert (login["issuer"], login["subject"], login["display_name"]) == (URL, "ann", "Ann")
     assert store.call(admin, "GET /v1/issuers").status == 200
     for route in ("POST /v1/trust-rules", "PUT /v1/issuers/own", "POST /v1/backup/entries"):
         assert store.call(admin, route, {}).status == 403
@@ -57,6 +60,8 @@ def test_a_token_that_is_not_for_this_login_is_refused(store):
         ({"iss": f"{URL}2"}, "issuer"),
         ({"aud": "store"}, "audience"),
         ({"aud": ["console", "other"], "azp": "other"}, "authorized party"),
+        ({"aud": ["console", "other"]}, "further audiences"),
+        ({"iat": None}, "`iat`"),
         ({"exp": 1}, "expired"),
         ({"key": 2, "kid": "key-1"}, "signature"),
         ({"sub": "bob"}, "No trust rule"),
@@ -86,3 +91,43 @@ def test_the_client_secret_is_sent_as_the_issuer_supports(store):
 def test_the_browser_is_sent_only_to_a_web_page(store):
     store.issuer.pages[DISCOVERY]["authorization_endpoint"] = "javascript:void(0)"
     assert store.call("", "POST /v1/sign-in/idp/start", CONSOLE).status == 409
+
+
+def test_an_address_counts_only_if_user_info_could_be_asked_and_does_not_object(store):
+    store.trust("app", email="*@a")
+    user = {"sub": "bob", "email": "bob@a"}
+    signed = jwt.encode(user, private_key(1), "ES256").encode()
+    for page, refusal in [
+        (user, ""),
+        (signed, ""),
+        ({**user, "email_verified": True}, ""),
+        ({**user, "email_verified": False}, "email is not verified"),
+        (500, "email is unknown; sub is 'bob'. The issuer's UserInfo could not be read"),
+        ({**user, "sub": "eve"}, "another subject"),
+        (jwt.encode(user, private_key(2), "ES256").encode(), "signature"),
+        (jwt.encode({**user, "aud": "other"}, private_key(1), "ES256").encode(), "audience"),
+        (b"<html>", "UserInfo could not be read"),
+    ]:
+        store.issuer.pages["/userinfo"] = page
+        answer = sign_in(store, **user)
+        assert refusal in answer["detail"] if refusal else "sessions" in answer, page
+
+
+def test_a_response_must_name_the_issuer_if_that_is_announced(store):
+    store.issuer.pages[DISCOVERY]["authorization_response_iss_parameter_supported"] = True
+    assert "lacks the parameter `iss`" in sign_in(store)["detail"]
+    assert "sessions" in sign_in(store, {"iss": URL})
+
+
+def test_nodes_use_the_internal_url_and_browsers_the_public_one(store):
+    public = "https://sso.test/realm"
+    discovery = store.issuer.pages[DISCOVERY]
+    discovery |= {name: text.replace(URL, public) for name, text in discovery.items()}
+    discovery["authorization_endpoint"] = f"{URL}/login"
+    store.call(ADMIN, "DELETE /v1/issuers/idp")
+    assert store.add_issuer(url=public, internal_url=URL).status == 200
+    store.trust("root", groups="staff")
+    store.issuer.pages["/userinfo"] = {"sub": "ann", "groups": ["staff"]}
+    started = json.loads(store.call("", "POST /v1/sign-in/idp/start", CONSOLE).body)
+    assert started["url"].startswith(f"{public}/login?")
+    assert "sessions" in sign_in(store, iss=public)

@@ -117,6 +117,7 @@ def test_expiry_ends_links_and_slow_requests_but_not_a_running_upload(store):
     wanted = {"bucket": "box", "key": "open", "seconds": 86400}
     link = json.loads(store.call(session, "POST /v1/links", wanted).body)
     assert lifetime_s(store, link["until"]) == pytest.approx(900, abs=1)
+    assert "X-Amz-Expires=900&" in link["url"]
     (zip_link,) = json.loads(store.call(session, "GET /v1/buckets/box/zip/link").body).values()
     links = ("GET {0.path}?{0.query}".format(urlsplit(link["url"])), f"POST {zip_link}")
     assert [store.call(NOBODY, line).status for line in links] == [200, 200]
@@ -211,3 +212,24 @@ def test_ten_thousand_sessions_add_no_entry(store):
     for session in (issued[0].bearer, issued[-1].bearer, store.assume()):
         assert store.call(session, READ).status == 200
     assert table.states == before
+
+
+def test_a_link_ends_with_the_secret_that_signed_it(store):
+    store.make_key("brief", id="brief", secret=SECRET, expires="120s")
+    store.call(ROOT, "PUT /v1/buckets/box/keys/brief", {"right": "read"})
+    store.call(ADMIN, ROTATE, {"secret": "another-secret", "overlap": 60})
+    for signer, seconds in ((ROOT, 60), (f"brief.{SECRET}", 120), ("root.another-secret", 3600)):
+        link = store.call(signer, "POST /v1/links", {"bucket": "box", "key": "open"})
+        assert lifetime_s(store, json.loads(link.body)["until"]) == pytest.approx(seconds, abs=2)
+
+
+def test_any_web_page_can_call_sts_but_not_list_buckets(store):
+    page = {"origin": "https://app.test"}
+    for answer, status in (
+        (store.call("", "OPTIONS /", access_control_request_method="POST", **page), 200),
+        (store.call(ROOT, "POST /?Action=AssumeRole", **page), 200),
+        (store.call("", "POST /?Action=AssumeRole", **page), 403),
+    ):
+        assert (answer.status, answer.headers["access-control-allow-origin"]) == (status, "*")
+    assert store.call("", "OPTIONS /", access_control_request_method="GET", **page).status == 403
+    assert "access-control-allow-origin" not in store.call(ROOT, "GET /", **page).headers

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from dynamo.features.access.rules.condition_keys import KEYS_SINCE_0_6, strip_tag
+from dynamo.features.access.rules.condition_keys import KEYS_SINCE_0_6, SESSION_ARN, strip_tag
 from dynamo.features.access.rules.patterns import (
     has_variables,
     list_variables,
@@ -186,14 +186,22 @@ def _statement(
     )
     if found.get("Effect") not in ("Allow", "Deny"):
         raise PolicyError("The Effect of a statement must be Allow or Deny.")
+    principals = _choice(found, "Principal", _principals)
+    session_arns = frozenset(filter(SESSION_ARN.fullmatch, principals.items))
+    if session_arns and (found["Effect"] == "Allow" or principals.is_negated):
+        raise PolicyError(
+            f"Only the Principal of a Deny can be {min(session_arns)!r}. Name its access key."
+        )
     return Statement(
         "allow" if found["Effect"] == "Allow" else "deny",
-        _choice(found, "Principal", _principals),
+        principals,
         _choice(found, "Action", read_actions),
         _choice(found, "Resource", lambda value: _resources(value, bucket, with_variables)),
         parse_conditions(found.get("Condition", {}), with_variables=with_variables),
         f"statement {number}" + (f" ({found['Sid']!r})" if found.get("Sid") else ""),
         _names_all_keys(found),
+        session_arns,
+        is_of_key=bucket is None,
     )
 
 
@@ -244,7 +252,7 @@ def _principal(text: str) -> str:
     """Return a principal's access key ID, which also serves as account, user and canonical ID."""
     if not text:
         raise PolicyError("The policy has an empty Principal.")
-    if not text.startswith(_USER_ARN):
+    if not text.startswith(_USER_ARN) or SESSION_ARN.fullmatch(text):
         return text
     account, _, user = text.removeprefix(_USER_ARN).partition(":")
     if user == "root":

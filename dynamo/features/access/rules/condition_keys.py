@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable
 from urllib.parse import unquote
 
+from dynamo.features.access.rules.people import is_claim_key
 from dynamo.features.access.rules.s3_actions import ACTIONS, PERMISSIONS
 
 ANONYMOUS = "anonymous"
@@ -20,6 +21,9 @@ KEYS_OF_CLIENTS = KEYS_OF_ANONYMOUS | {"aws:principalarn", "aws:username"}
 
 SHORT_ARN = re.compile(r"arn:aws:iam::(:user/.+|[^*].*:root)")
 """Matches the short forms of a key's ARN. `*:root` means AWS's root users, which no key is."""
+
+SESSION_ARN = re.compile(r"arn:aws:(iam::[^:]*:role|sts::[^:]*:assumed-role)/.+")
+"""Matches the ARN of a role, or of one of its sessions."""
 
 EXISTING_TAG = "s3:existingobjecttag/"
 REQUEST_TAG = "s3:requestobjecttag/"
@@ -117,7 +121,9 @@ def strip_tag(key: str) -> str:
 
 
 def can_have_value(key: str, action: str) -> bool:
-    return key in KEYS_OF_REQUESTS or action in ACTIONS_OF_KEYS.get(strip_tag(key), ())
+    if key in KEYS_OF_REQUESTS or action in ACTIONS_OF_KEYS.get(strip_tag(key), ()):
+        return True
+    return is_claim_key(key)
 
 
 def depends_on_object(key: str, action: str) -> bool:

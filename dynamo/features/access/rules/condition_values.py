@@ -14,6 +14,8 @@ from dynamo.features.access.rules.condition_keys import (
     can_have_value,
 )
 from dynamo.features.access.rules.operation import AccessOperation
+from dynamo.features.access.rules.people import is_claim_key, to_qualifier
+from dynamo.text.keys import ROLE_ACCOUNT, name_session, role_arn
 from dynamo.text.timestamps import timestamp
 
 REGION = "us-east-1"
@@ -31,10 +33,33 @@ def find_values(operation: AccessOperation, key: str) -> tuple[str, ...]:
         return (assumed,)
     if key == "s3:requestobjecttagkeys":
         return tuple(operation.arguments.tags)
+    if key not in _READERS and is_claim_key(key):
+        person = operation.session and operation.session.person
+        return person.find_values(key) if person else ()
     value = _find_value(operation, key)
     if value is None:
         return ()
     return (value if isinstance(value, str) else str(value).lower(),)
+
+
+def find_aliases(operation: AccessOperation, key: str) -> tuple[str, ...]:
+    """Return the names that STS gives a session. Only a Deny matches them."""
+    session = operation.session
+    if session is None or session.key_id is None:
+        return ()
+    arn, user_id = name_session(session.key_id, session.name)
+    match key:
+        case "aws:principalarn":
+            return arn, role_arn(session.key_id), role_arn(session.key_name or session.key_id)
+        case "aws:userid":
+            return (user_id,)
+        case "aws:principalaccount":
+            return (ROLE_ACCOUNT,)
+        case "aws:principaltype":
+            return ("AssumedRole",)
+        case "aws:federatedprovider" if session.issuer:
+            return session.issuer, to_qualifier(session.issuer)
+    return ()
 
 
 def _find_value(operation: AccessOperation, key: str) -> str | int | None:

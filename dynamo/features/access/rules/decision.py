@@ -21,11 +21,11 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import Acl
 from dynamo.features.access.rules.bucket_rules import ACL, BucketRules, rules_of
-from dynamo.features.access.rules.condition_values import find_values
+from dynamo.features.access.rules.condition_values import find_aliases, find_values
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, evaluate
 from dynamo.features.access.rules.minio_rules import FORCE_DELETE
-from dynamo.features.access.rules.operation import AccessOperation, Arguments, StsSession
+from dynamo.features.access.rules.operation import AccessOperation, Arguments, VerifiedSession
 from dynamo.features.access.rules.s3_actions import ACTIONS, S3Action
 from dynamo.features.access.rules.session_limits import evaluate_session, outlasts_session
 from dynamo.features.access.rules.statements import PolicyRequest, Statement
@@ -99,7 +99,7 @@ def decide_listing(
 
 
 def _decide_with_session_policy(
-    table: AccessTable, operation: AccessOperation, session: StsSession
+    table: AccessTable, operation: AccessOperation, session: VerifiedSession
 ) -> Decision:
     of_parent = decide(table, replace(operation, session=replace(session, policy="")))
     limit = evaluate_session(session, _policy_request(operation))
@@ -393,9 +393,16 @@ def _policy_request(operation: AccessOperation) -> PolicyRequest:
         name = action.alias or name
         if action.kind != "bucket":
             resource += "/" + operation.key
-    values = partial(find_values, operation)
+    session = operation.session
     return PolicyRequest(
-        operation.key_id, name, resource, values, operation.scope, operation.s3_action
+        operation.key_id,
+        name,
+        resource,
+        partial(find_values, operation),
+        operation.scope,
+        operation.s3_action,
+        session_names=None if session is None else partial(find_aliases, operation),
+        person=None if session is None else session.person,
     )
 
 

@@ -56,6 +56,18 @@ class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
     """The MinIO user from whom the policy was imported. If set, MinIO's evaluation rules apply."""
 
 
+class KeyAuthor(msgspec.Struct, frozen=True):
+    """The client that has set the secret of an access key."""
+
+    subject: str
+    """A person's claim `sub`. Without `issuer`, the kind of client, such as `admin`."""
+
+    issuer: str = ""
+    """The URL of the issuer that has confirmed `subject`."""
+
+    display_name: str = ""
+
+
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     name: str
 
@@ -82,6 +94,9 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
 
     imported_secret: bytes = b""
     """The secret in the latest import, encrypted. Empty if the key was not imported."""
+
+    created_by: KeyAuthor | None = None
+    rotated_by: KeyAuthor | None = None
 
 
 class Right(msgspec.Struct, frozen=True):

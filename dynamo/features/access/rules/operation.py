@@ -12,6 +12,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.features.access.rules.acl import Acl
+from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.s3_actions import Permission
 from dynamo.features.access.rules.statements import Scope
 from dynamo.kernel.model.bucket import Bucket
@@ -37,6 +38,13 @@ class StsSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     expires_s: int
     policy: str
     """A session policy as JSON, or "". It must allow each request too."""
+
+
+class VerifiedSession(StsSession, frozen=True, array_like=False):
+    """A session, with what the node knows about its key and its holder."""
+
+    key_name: str = ""
+    person: Person | None = None
 
 
 class ClientContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,7 +121,7 @@ class AccessOperation(msgspec.Struct, frozen=True, kw_only=True):
     key_id: str | None
     """The client's access key, None for an anonymous client and for a token."""
 
-    session: StsSession | None = None
+    session: VerifiedSession | None = None
     """Set if the client uses temporary credentials. `key_id` is then their parent."""
 
     is_admin: bool = False

@@ -11,6 +11,7 @@ import glob
 import re
 from collections.abc import Callable, Iterable
 
+from dynamo.features.access.rules.people import escape_claim, is_claim_key
 from dynamo.text.cache import TextCache
 
 Values = Callable[[str], Iterable[str]]
@@ -96,7 +97,7 @@ def _value(found: re.Match[str], values: Values) -> str | None:
     """Return a variable's value, or its default if it is missing or multivalued."""
     given = tuple(values(found[1]))
     if len(given) == 1:
-        return given[0]
+        return escape_claim(given[0]) if is_claim_key(found[1]) else given[0]
     return None if found[2] is None else found[2].replace("''", "'")
 
 

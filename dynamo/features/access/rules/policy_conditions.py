@@ -6,7 +6,7 @@ operators" and "Condition keys for Amazon S3" in the AWS documentation.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
@@ -35,6 +35,7 @@ from dynamo.features.access.rules.patterns import (
     read_variables,
     without_variables,
 )
+from dynamo.features.access.rules.people import is_claim_key, qualifier_of, to_qualifier
 
 Test = Callable[[str, str], bool]
 """Compares a value of the policy with a value of the request."""
@@ -71,6 +72,10 @@ class Condition:
             return self.holds_without
         fit = (self._is_listed(value, values) != self.is_negated for value in found)
         return all(fit) if self.of_many == "all" else any(fit)
+
+    def lists_any(self, names: Iterable[str], values: Values) -> bool:
+        """Return True if the condition selects one of these names, as opposed to exempting it."""
+        return not self.is_negated and any(self._is_listed(name, values) for name in names)
 
     def list_keys(self) -> list[str]:
         """Return the condition keys on which the result depends."""
@@ -158,6 +163,8 @@ def read_key(text: str) -> str:
     name = head.lower() + slash
     if name in ABSENT_KEYS or (name in KEYS and (tag or not slash)):
         return name + tag  # The names of tags are case-sensitive.
+    if is_claim_key(key := text.lower()):
+        return f"{to_qualifier(qualifier_of(key))}:{key.rpartition(':')[2]}"
     raise PolicyError(f"The condition key {text!r} is not supported.")
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dynamo.features.access.rules.condition_keys import (
     ANONYMOUS,
     KEYS_OF_ANONYMOUS,
+    SESSION_ARN,
     SHORT_ARN,
     can_have_value,
 )
@@ -34,8 +35,22 @@ def _find_mistakes(statement: Statement) -> Iterator[str]:
                 f"the Resource {pattern!r} begins or ends with a space, so it matches only names "
                 "with that space."
             )
+    for condition in statement.conditions:
+        can_match = statement.effect == "deny" and not condition.is_negated
+        if not can_match and (name := _find_session_name(condition)):
+            yield (
+                f"{name!r} is a name of temporary credentials, which can only select them for a "
+                "Deny. Name their access key, or test a claim such as jwt:sub."
+            )
     if cause := _explain_no_match(statement):
         yield f"{cause}, so the statement never matches."
+
+
+def _find_session_name(condition: Condition) -> str | None:
+    if condition.key == "aws:principaltype" and "AssumedRole" in condition.wanted:
+        return "AssumedRole"
+    is_of_arn = condition.key == "aws:principalarn"
+    return next(filter(SESSION_ARN.fullmatch, condition.wanted), None) if is_of_arn else None
 
 
 def _explain_no_match(statement: Statement) -> str:
@@ -49,7 +64,8 @@ def _explain_no_match(statement: Statement) -> str:
     if not actions:
         return "no Action applies to a Resource (objects are BUCKET/*, and a bucket is BUCKET)"
     for condition in statement.conditions:
-        if not condition.holds_without:
+        is_alias = statement.effect == "deny" and condition.key == "aws:federatedprovider"
+        if not (condition.holds_without or is_alias):
             actions = [action for action in actions if can_have_value(condition.key, action)]
             if not actions:
                 return f"the condition key {condition.key!r} has no value for these actions"

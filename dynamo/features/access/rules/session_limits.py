@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, apply_session_policy
-from dynamo.features.access.rules.operation import AccessOperation, StsSession
+from dynamo.features.access.rules.operation import AccessOperation, VerifiedSession
 from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.text.cache import TextCache
 
@@ -26,12 +26,12 @@ def outlasts_session(operation: AccessOperation) -> bool:
     return not operation.arguments.grantees <= {operation.key_id, operation.bucket.properties.owner}
 
 
-def evaluate_session(session: StsSession, request: PolicyRequest) -> PolicyResult:
+def evaluate_session(session: VerifiedSession, request: PolicyRequest) -> PolicyResult:
     """Return a denial, or `SILENT`. A session policy never allows anything by itself."""
     if not session.policy:
         return SILENT
     return apply_session_policy(parse_session_policy(session.policy), request, SILENT)
 
 
-def is_denied_everything(session: StsSession) -> bool:
+def is_denied_everything(session: VerifiedSession) -> bool:
     return bool(session.policy) and parse_session_policy(session.policy).denies_everything

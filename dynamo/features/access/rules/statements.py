@@ -8,11 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from functools import cached_property
+from itertools import filterfalse
 from typing import Literal
 
 import attrs
 
-from dynamo.features.access.rules.condition_keys import depends_on_object
+from dynamo.features.access.rules.condition_keys import SESSION_ARN, depends_on_object
 from dynamo.features.access.rules.patterns import (
     Values,
     fill,
@@ -21,6 +22,7 @@ from dynamo.features.access.rules.patterns import (
     matches_filled,
     matches_pattern,
 )
+from dynamo.features.access.rules.people import Person, is_claim_key
 from dynamo.features.access.rules.policy_conditions import Condition
 
 EVERYBODY = "*"
@@ -63,6 +65,11 @@ class PolicyRequest:
     alias: str = ""
     """An alternative resource name, compared with policy resources without wildcard expansion."""
 
+    session_names: Values | None = None
+    """Resolves condition keys to the other names of temporary credentials."""
+
+    person: Person | None = None
+
 
 @attrs.frozen
 class Choice:
@@ -97,6 +104,24 @@ class Statement:
     names_all_keys: bool = False
     """True if `EVERYBODY` stands for an ARN with a wildcard, which excludes anonymous clients."""
 
+    session_arns: frozenset[str] = frozenset()
+    """The roles and sessions that a Deny names as its principal."""
+
+    is_of_key: bool = False
+    """True in the policy of an access key or a session."""
+
+    @cached_property
+    def claim_keys(self) -> frozenset[str]:
+        keys = [key for text in self.texts() for key in list_variables(text)]
+        return frozenset(filter(is_claim_key, (*keys, *(each.key for each in self.conditions))))
+
+    @property
+    def only_key(self) -> str | None:
+        """The access key that is the statement's only principal, if there is one."""
+        named = self.principals.items
+        is_one = len(named) == 1 and named != (EVERYBODY,) and not self.principals.is_negated
+        return named[0] if is_one and not self.session_arns else None
+
     def has_principal(self, key_id: str | None) -> bool:
         named = self.principals.items
         if key_id is None:
@@ -112,12 +137,49 @@ class Statement:
 
     def applies(self, question: PolicyRequest) -> bool:
         """Return True if the principal, action, resource and conditions all match."""
-        if not (self.has_principal(question.key_id) and self.has_action(question.action)):
+        is_named = self.has_principal(question.key_id) or self._names_session(question)
+        if not (is_named and self.has_action(question.action)):
             return False
+        person = question.person
+        if person is None or not self.claim_keys:
+            return self._matches(question)
+        is_for_one_key = self.is_of_key or self.only_key is not None
+        unknown = person.list_unknown(self.claim_keys)
+        ambiguous = person.list_ambiguous(self.claim_keys, is_for_one_key=is_for_one_key)
+        if not (unknown or ambiguous):
+            return self._matches(question)
+        return self.effect == "deny" and self._widen(unknown, ambiguous)._matches(question)
+
+    def _names_session(self, question: PolicyRequest) -> bool:
+        if not self.session_arns or question.session_names is None:
+            return False
+        return not self.session_arns.isdisjoint(question.session_names("aws:principalarn"))
+
+    def _widen(self, unknown: set[str], ambiguous: set[str]) -> Statement:
+        """Return a Deny without the tests of unknown claims, and exemptions by ambiguous ones."""
+
+        def is_decided(keys: Iterable[str], is_negated: bool) -> bool:
+            return (unknown | ambiguous if is_negated else unknown).isdisjoint(keys)
+
+        resources = self.resources
+        if not all(is_decided(list_variables(p), resources.is_negated) for p in resources.items):
+            resources = Choice(("*",))
+        kept = tuple(c for c in self.conditions if is_decided(c.list_keys(), c.is_negated))
+        return attrs.evolve(self, resources=resources, conditions=kept)
+
+    def _holds(self, condition: Condition, question: PolicyRequest) -> bool:
+        """Test a condition. A session's other names only ever deny more."""
+        if condition.holds(question.values):
+            return True
+        if self.effect == "allow" or question.session_names is None:
+            return False
+        return condition.lists_any(question.session_names(condition.key), question.values)
+
+    def _matches(self, question: PolicyRequest) -> bool:
         if question.scope != "one":
             return self._applies_to_unread(question)
         is_covered = self.resources.has(any(_covers(p, question) for p in self.resources.items))
-        return is_covered and all(each.holds(question.values) for each in self.conditions)
+        return is_covered and all(self._holds(each, question) for each in self.conditions)
 
     def _applies_to_unread(self, question: PolicyRequest) -> bool:
         """Match the statement against objects whose names or attributes are unknown.
@@ -139,7 +201,7 @@ class Statement:
             return (_covers_prefix if must_cover else _may_overlap)(pattern, question)
 
         return self.resources.has(any(map(matches, self.resources.items))) and all(
-            not to_every if is_unknown(each.list_keys()) else each.holds(question.values)
+            not to_every if is_unknown(each.list_keys()) else self._holds(each, question)
             for each in self.conditions
         )
 
@@ -172,6 +234,11 @@ class Policy:
     needs_release_0_6: bool = False
     """True if earlier releases cannot parse the policy, or would admit anonymous clients by it."""
 
+    @property
+    def needs_release_0_7(self) -> bool:
+        """True if earlier releases cannot parse the policy."""
+        return any(each.claim_keys or each.session_arns for each in self.statements)
+
     @cached_property
     def denies_everything(self) -> bool:
         return any(statement.denies_everything for statement in self.statements)
@@ -201,7 +268,7 @@ class Policy:
     @property
     def key_ids(self) -> frozenset[str]:
         named = (item for each in self.statements for item in each.principals.items)
-        return frozenset(named) - {EVERYBODY, NOBODY}
+        return frozenset(filterfalse(SESSION_ARN.fullmatch, named)) - {EVERYBODY, NOBODY}
 
 
 def _covers(pattern: str, question: PolicyRequest) -> bool:

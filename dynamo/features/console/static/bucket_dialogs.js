@@ -1,5 +1,5 @@
 // Dialogs for creating and deleting buckets.
-import {html} from "./vendor/lit-html.js";
+import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
 import {clientExamples} from "./client_examples.js";
@@ -7,8 +7,8 @@ import {undoHint} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
 import {closeFolder} from "./file_listing.js";
 import {linkTo, readable} from "./file_names.js";
-import {count} from "./format.js";
-import {session} from "./session.js";
+import {count, time} from "./format.js";
+import {session, temporaryCredentials} from "./session.js";
 
 /** Days for which a new bucket keeps old versions. Its settings can change them. */
 const KEPT_DAYS = 30;
@@ -71,6 +71,8 @@ export async function deleteBucket({name, objects, versions}, changed) {
 
 /** Show example client commands for a bucket. */
 export function showPrograms(name) {
-  const lines = clientExamples({bucket: name, key: session.key?.id}, () => dialog.draw());
-  const dialog = openDialog({title: html`Use <bdi>${readable(name)}</bdi> from programs`, isWide: true, content: lines});
+  const temporary = temporaryCredentials();
+  const lines = clientExamples({bucket: name, key: session.key?.id, ...temporary}, () => dialog.draw());
+  const content = () => html`${temporary ? html`<p class="notice">These are your own temporary credentials. They expire at ${time(session.expires)}.</p>` : nothing}${lines()}`;
+  const dialog = openDialog({title: html`Use <bdi>${readable(name)}</bdi> from programs`, isWide: true, content});
 }

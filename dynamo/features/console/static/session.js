@@ -17,6 +17,8 @@ export const session = {
   key: null,
   /** The name of a user with temporary credentials, as after single sign-on, or "". */
   user: "",
+  /** The end of the temporary credentials, or null. */
+  expires: null,
   /** The S3 endpoint, or null. */
   s3: null,
   /** The API addresses of some nodes, the responding one first. */
@@ -42,7 +44,9 @@ const askAs = (credential, path = "v1/access") => get(path, {headers: credential
 /** Return the user that has these credentials. */
 async function identify({key, token}) {
   const [first, second] = await Promise.all([askAs(key || token), key && token ? askAs(token) : null]);
-  return {...first, user: (first.session ?? second?.session)?.subject ?? "", hasToken: (second ?? first).client === "admin"};
+  const login = first.session ?? second?.session;
+  const user = login?.display_name && login.display_name !== login.subject ? `${login.display_name} (${login.subject})` : login?.subject;
+  return {...first, user: user ?? "", expires: first.session?.expires ?? null, hasToken: (second ?? first).client === "admin"};
 }
 
 /** Ask the node who the user is. Call `listener` now, and again when somebody has logged in. */
@@ -61,6 +65,13 @@ export async function openSession(listener) {
       await new Promise(done => setTimeout(done, AGAIN_MS));
     }
   }
+}
+
+/** Return the user's temporary credentials for S3, or null. The secret of a permanent key is never shown. */
+export function temporaryCredentials() {
+  if (session.client !== "key" || !session.expires) return null;
+  const [key, secret, token] = stored().key.split(".");
+  return {key, secret, token};
 }
 
 /** Reload the permissions of the user's key. */

@@ -42,7 +42,7 @@ export function shareFile(bucket, key, name, isPublic) {
         ${TIMES.map(([seconds, text]) => html`<option value=${seconds}>${text}</option>`)}</select></label>`}
       ${link.error ? html`<p class="notice bad" role="alert">${link.error}</p>` : nothing}
       <p class="command"><code>${link.url || "…"}</code> ${link.url ? copyButton(link.url, "Copy link") : nothing}</p>
-      <p class="dim">${link.until ? `Whoever has the link can read the file until ${time(link.until)}. It expires earlier if your key is revoked.`
+      <p class="dim">${link.until ? `Whoever has the link can read the file until ${time(link.until)}. ${link.until === session.expires ? "Your login ends then, and no link outlasts it." : "It expires earlier if your key is revoked."}`
         : isOpen ? "Whoever reaches this node can read the file, for as long as it exists." : nothing}</p>`,
   });
   if (!isOpen) make(TIMES[0][0]);

@@ -2,6 +2,8 @@
 import {post} from "./api.js";
 
 const PENDING = "dynamo-sign-in";
+/** Set while the last login has not succeeded. The issuer would otherwise return the same account without asking. */
+const REFUSED = "dynamo-sign-in-refused";
 
 const pathOf = (issuer, step) => `v1/sign-in/${encodeURIComponent(issuer)}/${step}`;
 const ownAddress = () => location.origin + location.pathname;
@@ -10,7 +12,7 @@ const ownAddress = () => location.origin + location.pathname;
 export async function startSignIn(issuer) {
   const {url, state, verifier} = await post(pathOf(issuer, "start"), {redirect_uri: ownAddress()});
   sessionStorage.setItem(PENDING, JSON.stringify({issuer, state, verifier, page: location.hash}));
-  location.assign(url);
+  location.assign(sessionStorage.getItem(REFUSED) ? `${url}&prompt=login` : url);
 }
 
 /** Return true if an issuer has redirected the browser to this page. */
@@ -25,5 +27,8 @@ export async function finishSignIn() {
   if (response.get("state") !== state) throw new Error("This login was not started in this tab, or is already finished. Log in again.");
   if (response.has("error")) throw new Error(`${issuer} refused the login: ${response.get("error_description") || response.get("error")}`);
   const sent = {code: response.get("code"), iss: response.get("iss"), verifier, redirect_uri: ownAddress()};
-  return {...await post(pathOf(issuer, "finish"), sent), page};
+  sessionStorage.setItem(REFUSED, "true");
+  const {sessions} = await post(pathOf(issuer, "finish"), sent);
+  sessionStorage.removeItem(REFUSED);
+  return {sessions, page};
 }

@@ -1,4 +1,4 @@
-"""`dynamo issuer add`, `ls` and `rm`."""
+"""`dynamo issuer add`, `ls`, `logout` and `rm`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
 from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.option_types import DURATION
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import Json, fetch_keys
@@ -50,6 +51,10 @@ def command() -> None:
 @click.option("--client-secret-file", "client_secret", help="Secret of that client.", **_FILE)
 @click.option("--scope", "scopes", multiple=True, help="Request this instead of profile and email.")
 @click.option("--ca", metavar="FILE", help="CA certificate, if the nodes do not already trust it.")
+@click.option(
+    "--max-session", type=DURATION, metavar="TIME", help="Limit sessions, to 15m or more."
+)
+@click.option("--internal-url", metavar="URL", help="The nodes reach the issuer at this URL.")
 @click.option("--keys-url", metavar="URL", help="Fetch the signing keys from this URL.")
 @click.option("--token-file", "token", help="Bearer token for fetching the signing keys.", **_FILE)
 @click.option("--keys", help="Use these signing keys (JWKS) instead of fetching them.", **_FILE)
@@ -99,6 +104,30 @@ def list_issuers(session: Session) -> None:
     if rules:
         click.echo()
         print_table(("RULE", "ISSUER", "ACTS AS", "CLAIMS"), rules)
+
+
+@command.command("logout")
+@click.argument("name")
+@click.argument("subject")
+@with_cluster
+def log_out(session: Session, name: str, subject: str) -> None:
+    """End one person's sessions on all nodes, and list the keys that they made.
+
+    NAME is their issuer. SUBJECT is their claim `sub`, as `dynamo audit` shows it, and not their
+    user name. Disable their account at the issuer first, or else they can log in again.
+    """
+    client = session.client()
+    answer = client.ask("POST", f"/v1/issuers/{quoted(name)}/logout", body={"subject": subject})
+    key_ids = answer.json()["keys"]
+    text = f"Any sessions of the subject {subject!r} have ended. "
+    if key_ids:
+        text += "They may know the secrets of these keys, so rotate or remove them."
+    else:
+        text += "No key records them as its author."
+    session.print_or_say(answer, text)
+    if key_ids and not session.as_json:
+        rows = [(key["name"], key["id"]) for key in fetch_keys(client) if key["id"] in key_ids]
+        print_table(("NAME", "ID"), rows)
 
 
 @command.command("rm")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import shlex
+from collections.abc import Iterator
 from urllib.parse import urlsplit
 
 import click
 
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.session import Session, warn, with_cluster
-from dynamo.features.access.commands.key_lookup import find_key
+from dynamo.features.access.commands.key_lookup import Json, find_key
 from dynamo.features.identity.commands.issuer import fetch_issuers
 from dynamo.text.phrases import printable
 
@@ -24,6 +26,22 @@ def _read_claims(ctx: click.Context, param: click.Parameter, texts: list[str]) -
             raise click.BadParameter(f"{name!r} is given twice. Add one rule for each value.")
         claims[name] = pattern
     return claims
+
+
+def _find_mistakes(claims: dict[str, str], key: Json | None, issuers: list[Json]) -> Iterator[str]:
+    if all(name in ("aud", "azp", "iss") or not claims[name].strip("*") for name in claims):
+        yield "This rule matches every user of the issuer. To select some, test groups or sub."
+    if key is None or not key.get("policy"):
+        return
+    policy = "".join(key["policy"]["documents"].values()).lower()
+    if variable := re.search(r"\$\{aws:user(id|name)\}", policy):
+        yield f"In the key's policy, {variable[0]} is the same for all users. Use ${{jwt:sub}}."
+    trusted = [each for each in issuers if any(r["key_id"] == key["id"] for r in each["rules"])]
+    if "jwt:" in policy and "jwt:iss" not in policy and len({i["url"] for i in trusted}) > 1:
+        yield (
+            "The key trusts several issuers, so `jwt:` in its policy allows nothing. Replace `jwt` "
+            "with the name of an issuer."
+        )
 
 
 @click.command()
@@ -51,7 +69,8 @@ def trust(
     if admin == (key is not None):
         raise click.UsageError("Give either KEY or --admin.")
     client = session.client()
-    key_id = None if key is None else find_key(client, key)["id"]
+    parent = None if key is None else find_key(client, key)
+    key_id = None if parent is None else parent["id"]
     body = {"issuer": issuer, "claims": claims, "key_id": key_id, "admin": admin}
     answer = client.ask("POST", "/v1/trust-rules", body=body)
     rule = answer.json()
@@ -59,7 +78,10 @@ def trust(
     access = client.ask("GET", "/v1/access").json()
     if access["access"] == "open":
         warn("Trust rules have no effect until you set `access: keys`.")
-    is_for_sts = any(each["name"] == issuer and each["audiences"] for each in fetch_issuers(client))
+    issuers = fetch_issuers(client)
+    for mistake in _find_mistakes(claims, parent, issuers):
+        warn(mistake)
+    is_for_sts = any(each["name"] == issuer and each["audiences"] for each in issuers)
     if admin or session.as_json or not is_for_sts:
         return
     click.echo("S3 clients need AWS_WEB_IDENTITY_TOKEN_FILE and these variables:", err=True)

@@ -3,5 +3,7 @@
 - `session_token`: the format of temporary credentials
 - `sts_requests`: the parameters of STS requests
 - `identity_token`: the checks of JSON Web Tokens and signing keys
-- `trust`: the format of issuers and trust rules, and the matching of claims
+- `trust`: the format of issuers, trust rules and logouts, and the matching of claims
+- `claims`: what is known about a person, from the token and from UserInfo
+- `qualifiers`: which issuers a policy's `jwt:` or `ISSUER:` stands for
 """

@@ -17,6 +17,7 @@ from dynamo.text.timestamps import timestamp
 ALGORITHMS = (
     *(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)),
     "EdDSA",
+    "Ed25519",
 )
 """Only asymmetric algorithms. With HMAC, anybody who knows the client secret could forge tokens."""
 
@@ -24,6 +25,8 @@ CLOCK_SKEW_S = 60
 """How far the issuer's clock may be ahead."""
 
 KEYS_MAX = 100
+_EVENT_TYPES = ("logout+jwt", "secevent+jwt")
+_LOGOUT_EVENT = "http://schemas.openid.net/event/backchannel-logout"
 _PUBLIC_FIELDS = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
 
 SigningKey = Mapping[str, str]
@@ -64,10 +67,18 @@ class IdentityToken:
             start = timestamp(int(self.registered.nbf * 1000))
             raise bad_token(f"The token is not valid before {start}. {clock}")
 
-    def find_audience(self, accepted: Collection[str]) -> str | None:
+    @property
+    def issued_at(self) -> float | None:
+        claim = self.claims.get("iat")
+        return claim if isinstance(claim, int | float) else None
+
+    @property
+    def audiences(self) -> list[str]:
         claim = self.registered.aud
-        audiences = [claim] if isinstance(claim, str) else claim
-        return next((each for each in audiences if each in accepted), None)
+        return [claim] if isinstance(claim, str) else claim
+
+    def find_audience(self, accepted: Collection[str]) -> str | None:
+        return next((each for each in self.audiences if each in accepted), None)
 
     def select_keys(self, keys: Iterable[SigningKey]) -> list[SigningKey]:
         """Return the keys that have the token's key ID, which is optional on both sides."""
@@ -76,16 +87,22 @@ class IdentityToken:
     def is_signed_by(self, keys: Iterable[SigningKey]) -> bool:
         jwt = _import_jwt()
         verifier = jwt.PyJWS(options={"enforce_minimum_key_length": True})
+        verifier.register_algorithm("Ed25519", jwt.get_algorithm_by_name("EdDSA"))
+        algorithm = _generalize(self.algorithm)
         for key in self.select_keys(keys):
             with suppress(jwt.PyJWTError):
-                public = jwt.PyJWK(key, key.get("alg", self.algorithm))
-                verifier.decode(self.text, public, ALGORITHMS)
+                if key.get("alg", algorithm) != algorithm:
+                    continue
+                verifier.decode(self.text, jwt.PyJWK(key, algorithm).key, ALGORITHMS)
                 return True
         return False
 
 
-def parse_token(text: str) -> IdentityToken:
-    """Parse a token. Raise `AccessDenied` if it is malformed or has an unsafe algorithm."""
+def parse_token(text: str, defaults: Claims | None = None) -> IdentityToken:
+    """Parse a token. Raise `AccessDenied` if it is malformed or has an unsafe algorithm.
+
+    `defaults` stand in for required claims that this kind of token may lack.
+    """
     jwt = _import_jwt()
     try:
         parts = jwt.PyJWS().decode_complete(text, options={"verify_signature": False})
@@ -101,8 +118,11 @@ def parse_token(text: str) -> IdentityToken:
             f"The token's signature algorithm {quote_value(algorithm)} is not accepted. Configure "
             "the issuer to sign with an asymmetric algorithm, such as RS256 or ES256."
         )
+    kind = str(parts["header"].get("typ")).lower()
+    if kind.endswith(_EVENT_TYPES) or _LOGOUT_EVENT in str(claims.get("events")):
+        raise bad_token("The token reports an event, such as a logout. Send an ID token.")
     try:
-        registered = msgspec.convert(claims, _RegisteredClaims)
+        registered = msgspec.convert({**(defaults or {}), **claims}, _RegisteredClaims)
     except msgspec.ValidationError as error:
         raise bad_token(f"The token's claims are invalid: {error}.") from None
     return IdentityToken(text, algorithm, parts["header"].get("kid"), registered, claims)
@@ -122,12 +142,21 @@ def parse_key_set(data: bytes) -> list[SigningKey]:
     for each in listed:
         key = {name: each[name] for name in _PUBLIC_FIELDS if isinstance(each.get(name), str)}
         is_accepted = key.get("kty") != "oct" and key.get("alg") in (*ALGORITHMS, None)
-        if is_accepted and each.get("use", "sig") == "sig":
+        operation = "sign" if "d" in each else "verify"  # A private key lists its own operation.
+        can_verify = "key_ops" not in each or operation in str(each["key_ops"])
+        if is_accepted and can_verify and each.get("use", "sig") == "sig":
+            if "alg" in key:
+                key["alg"] = _generalize(key["alg"])
             with suppress(jwt.PyJWTError):
                 public = jwt.PyJWK(key)
                 if not public.Algorithm.check_key_length(public.key):
                     keys.append(key)
     return keys
+
+
+def _generalize(algorithm: str) -> str:
+    """PyJWT knows Ed25519 (RFC 9864) only by its older name."""
+    return "EdDSA" if algorithm == "Ed25519" else algorithm
 
 
 def quote_value(value: object) -> str:

@@ -3,21 +3,26 @@
 A session token is compressed MessagePack, encrypted under a key that is derived from a sealing key
 and the session's random ID. The session's secret also depends on its parent's secret, so neither
 the sealing key nor the parent's secret is enough to forge a session.
+
+`LoginFacts` follow the compressed stream, where release 0.6.0 ignores them. So sessions stay valid
+on its nodes during an upgrade, and after a rollback.
 """
 
 from __future__ import annotations
 
 import base64
 import hmac
+import re
 import zlib
 
 import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from msgspec.structs import replace
 
 from dynamo.features.access.rules.operation import StsSession
 
-TOKEN_CHARS_MAX = 4096
+TOKEN_CHARS_MAX = 4400
 """With a token of this size, a presigned URL still fits the default limits of common proxies."""
 
 _NONCE = bytes(12)
@@ -33,7 +38,22 @@ class TokenContent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """The bucket table entries with which the session ends, and the generation of each."""
 
 
+class LoginFacts(msgspec.Struct, frozen=True, array_like=True):
+    """How a person has logged in. Empty in the tokens of `AssumeRole` and of release 0.6.0."""
+
+    client: str = ""
+    """One of `Issuer.clients`."""
+
+    admission: str = ""
+    logout: int = 0
+    """The timestamp of the person's latest logout before the login."""
+
+    display_name: str = ""
+    claims: dict[str, tuple[str, ...]] = {}
+
+
 _decoder = msgspec.msgpack.Decoder(TokenContent)
+_facts_decoder = msgspec.msgpack.Decoder(LoginFacts)
 
 
 def derive_secret(sealing_key: bytes, session_id: str, parent_secret: str) -> str:
@@ -41,21 +61,47 @@ def derive_secret(sealing_key: bytes, session_id: str, parent_secret: str) -> st
     return hmac.digest(sealing_key, text.encode(), "sha256")[:20].hex()
 
 
-def seal_token(sealing_key: bytes, content: TokenContent) -> str:
-    packed = zlib.compress(msgspec.msgpack.encode(content))
-    return _encode(_cipher(sealing_key, content.session.id).encrypt(_NONCE, packed, None))
+def seal_token(sealing_key: bytes, content: TokenContent, facts: LoginFacts | None) -> str:
+    """Omit the largest claims while the token is longer than `TOKEN_CHARS_MAX`."""
+    packed = _pack(content)
+    while True:
+        data = packed if facts is None else packed + _pack(facts)
+        token = _encode(_cipher(sealing_key, content.session.id).encrypt(_NONCE, data, None))
+        if len(token) <= TOKEN_CHARS_MAX or facts is None or not facts.claims:
+            return token
+        kept = sorted(facts.claims.items(), key=lambda claim: sum(map(len, claim[1])))[:-1]
+        facts = replace(facts, claims=dict(kept))
 
 
-def open_token(sealing_key: bytes, session_id: str, token: str) -> TokenContent | None:
+def open_token(
+    sealing_key: bytes, session_id: str, token: str
+) -> tuple[TokenContent, LoginFacts] | None:
     """Return None unless the token was sealed with this key, for this session."""
     try:
         sealed = base64.urlsafe_b64decode(token + "==")
         if _encode(sealed) != token:  # The decoder skips invalid characters.
             return None
+        stream = zlib.decompressobj()
         packed = _cipher(sealing_key, session_id).decrypt(_NONCE, sealed, None)
-        return _decoder.decode(zlib.decompress(packed))
+        content = _decoder.decode(stream.decompress(packed))
+        if stream.unused_data:
+            return content, _facts_decoder.decode(zlib.decompress(stream.unused_data))
     except (InvalidTag, ValueError, msgspec.MsgspecError):
         return None
+    return _correct_subject(content), LoginFacts()
+
+
+def _correct_subject(content: TokenContent) -> TokenContent:
+    """Release 0.6.0 gave the users of the console the subject `NAME (SUBJECT)`."""
+    session = content.session
+    named = re.fullmatch(r".* \((.+)\)", session.subject, re.DOTALL)
+    if named is None or session.name != "console":
+        return content
+    return replace(content, session=replace(session, subject=named[1]))
+
+
+def _pack(part: TokenContent | LoginFacts) -> bytes:
+    return zlib.compress(msgspec.msgpack.encode(part))
 
 
 def _cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:

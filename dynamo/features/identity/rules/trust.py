@@ -2,8 +2,9 @@
 
 Like access keys, they are entries in the replicated bucket table:
 
-    \\0issuer/NAME   an OpenID Connect issuer
-    \\0trust/ID      a trust rule, which never changes
+    \\0issuer/NAME         an OpenID Connect issuer
+    \\0trust/ID            a trust rule, which never changes
+    \\0admin/logout/HASH   the time at which a person was last logged out, in milliseconds
 """
 
 from __future__ import annotations
@@ -16,10 +17,13 @@ from typing import Any
 import msgspec
 
 from dynamo.kernel.model.bucket import ENTRY_PREFIX
+from dynamo.kernel.model.formats.entries import ADMIN
 
 ISSUER_PREFIX = ENTRY_PREFIX + "issuer/"
 TRUST_PREFIX = ENTRY_PREFIX + "trust/"
 IDENTITY_PREFIXES = (ISSUER_PREFIX, TRUST_PREFIX)
+LOGOUT_PREFIX = ADMIN + "/logout/"
+"""Backups omit these entries, because no session is valid in another cluster."""
 
 SHOWN_CHARS_MAX = 300
 
@@ -49,6 +53,43 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
     """The console's client secret, encrypted. Empty for a public client."""
 
     scopes: tuple[str, ...] = ()
+
+    internal_url: str = ""
+    """Replaces `url` in the requests of the nodes."""
+
+    session_s_max: int | None = None
+
+    admissions: dict[str, str] = {}
+    """A random ID for each of `clients` that was added later than the issuer. Sessions carry it, so
+    those of a withdrawn audience stay ended when it is added again."""
+
+    @property
+    def provider(self) -> tuple[str, ...]:
+        """Equal for issuers that have the same users. Kubernetes clusters share only their URL."""
+        return self.url, self.keys, self.keys_url, self.internal_url
+
+    @property
+    def clients(self) -> list[str]:
+        """The accepted audiences, each with the way to log in for which it is accepted."""
+        console = [name_client(self.client_id, is_console=True)] if self.client_id else []
+        return console + [name_client(each, is_console=False) for each in self.audiences]
+
+    @property
+    def needs_release_0_7(self) -> bool:
+        return bool(self.internal_url or self.session_s_max)
+
+    def find_admission(self, client: str) -> str | None:
+        return self.admissions.get(client, "") if client in self.clients else None
+
+    def succeed(self, former: Issuer) -> Issuer:
+        """Return these settings as a change of `former`, which keeps its rules and sessions."""
+        kept = {client: former.find_admission(client) for client in self.clients}
+        admissions = {client: self.id if old is None else old for client, old in kept.items()}
+        return msgspec.structs.replace(self, id=former.id, admissions=admissions)
+
+
+def name_client(audience: str, *, is_console: bool) -> str:
+    return f"{'console' if is_console else 'sts'} {audience}"
 
 
 class TrustRule(msgspec.Struct, frozen=True, array_like=True):
@@ -81,11 +122,12 @@ def _matches(pattern: str, value: str) -> bool:
 
 def find_claim(claims: Claims, name: str) -> list[str]:
     """Return the values of a claim as text. An unverified email address does not count."""
-    return [] if _is_unverified(claims, name) else list(_find_values(claims, name))
+    return [] if is_unverified(claims, name) else list(_find_values(claims, name))
 
 
-def _is_unverified(claims: Claims, name: str) -> bool:
-    return name == "email" and claims.get("email_verified") in (False, "false")
+def is_unverified(claims: Claims, name: str) -> bool:
+    verified = claims.get("email_verified")
+    return name == "email" and str(verified).lower() not in ("none", "true", "1")
 
 
 def _find_values(claims: Claims, path: str) -> Iterator[str]:
@@ -99,11 +141,11 @@ def _find_values(claims: Claims, path: str) -> Iterator[str]:
             yield from _find_values(value, path[len(name) + 1 :])
 
 
-def describe_claims(claims: Claims, rules: Iterable[TrustRule]) -> str:
+def describe_claims(claims: Claims, rules: Iterable[TrustRule], absence: str = "missing") -> str:
     """Describe the claims that the rules test, without revealing the values that they expect."""
     parts = []
     for name in sorted({"sub", *(name for rule in rules for name in rule.claims)}):
         values = ", ".join(map(repr, find_claim(claims, name)))[:SHOWN_CHARS_MAX]
-        absence = "not verified" if _is_unverified(claims, name) else "missing"
-        parts.append(f"{name} is {values or absence}")
+        reason = "not verified" if is_unverified(claims, name) else absence
+        parts.append(f"{name} is {values or reason}")
     return "; ".join(parts)

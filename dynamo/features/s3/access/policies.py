@@ -26,7 +26,7 @@ from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.wire.protocol import RELEASE_0_6
+from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from dynamo.text.decoding import BadText, decode_text
 
 _OPTIONS = {
@@ -76,6 +76,8 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
         )
     if policy.needs_release_0_6:
         store.coordinator.buckets.require_version(RELEASE_0_6, "This policy needs release 0.6")
+    if policy.needs_release_0_7:
+        store.coordinator.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if policy.is_public and rules_with(call.bucket, properties).block.block_public_policy:

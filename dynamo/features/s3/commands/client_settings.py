@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from string import Template
 from urllib.parse import urlsplit
 
@@ -12,7 +13,9 @@ KEY_ID, SECRET = "YOUR-KEY-ID", "YOUR-SECRET"
 """Placeholders for the access key."""
 
 
-def settings_for(client: str, url: str, key_id: str = KEY_ID, secret: str = SECRET) -> str:
+def settings_for(
+    client: str, url: str, key_id: str = KEY_ID, secret: str = SECRET, token: str = ""
+) -> str:
     """Return the text that configures a client for the S3 API at `url`."""
     parts = urlsplit(url)
     is_secure = parts.scheme == "https"
@@ -27,8 +30,14 @@ def settings_for(client: str, url: str, key_id: str = KEY_ID, secret: str = SECR
         "region": REGION,
         "key_id": key_id,
         "secret": secret,
+        "token": token,
     }
-    return Template(S3_CLIENTS[client]).substitute(values)
+    text = S3_CLIENTS[client]
+    if token and client == "mc":
+        text = _MC_WITH_TOKEN
+    elif token:
+        text = re.sub(r"""\$secret['"]?""", lambda end: end[0] + _TOKENS[client], text)
+    return Template(text).substitute(values)
 
 
 S3_CLIENTS = {
@@ -185,6 +194,27 @@ files = S3FileSystem(
 """,
 }
 """Templates by client name. `settings_for` defines their variables."""
+
+_TOKENS = {
+    "aws": "\naws_session_token = $token",
+    "aws-js": ', sessionToken: "$token"',
+    "boto3": ',\n    aws_session_token="$token"',
+    "curl": " \\\n    --header 'x-amz-security-token: $token'",
+    "deltalake": ',\n    "session_token": "$token"',
+    "django": ',\n            "security_token": "$token"',
+    **dict.fromkeys(("minio", "obstore", "pyarrow"), ',\n    session_token="$token"'),
+    "minio-js": ',\n  sessionToken: "$token"',
+    "rclone": "\nsession_token = $token",
+    "restic": "\nexport AWS_SESSION_TOKEN='$token'",
+    "s3cmd": "\naccess_token = $token",
+    "s3fs": ',\n    token="$token"',
+}
+"""The text that follows the secret in each template, if there is a session token."""
+
+_MC_WITH_TOKEN = """\
+# Set this variable, and then try: mc ls dynamo
+export MC_HOST_dynamo='$scheme://$key_id:$secret:$token@$address'
+"""
 
 CA_VARIABLES = {
     **dict.fromkeys(S3_CLIENTS, "SSL_CERT_FILE"),

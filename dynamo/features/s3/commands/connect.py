@@ -130,14 +130,11 @@ def _print_client(session: Session, client: str, s3: str | None) -> None:
         url = _choose_s3_url(session, address)
     key_id, _, secret = session.login.key.partition(".")
     key_id = key_id.replace("%2E", ".")
+    token = ""
     if SESSION_ID.fullmatch(key_id) and "." in secret:
-        secret = secret.partition(".")[0]
-        click.echo(
-            "These credentials are temporary. Also give the client their session token, which is "
-            "the last part of ID.SECRET.TOKEN.",
-            err=True,
-        )
-    settings = settings_for(client, url, key_id or KEY_ID, secret or SECRET)
+        secret, _, token = secret.partition(".")
+        click.echo("These credentials are temporary, and include a session token.", err=True)
+    settings = settings_for(client, url, key_id or KEY_ID, secret or SECRET, token)
     click.echo(settings, nl=False)
     if "BUCKET" in settings:
         click.echo("Replace BUCKET with the name of your bucket.", err=True)

@@ -1,0 +1,83 @@
+"""The person or workload behind a session, and the condition keys for their claims.
+
+A claim key is `QUALIFIER:CLAIM`. The qualifier is `jwt` as in MinIO, the issuer's URL without its
+scheme as on AWS, or the issuer's name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+ANY_ISSUER = "jwt"
+
+CLAIMS = (
+    *("sub", "iss", "aud", "jti", "upn", "groups", "scope", "client_id", "email", "phone_number"),
+    *("name", "given_name", "family_name", "middle_name", "nickname", "preferred_username"),
+    *("profile", "picture", "website", "gender", "birthdate", "address"),
+)
+"""The claims that policies can name. They are those of MinIO."""
+
+_CLAIM_KEY = re.compile(rf"(?!aws:|s3:)\S+:(?:{'|'.join(CLAIMS)})")
+
+
+class Person(msgspec.Struct, frozen=True, kw_only=True):
+    """Somebody whom an issuer has confirmed. Only the issuer and the subject identify them."""
+
+    issuer: str
+    """The issuer's URL."""
+
+    issuer_name: str
+    subject: str
+    display_name: str = ""
+
+    claims: Mapping[str, tuple[str, ...]] = {}
+    """The values of `CLAIMS`. An absent claim has none. A claim that is not listed is unknown."""
+
+    qualifiers: frozenset[str] = frozenset()
+    """The qualifiers that stand for the issuer."""
+
+    shared_in_key: frozenset[str] = frozenset()
+    """The qualifiers that also stand for another issuer that the session's access key trusts."""
+
+    shared_in_cluster: frozenset[str] = frozenset()
+    """The same for all access keys."""
+
+    def find_values(self, key: str) -> tuple[str, ...]:
+        qualifier, _, claim = key.rpartition(":")
+        return self.claims.get(claim, ()) if qualifier in self.qualifiers else ()
+
+    def list_unknown(self, keys: Collection[str]) -> set[str]:
+        """Return the claim keys whose values could not be fetched, or did not fit the token."""
+        return {
+            key
+            for key in keys
+            if qualifier_of(key) in self.qualifiers and key.rpartition(":")[2] not in self.claims
+        }
+
+    def list_ambiguous(self, keys: Collection[str], *, is_for_one_key: bool) -> set[str]:
+        """Return the claim keys for which somebody of another issuer may have the same value."""
+        shared = self.shared_in_key if is_for_one_key else self.shared_in_cluster
+        if f"{ANY_ISSUER}:iss" in keys and to_qualifier(self.issuer) not in shared:
+            return set()
+        return {key for key in keys if qualifier_of(key) in shared}
+
+
+def is_claim_key(key: str) -> bool:
+    return _CLAIM_KEY.fullmatch(key) is not None
+
+
+def qualifier_of(key: str) -> str:
+    return key.rpartition(":")[0]
+
+
+def to_qualifier(issuer: str) -> str:
+    """Normalize an issuer's URL or name."""
+    return issuer.lower().split("://", 1)[-1].rstrip("/")
+
+
+def escape_claim(value: str) -> str:
+    """Make a claim's value one path segment, so that no folder lies within another person's."""
+    return value.replace("%", "%25").replace("/", "%2F")

@@ -1,0 +1,312 @@
+"""Policies, the audit log and logouts know the person behind a session."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from random import Random
+from textwrap import dedent
+from urllib.parse import quote
+
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli.root import root
+from dynamo.features.audit.rules import AuditEntry, AuditQuery
+from dynamo.features.identity import logouts
+from dynamo.features.identity.sessions import VerifiedLogin
+from dynamo.features.rollback.rules import bucket_obstacles, identity_obstacles, key_obstacles
+from dynamo.kernel.wire.protocol import RELEASE_0_7
+from tests.features.access.policies import allow, deny, document
+from tests.features.access.test_identity_policies import APP, ROOT, request
+from tests.features.backup.conftest import Operator
+from tests.features.identity.oidc_store import OidcStore
+from tests.features.identity.sts_store import sts_error
+from tests.features.identity.test_sign_in import sign_in
+from tests.features.identity.test_sts import lifetime_s
+from tests.support.cluster import S3_PORT
+from tests.support.issuer import DISCOVERY, URL, key_set
+from tests.support.s3 import ADMIN
+
+GUIDE = Path(__file__).parents[3] / "docs/guides/single-sign-on.md"
+OTHER_URL = "https://other.test"
+ROLE = "arn:aws:iam::000000000000:role/app"
+
+
+class Company(OidcStore):
+    """The group "staff" may act as the key "app"."""
+
+    def __init__(self, size=1):
+        super().__init__(size)
+        self.trust("app", groups="staff")
+
+    def staff(self, subject="ann", **claims):
+        return self.start_session(role="app", sub=subject, **{"groups": ["staff"], **claims})
+
+    def add_other(self, url=OTHER_URL, key_id="app"):
+        """Add an issuer that signs with key 2. Return a session of its "ann"."""
+        self.add_issuer("other", url=url, keys=json.dumps(key_set(2)), client_id="")
+        self.trust(key_id, "other", groups="staff")
+        return self.start_session(role=key_id, iss=url, key=2, groups=["staff"])
+
+    def can_write(self, session, key):
+        return self.call(session, f"PUT /box/{quote(key)}").status == 200
+
+    def set_bucket_policy(self, *statements):
+        policy = document(*({"Principal": "*", **each} for each in statements))
+        return self.call(ROOT, "PUT /box?policy", policy).status
+
+    def dynamo(self, line):
+        result = CliRunner().invoke(root, line, obj=Operator(self), catch_exceptions=False)
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    def describe_problems(self):
+        return str(list(self.features.access.policy_problems.problems()))
+
+
+@pytest.fixture
+def store():
+    return Company()
+
+
+def test_the_recipe_gives_each_person_a_private_folder(store):
+    recipe = GUIDE.read_text().partition("## Private folders")[2]
+    policy = next(part for part in recipe.split("\n\n") if '"Statement"' in part)
+    store.set_policy(*json.loads(dedent(policy).replace(":::home", ":::box"))["Statement"])
+    folders = {"ann": "ann", "*": "*", "a?n": "a?n", "ann/x": "ann%2Fx", "ann%2Fx": "ann%252Fx"}
+    for subject, own in folders.items():
+        session = store.staff(subject)
+        for folder in (*folders.values(), "ann/x"):
+            is_own = folder.partition("/")[0] == own
+            assert store.can_write(session, f"{folder}/file") == is_own
+            listing = store.call(session, f"GET /box?prefix={quote(folder)}/")
+            assert (listing.status == 200) == is_own
+    assert not store.can_write(APP, "ann/file")
+    assert not store.can_write(store.assume(parent=APP, RoleSessionName="ann"), "ann/file")
+    bob = store.staff("bob")
+    assert store.call(bob, "GET /v1/buckets/box/objects?delimiter=/").status == 200
+    for route in ("objects", "deleted", "changes", "zip", "versions/ann/file"):
+        for query in ("", "?delimiter=/", "?prefix=ann/&delimiter=/", "?prefix=&delimiter=z"):
+            assert b"ann/file" not in store.call(bob, f"GET /v1/buckets/box/{route}{query}").body
+
+
+@pytest.mark.parametrize("qualifier", ["JWT", "idp", URL, URL.removeprefix("http://")])
+def test_a_deny_locks_out_one_person_by_any_name_of_the_issuer(store, qualifier):
+    condition = {"StringEquals": {f"{qualifier}:sub": "ann"}}
+    store.set_policy(allow("*", "*"), deny("*", "*", Condition=condition))
+    (console,) = sign_in(store, groups=["staff"], preferred_username="Bob")["sessions"][:1]
+    clients = (store.staff(), console["credential"], store.staff("bob"), APP)
+    assert list(map(store.can_read, clients)) == [False, False, True, True]
+    assert store.describe_problems() == "[]"
+
+
+@pytest.mark.parametrize("url", [OTHER_URL, URL])
+def test_equal_subjects_of_two_issuers_are_different_people(store, url):
+    people = (store.staff(), store.add_other(url))
+    for variable, expected in [
+        ("idp:sub", [True, False]),
+        ("other:sub", [False, True]),
+        ("jwt:sub", [False, False]),
+        (f"{URL}:sub", [url != URL, False]),
+    ]:
+        store.set_policy(allow("PutObject", f"box/${{{variable}}}/*"))
+        assert [store.can_write(each, "ann/a") for each in people] == expected
+        assert ("several issuers" in store.describe_problems()) == (not any(expected))
+    condition = {"StringEquals": {"jwt:iss": URL}}
+    store.set_policy(allow("PutObject", "box/${jwt:sub}/*", Condition=condition))
+    assert [store.can_write(each, "ann/a") for each in people] == [url != URL, False]
+    store.set_policy(
+        allow("*", "*"), deny("*", "*", Condition={"StringNotLike": {"jwt:sub": "ann"}})
+    )
+    assert not any(map(store.can_read, people))
+    store.set_policy(allow("*", "*"), deny("*", "box/${opd:sub}"))
+    assert "'opd:sub' names no issuer" in store.describe_problems()
+    store.dynamo("issuer logout other ann")
+    assert list(map(store.can_read, people)) == [True, False]
+
+
+def test_a_bucket_policy_tells_the_issuers_of_different_keys_apart(store):
+    ann = store.staff()
+    stranger = store.add_other(key_id=store.make_key("guests")["id"])
+    for principal, expected in (("*", [False, False]), ({"AWS": "app"}, [True, False])):
+        store.set_bucket_policy(allow("PutObject", "box/${jwt:sub}/*", Principal=principal))
+        assert [store.can_write(each, "ann/a") for each in (ann, stranger)] == expected
+
+
+def test_the_printed_names_of_a_session_deny_and_never_allow(store):
+    session = store.staff()
+    caller = store.sts(session, "GetCallerIdentity")
+    for key, name in [
+        ("aws:PrincipalArn", ROLE),
+        ("aws:PrincipalArn", caller.text("*/Arn")),
+        ("aws:userid", caller.text("*/UserId")),
+        ("aws:PrincipalType", "AssumedRole"),
+        ("aws:PrincipalAccount", "000000000000"),
+        ("aws:FederatedProvider", URL),
+    ]:
+        selects, exempts = (
+            {operator: {key: name}} for operator in ("StringEquals", "StringNotLike")
+        )
+        for statements, expected in [
+            ([allow("*", "*"), deny("*", "*", Condition=selects)], [False, True]),
+            ([allow("*", "*", Condition=selects)], [False, False]),
+            ([allow("*", "*", Condition=exempts)], [True, True]),
+            ([allow("*", "*"), deny("*", "*", Condition=exempts)], [False, False]),
+        ]:
+            store.set_policy(*statements)
+            assert [store.can_read(session), store.can_read(APP)] == expected, statements
+    only_the_key = {"StringNotEquals": {"aws:userid": "app"}}
+    store.set_policy(allow("*", "*"), deny("*", "*", Condition=only_the_key))
+    assert store.can_read(session)
+    for arn in (ROLE, caller.text("*/Arn")):
+        assert store.set_bucket_policy(allow("GetObject", "box/*", Principal={"AWS": arn})) == 400
+        assert store.set_bucket_policy(deny("GetObject", "box/*", Principal={"AWS": arn})) == 204
+        assert [store.can_read(session), store.can_read(APP)] == [False, True]
+    store.set_bucket_policy(allow("*", "box/*", Condition={"ArnLike": {"aws:PrincipalArn": ROLE}}))
+    assert "only select them for a Deny" in store.describe_problems()
+
+
+def test_a_claim_that_is_not_known_counts_against_its_holder(store):
+    interns = {"ForAnyValue:StringEquals": {"jwt:groups": "interns"}}
+    store.set_policy(allow("*", "*"), deny("*", "box/secret/*", Condition=interns))
+    noise = Random(1).randbytes(5000).hex()
+    store.trust("app", sub="bob")
+    store.issuer.pages["/userinfo"] = 500
+    (unasked,) = sign_in(store, sub="bob")["sessions"]
+    assert store.can_write(store.staff(), "secret/b")
+    for session in (store.staff(groups=["staff", noise]), unasked["credential"]):
+        assert (store.can_read(session), store.can_write(session, "secret/b")) == (True, False)
+
+
+def test_sts_wants_the_verification_of_an_address_if_the_issuer_supports_it(store):
+    store.trust("app", email="*@a")
+    assert store.log_in(role="team/app", email="ann@a").status == 200
+    store.issuer.pages[DISCOVERY]["claims_supported"] = ["email_verified"]
+    store.add_issuer(audiences=["store", "more"])
+    assert b"supports email_verified" in store.log_in(role="app", email="ann@a").body
+    assert store.log_in(role="app", email="ann@a", email_verified=True).status == 200
+
+
+def test_a_logout_ends_one_persons_sessions_on_all_nodes_and_lists_their_keys():
+    store = Company(2)
+    store.add_issuer("twin", audiences=["twin"])
+    store.trust("root", "twin", sub="*n*")
+    store.trust(None, sub="ann")
+    admin, console = (each["credential"] for each in sign_in(store)["sessions"])
+    made = json.loads(store.call(admin, "POST /v1/keys", {"name": "hers"}).body)
+    assert made["created_by"] == {"subject": "ann", "issuer": URL, "display_name": ""}
+    store.call(admin, "POST /v1/keys/app/rotate", {})
+    kept_token = store.token()
+    ended = [console, store.start_session(), store.start_session(aud="twin")]
+    colleague = store.start_session(aud="twin", sub="dan")
+    for _ in range(2):
+        output = store.dynamo("issuer logout idp ann")
+        assert (made["id"] in output, "app" in output, "root" in output) == (True, True, False)
+        for node in ("n1", "n2"):
+            reads = [request(each, "GET /box/open") for each in (*ended, colleague)]
+            statuses = [store.send(each, at=node, port=S3_PORT).status for each in reads]
+            assert statuses == [403] * len(ended) + [200]
+        assert store.call(admin, "GET /v1/keys").status == 403
+        for token in (kept_token, store.token(iat=None)):
+            assert sts_error(store.log_in(token)) == (400, "InvalidIdentityToken")
+        store.cluster.pass_time(1.5)
+        ended.append(store.start_session())
+        assert store.can_read(ended[-1])
+
+
+def test_a_logout_ends_a_console_session_of_release_0_6(store):
+    entries = store.features.identity.web_identity.registry.list_entries(store.rule)
+    login = VerifiedLogin("root", "Bob (bob) (ann)", URL, "console", entries)
+    session = store.cluster.run(store.features.identity.sessions.issue(login)).bearer
+    store.dynamo("issuer logout idp bob")
+    assert store.can_read(session)
+    store.dynamo("issuer logout idp ann")
+    assert not store.can_read(session)
+
+
+def test_a_logout_is_forgotten_only_after_its_sessions_have_expired(store, monkeypatch):
+    monkeypatch.setattr(logouts, "LOGOUTS_MAX", 1)
+    store.dynamo("issuer logout idp ann")
+    for seconds, status in ((0, 409), (86_401, 200)):
+        store.skip_time(seconds)
+        assert store.call(ADMIN, "POST /v1/issuers/idp/logout", {"subject": "bob"}).status == status
+
+
+def test_the_sessions_of_a_withdrawn_audience_stay_ended(store):
+    session = store.start_session()
+    (console,) = sign_in(store)["sessions"]
+    for audience in ("other", "store"):
+        store.add_issuer(audiences=[audience])
+        assert (store.can_read(session), store.can_read(console["credential"])) == (False, True)
+    assert store.can_read(store.start_session())
+
+
+def test_an_issuer_limits_the_duration_of_sessions(store):
+    store.dynamo(f"issuer add idp {URL} --audience store --client-id console --max-session 20m")
+    (console,) = sign_in(store)["sessions"]
+    login = json.loads(store.call(console["credential"], "GET /v1/access").body)["session"]
+    for expiry in (login["expires"], store.log_in().text(".//Expiration")):
+        assert lifetime_s(store, expiry) == pytest.approx(1200, abs=2)
+
+
+def test_the_audit_log_finds_people_by_issuer_and_subject(store):
+    (console,) = sign_in(store, preferred_username="olga")["sessions"]
+    store.call(console["credential"], "DELETE /box/open")
+    store.call(store.assume(RoleSessionName="ann"), "DELETE /box/secret/a")
+    store.log_in(sub="eve")
+    sign_in(store, sub="mallory")
+
+    def search(query):
+        entries = json.loads(store.call(ADMIN, f"GET /v1/audit?{query}").body)["entries"]
+        return [each.get("file", each["outcome"]) for each in entries]
+
+    assert search("key=ann&only=deletes") == ["box/secret/a", "box/open"]
+    assert search("key=ann&only=deletes&issuer=idp") == ["box/open"]
+    assert search("key=eve") == search("key=mallory") == ["refused"]
+    assert search("key=olga") == []
+    assert "ann at idp (olga)" in store.dynamo("audit --issuer idp --deletes")
+    fields = dict.fromkeys(("key", "address", "action", "target", "outcome", "status", "kind"), "")
+    assert AuditQuery(key="ann").matches(AuditEntry(**fields, subject="olga (ann)", issuer=URL))
+
+
+def test_key_trust_warns_of_rules_that_do_not_tell_people_apart(store):
+    assert "Warning" not in store.dynamo("key trust app --issuer idp --claim sub=ann")
+    assert "every user" in store.dynamo("key trust app --issuer idp --claim aud=store")
+    store.set_policy(allow("*", "box/${aws:userid}/*", "box/${jwt:sub}/*"))
+    store.add_other()
+    output = store.dynamo("key trust app --issuer other --claim sub=ann")
+    assert "the same for all users" in output
+    assert "several issuers" in output
+
+
+def test_what_release_0_6_would_misread_needs_an_upgrade_and_prevents_a_rollback(
+    store, monkeypatch
+):
+    statement = allow("GetObject", "box/${jwt:sub}")
+
+    def change():
+        return [
+            store.set_bucket_policy(statement),
+            store.call(ADMIN, "PUT /v1/keys/app/policy", document(statement)).status,
+            store.add_issuer(max_session=900).status,
+            store.call(ADMIN, "POST /v1/issuers/idp/logout", {"subject": "bob"}).status,
+        ]
+
+    assert change() == [204, 204, 200, 200]
+    keys = store.features.access.keys
+    states = keys.buckets.table.states.values()
+    now_ms = store.cluster.wall_ms()
+    obstacles = (
+        *bucket_obstacles(states),
+        *key_obstacles(keys.table.keys),
+        *identity_obstacles(states, now_ms),
+    )
+    assert sum(each.needs == "0.7.0" for each in obstacles) == 4
+    assert [each.code for each in identity_obstacles(states, now_ms + 43_200_001)] == [
+        "issuer_settings"
+    ]
+    protocol = type(keys.buckets.view.protocol)
+    monkeypatch.setattr(protocol, "members_before", lambda _, v: ["n2"] * (v >= RELEASE_0_7))
+    assert change() == [501] * 4
+    assert store.can_read(store.start_session())
