@@ -104,6 +104,12 @@ def name_session(key_id: str, session_name: str) -> tuple[str, str]:
     return f"arn:aws:sts::{key_id}:assumed-role/{key_id}/{session_name}", f"{key_id}:{session_name}"
 
 
+def is_session_arn(arn: str, key_id: str, key_name: str) -> bool:
+    """Return True for the ARN of an access key's role, or of one of its sessions."""
+    is_role = arn in (role_arn(key_id), role_arn(key_name))
+    return is_role or arn.startswith(name_session(key_id, "")[0])
+
+
 def decode_credential(data: bytes) -> str:
     """Return an id or a secret from a header. Some clients send UTF-8, and others Latin-1."""
     try:

@@ -107,7 +107,7 @@ def check(cluster, provider, folder):
             assert staying.returncode == 0, errors
             olga.js("location.hash = '#/files/home/olga/'")
             olga.wait_for_text("olga.txt")
-        ann.leave_by("location.reload()", documents=2)
+        ann.js("location.hash = '#/files/home/ann/'")
         ann.wait_for_text("logged out their holder")
     print(f"ann is logged out. The client of olga made {int(count)} requests, and none failed.")
 

@@ -159,6 +159,7 @@ def test_the_printed_names_of_a_session_deny_and_never_allow(store):
     only_the_key = {"StringNotEquals": {"aws:userid": "app"}}
     store.set_policy(allow("*", "*"), deny("*", "*", Condition=only_the_key))
     assert store.can_read(session)
+    assert store.set_bucket_policy(deny("*", "box/*", Principal={"AWS": f"{ROLE}2"})) == 400
     for arn in (ROLE, caller.text("*/Arn")):
         assert store.set_bucket_policy(allow("GetObject", "box/*", Principal={"AWS": arn})) == 400
         assert store.set_bucket_policy(deny("GetObject", "box/*", Principal={"AWS": arn})) == 204

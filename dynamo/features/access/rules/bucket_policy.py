@@ -190,7 +190,7 @@ def _statement(
     session_arns = frozenset(filter(SESSION_ARN.fullmatch, principals.items))
     if session_arns and (found["Effect"] == "Allow" or principals.is_negated):
         raise PolicyError(
-            f"Only the Principal of a Deny can be {min(session_arns)!r}. Name its access key."
+            f"{min(session_arns)!r} is no access key. Only the Principal of a Deny can be a role."
         )
     return Statement(
         "allow" if found["Effect"] == "Allow" else "deny",

@@ -28,6 +28,7 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from dynamo.text.decoding import BadText, decode_text
+from dynamo.text.keys import is_session_arn
 
 _OPTIONS = {
     "BlockPublicAcls": "block_public_acls",
@@ -69,7 +70,12 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
             "NotPrincipal requires the Effect Deny. With Allow it would grant access to everyone "
             "else, including anonymous clients.",
         )
-    unknown = sorted(policy.key_ids - store.users.keys())
+    unknown = sorted(policy.key_ids - store.users.keys()) or [
+        arn
+        for statement in policy.statements
+        for arn in sorted(statement.session_arns)
+        if not any(is_session_arn(arn, key_id, key.name) for key_id, key in store.users.items())
+    ]
     if unknown:
         raise S3Error(
             400, "MalformedPolicy", f"Invalid principal in policy: there is no user {unknown[0]!r}."
