@@ -131,12 +131,12 @@ def test_only_strong_public_keys_for_signatures_are_used():
         {"alg": 1},
     ):
         assert parse_keys({**key, **more}) == [key]
-    for more in ({"use": "enc"}, {"key_ops": ["sign"]}, {"alg": "HS256"}, {"x": 1}):
+    for more in ({"use": "enc"}, {"key_ops": ["sign"]}, {"alg": "ES256K"}, {"x": 1}):
         assert parse_keys({**key, **more}) == []
     private = rsa.generate_private_key(65537, 1024)
     weak = jwt.get_algorithm_by_name("RS256").to_jwk(private.public_key(), as_dict=True)
     assert parse_keys(weak, {"kty": "oct", "k": "AA"}) == []
-    assert not parse_token(jwt.encode(TOKEN, private, "RS256")).is_signed_by([weak])
+    assert not parse_token(jwt.encode(TOKEN, private, "RS256")).is_signed_by([weak, key])
     with pytest.raises(ValueError, match="not a JSON Web Key Set"):
         parse_key_set(b"[]")
 
@@ -297,6 +297,11 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
     assert list(map(ann.find_values, keys)) == [("ann",)] * 3 + [()] * 3
     assert ann.list_unknown(keys) == {"a:name"}
     assert ann.list_ambiguous(keys, is_for_one_key=True) == {"jwt:sub"}
+    with_port = replace(ann, qualifiers=frozenset(["a:1"]))
+    assert (with_port.find_values("a:1:sub"), with_port.list_unknown(["a:1:sub"])) == (
+        ("ann",),
+        set(),
+    )
     with_issuer = ("jwt:iss", "twin:sub")
     assert ann.list_ambiguous(with_issuer, is_for_one_key=True) == set()
     assert ann.list_ambiguous(with_issuer, is_for_one_key=False) == {"jwt:iss"}
