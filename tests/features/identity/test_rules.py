@@ -159,6 +159,7 @@ def test_a_session_token_opens_only_unchanged():
     for arguments in ((KEY, "other", token), (b"x", "id", token), (KEY, "id", f"!!!!{token}")):
         assert open_token(*arguments) is None
     assert open_token(KEY, "id", "é") is None
+    assert session_token._encode(base64.b64decode("AAAX")) == "AAAX"
 
 
 def test_only_a_console_subject_of_release_0_6_loses_its_name():
@@ -205,6 +206,10 @@ def test_parameters_are_text_with_one_value():
     decode = sts_requests.decode_parameters
     assert decode([(b"a", b"1"), (b"b", b"2"), (b"a", b"1")]) == {"a": "1", "b": "2"}
     assert "several values" in refusal(decode, [(b"a", b"1"), (b"a", b"2")])
+    long_name = b"Policy".ljust(99, b"s")
+    shown = repr(long_name[:60].decode())
+    assert shown in refusal(decode, [(long_name, b"1"), (long_name, b"2")])
+    assert shown in refusal(read_session_request, {long_name.decode(): "1"})
     assert "UTF-8" in refusal(decode, [(b"a", b"\xff")])
     for token in ("t", "t" * 20_000):
         assert sts_requests.read_identity_token({"WebIdentityToken": f"{token}\n"}) == token
@@ -239,6 +244,7 @@ def test_an_audience_that_is_added_again_has_another_admission():
     clients = ("console a", "sts a", "sts b", "sts c")
     assert list(map(first.find_admission, clients)) == ["", "", "", None]
     assert list(map(third.find_admission, clients)) == [None, "3", "", "2"]
+    assert second.clients == ["sts b", "sts c"]
     assert (third.id, third.needs_release_0_7) == ("1", False)
     assert replace(first, internal_url="i").needs_release_0_7
     assert replace(first, session_s_max=900).needs_release_0_7
@@ -280,7 +286,8 @@ def test_a_person_lacks_the_claims_that_could_not_be_fetched():
 
 def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
     issuers = {
-        "A": Issuer("1", "https://a/"),
+        "First": Issuer("1", "https://a/"),
+        "A": Issuer("5", "https://a/"),
         "twin": Issuer("2", "https://a/"),
         "k8s": Issuer("3", "https://a/", keys="other"),
         "b": Issuer("4", "https://b"),
@@ -290,7 +297,7 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
     index = QualifierIndex(issuers, rules)
     shared = [index.list_shared(key_id) for key_id in ("one", "two", "none", None)]
     assert shared == [set(), {"jwt"}, set(), {"jwt", "a"}]
-    assert (index.is_known("k8s"), index.is_known("c")) == (True, False)
+    assert list(map(index.is_known, ("k8s", "first", "twin", "c"))) == [True, True, True, False]
     ann = Person(issuer="https://a/", issuer_name="A", subject="ann", claims={"sub": ("ann",)})
     ann = index.qualify(ann, "two")
     keys = ("jwt:sub", "twin:sub", "a:sub", "b:sub", "a:name", "b:name")
@@ -314,3 +321,8 @@ def test_claim_keys_and_values_are_normalized():
     for key in ("aws:sub", "s3:name", "jwt:other", ":sub"):
         with pytest.raises(PolicyError):
             read_key(key)
+
+
+def test_a_null_verification_in_the_token_does_not_hide_that_of_user_info():
+    claims = add_user_info({"email": "a", "email_verified": None}, {"email_verified": False})
+    assert find_claim(claims.values, "email") == []
