@@ -119,8 +119,8 @@ class SecurityTokenService:
                 "This node checks no permissions, so it cannot limit temporary credentials. "
                 "Set `access: keys` on all nodes."
             )
-        if gate.view.may_be_stale():
-            await gate.view.catch_up()
+        if gate.view.may_lack_metadata():
+            await gate.view.require_metadata()
         if action == "GetCallerIdentity":
             return _describe_caller(_authenticate(gate, request).client)
         if not (gate.credentials.trusts_network or request.is_private()):
