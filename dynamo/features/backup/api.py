@@ -58,7 +58,6 @@ class BackupApi:
     @describe("Backups", body=_BYTES, answers=_ANSWERS)
     async def read_catalog_changes(self, request: Request) -> Answer:
         """Export the same, but of the revocations only some that a backup lacks."""
-        access_of(request).require_permanent("back up or restore the cluster")
         return await self._export(request, await _read(request, protocol.CatalogWanted))
 
     async def _export(self, request: Request, wanted: protocol.CatalogWanted | None) -> Answer:

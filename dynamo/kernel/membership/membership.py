@@ -298,9 +298,7 @@ class Membership:
     async def require_metadata(self, *, needs_tcp: bool = False) -> None:
         deadline = self._clock.seconds() + METADATA_S
         await self.catch_up()
-        while names := self.own.list_unmerged(
-            self.layout, self.gossip.heard, needs_tcp=is_operator
-        ):
+        while names := self.own.list_unmerged(self.layout, self.gossip.heard, needs_tcp=needs_tcp):
             if self._clock.seconds() >= deadline:
                 raise NotReady(
                     f"{self.name} has not received the latest buckets and access keys from "
