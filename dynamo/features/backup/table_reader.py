@@ -10,7 +10,7 @@ import msgspec
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import Corrupt
+from dynamo.errors import Corrupt, NotReady
 from dynamo.features.backup.permissions.table import read_permissions
 from dynamo.features.backup.rules.manifest import RevocationSegment
 from dynamo.features.backup.rules.protocol import CatalogWanted
@@ -27,6 +27,8 @@ RESPONSE_STATES_MAX = 20_000
 
 STEP_STATES = 500
 
+_DAMAGED = "This node is restoring a corrupt row of its buckets and keys. Try again."
+
 
 @attrs.define
 class TableExport:
@@ -41,14 +43,23 @@ class TableExport:
 async def read_table(
     table: BucketTable, clock: IReactorTime, wanted: CatalogWanted | None
 ) -> TableExport:
-    """Read all states. If `wanted` is given, many tombstones are put into segments."""
+    """Read all states. If `wanted` is given, many tombstones are put into segments.
+
+    Raises `NotReady` if it discovers corruption, so that the retry gets the state from a peer.
+    """
     reader = _SnapshotReader(table, table.engine.snapshot(), dict(table.unstored), clock)
+    damaged = set(table.damaged)
     try:
         if wanted is not None and table.is_indexed and reader.has_many_tombstones():
-            return await reader.read_segmented(wanted.known)
+            export = await reader.read_segmented(wanted.known)
+        else:
+            export = TableExport(await reader.read_states(table.scan(reader.view)))
     except Corrupt as error:
         table.drop_index(error)
-    return TableExport(await reader.read_states(table.scan(reader.view)))
+        raise NotReady(_DAMAGED) from error
+    if not table.damaged <= damaged:
+        raise NotReady(_DAMAGED)
+    return export
 
 
 @attrs.frozen
@@ -69,6 +80,8 @@ class _SnapshotReader:
             if known is not None and total.digest not in known and budget > 0:
                 budget -= total.items
                 states = self._look_up(index.list_by_day(self.view, prefix))
+                if len(states) != total.items:  # Later backups would reuse the segment.
+                    raise Corrupt("A state that it lists is lost.")
                 await self._yield()
                 content = msgspec.msgpack.encode(read_permissions(states, self.table))
                 await self._yield()

@@ -159,7 +159,7 @@ class Handshakes:
             await self._host.learn_layout(peer.replica, hello)
             await self._protocol.update_from_hello(peer.member, hello)
             has_ranges = hello.versions[1] >= BUCKET_RANGES
-            note_update = partial(self._peers.ahead.add, name)
+            note_update = partial(self._note_update, name)
             sync = BucketSync(self._buckets, peer.replica, self._clock, has_ranges, note_update)
             differs = not self._buckets.has_digest(hello.buckets)
             if differs:
@@ -199,6 +199,11 @@ class Handshakes:
             self._host.notify_watchers(name)
         if again is not None:
             self._schedule(peer, again)
+
+    def _note_update(self, name: str) -> None:
+        # A member that was merged before has only changes that are still being delivered.
+        if name in self._peers.unmerged:
+            self._peers.ahead.add(name)
 
     async def _hello(self, peer: PeerState) -> NodeInfo:
         """Fetch a member's `NodeInfo`. Raise `PeerBroke` if it is incompatible with this

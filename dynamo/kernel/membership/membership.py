@@ -169,6 +169,7 @@ class Membership:
         )
         self._use_layout()
         pauses.watch(self._after_pause)
+        self._buckets.damage_watchers.append(self.handshakes.repeat_all)
 
     def _after_pause(self, is_long: bool) -> None:
         """Catch up with all members, unless the pause was too short to miss a reminder."""

@@ -174,7 +174,8 @@ class BucketSync:
 
     async def _merge(self, states: Sequence[Bucket]) -> None:
         updates = self._select_updates(states)
-        if updates:
+        unstored = self._table.unstored
+        if any(unstored.get(state.name) != state for state in updates):
             self._on_update()
         if len(updates) <= BULK_STATES:
             await self._store(updates, STORE_S)

@@ -8,12 +8,13 @@ Changes take effect once committed.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, NoSuchBucket, StorageFault
 from dynamo.kernel.merkle import MASK
@@ -96,6 +97,9 @@ class BucketTable:
     damaged: set[str] = attrs.field(factory=set)
     """The names whose rows are corrupt, and which peers have to restore."""
 
+    damage_watchers: list[Callable[[], object]] = attrs.field(factory=list)
+    """Called when corruption may have left the table behind those of the other members."""
+
     bulk_merges: Lock = attrs.field(factory=Lock)
     """Held while a large page from a peer is merged, so that one commit gets only one of them."""
 
@@ -103,6 +107,7 @@ class BucketTable:
     _superseded: dict[str, Bucket] = attrs.field(factory=dict)
     """Tombstones that a commit is replacing. Its row is readable before it takes effect."""
 
+    _rescan_reason: Corrupt | None = None
     _is_rescanning: bool = False
     _digest_sum: int = 0
     _sequential_digest: tuple[int | None, str] = (None, "")
@@ -162,26 +167,41 @@ class BucketTable:
                 else:
                     self._report_damage(row.decode(errors="replace"))
 
-        self._go_unindexed(summarize(read_all()), why)
+        self._go_unindexed(summarize(read_all(), self.engine.view()), why)
         for state in resident:
             self._take(state)
 
     def drop_index(self, why: Corrupt) -> None:
         """Derive the digest and the purged ids from the intact rows, and stop using the index."""
+        self._rescan_reason = why
+        self._rescan_if_due()
+
+    def _rescan_if_due(self) -> None:
+        why = self._rescan_reason
+        if why is None or self._is_rescanning:
+            return
 
         @frees_space
         def job(txn: Transaction) -> TableSummary:
             index.invalidate(txn)
             rows = txn.scan("buckets", b"")
-            return summarize(filter(None, (self._decode(*each) for each in rows)))
+            return summarize(filter(None, (self._decode(*each) for each in rows)), txn)
 
-        def end(_: object) -> None:
+        def succeeded(_: object) -> None:
             self._is_rescanning = False
+            for watcher in self.damage_watchers:
+                watcher()
+            self._rescan_if_due()
 
-        if not self._is_rescanning:
-            self._is_rescanning = True
-            rescanned = self.committer.submit(job, lambda summary: self._go_unindexed(summary, why))
-            rescanned.addErrback(lambda failure: failure.trap(DynamoError)).addBoth(end)
+        def failed(failure: Failure) -> None:
+            self._is_rescanning = False
+            self._rescan_reason = why
+            failure.trap(DynamoError)
+
+        self._is_rescanning = True
+        self._rescan_reason = None
+        rescanned = self.committer.submit(job, lambda summary: self._go_unindexed(summary, why))
+        rescanned.addCallbacks(succeeded, failed)
 
     def _go_unindexed(self, summary: TableSummary, why: Exception) -> None:
         log.warn(
@@ -189,11 +209,10 @@ class BucketTable:
             "Until then, deleted ones cost memory and time: {why}",
             why=why,
         )
-        view = self.engine.view()
         self._digest_sum = summary.digest
         self.gone.unindexed = summary.purged
-        for bucket_id, name in summary.purged.items():
-            self.gone.add(bucket_id, name, may_have_records=index.has_records(view, bucket_id))
+        for bucket_id in summary.uncleaned:
+            self.gone.add(bucket_id, summary.purged[bucket_id], may_have_records=True)
 
     def read(self, view: View, name: str) -> Bucket | None:
         """Return a state in a snapshot, or None if it is missing or lost to corruption."""
@@ -213,9 +232,11 @@ class BucketTable:
     def _verify(self, row: bytes, data: bytes) -> Bucket | None:
         """Decode a row. A lost state leaves the digest, so that handshakes restore it."""
         state = self._decode(row, data)
-        if state is None and (name := row.decode(errors="replace")) not in self.damaged:
-            self._report_damage(name)
-            self.drop_index(Corrupt("A state that it lists is lost."))
+        if state is None:
+            if (name := row.decode(errors="replace")) not in self.damaged:
+                self._report_damage(name)
+                self._rescan_reason = Corrupt("A state that it lists is lost.")
+            self._rescan_if_due()
         return state
 
     def _report_damage(self, name: str) -> None:
@@ -248,7 +269,8 @@ class BucketTable:
         for name in sorted(self.damaged):
             if state := self.read(self.engine.view(), name):
                 await self.merge([state])
-                self.drop_index(Corrupt("The disk has misread a state."))
+                self._rescan_reason = Corrupt("The disk has misread a state.")
+        self._rescan_if_due()
 
     def watch_entries(self, changed: Callable[[Bucket], object]) -> None:
         """Call `changed` for each resident entry, such as an access key, now and on updates."""
@@ -356,7 +378,9 @@ class BucketTable:
         for bucket in incoming:
             if bucket.name not in self.states and index.needs_memory(bucket):
                 self._superseded[bucket.name] = self.stored(bucket.name)
-        merge = BucketMergeJob(incoming, self.states, self.spreading, self.default_copies)
+        merge = BucketMergeJob(
+            incoming, self.states, self.sizes, self.spreading, self.default_copies
+        )
 
         def job(txn: Transaction) -> MergeOutcome:
             return merge.run(txn, is_indexed=self.is_indexed)
@@ -368,20 +392,30 @@ class BucketTable:
     def _apply(self, outcome: MergeOutcome) -> list[Bucket]:
         """Let a committed merge take effect."""
         self._digest_sum = (self._digest_sum + outcome.digest_change) & MASK
-        for old, new in outcome.states:
-            self._superseded.pop(new.name, None)
-            self.damaged.discard(new.name)
-            self._purge(old, new)
-            self._take(new)
+        for bucket_id, name in outcome.purged.items():
+            self.gone.add(bucket_id, name, may_have_records=bucket_id in outcome.uncleaned)
+            self.by_id.pop(bucket_id, None)
+            self.retained.pop(bucket_id, None)
+        merged = {state.name: state for state in outcome.states}
+        for state in merged.values():
+            self._superseded.pop(state.name, None)
+            self.damaged.discard(state.name)
+            self._take(state, outcome.orphaned)
             for watcher in self.watchers:
-                watcher(new)
+                watcher(state)
+        for permission in outcome.permissions:
+            if permission.name not in merged:
+                self._take(permission, outcome.orphaned)
         for bucket_id, before in outcome.spreading.items():
             self.spreading[bucket_id] = before
             for changed in self.copies_watchers:
                 changed(bucket_id)
         if outcome.corruption is not None:
-            self.drop_index(outcome.corruption)
-        return [new for _, new in outcome.states]
+            self._rescan_reason = outcome.corruption
+            for damage_watcher in self.damage_watchers:
+                damage_watcher()
+        self._rescan_if_due()
+        return outcome.states
 
     def end_spreading(self, bucket_id: bytes) -> Deferred[None]:
         """Record that a bucket's re-replication to this node is complete."""
@@ -393,35 +427,24 @@ class BucketTable:
         stored = self.stored(bucket.name)
         return bool(stored.retained) and size_of(bucket) <= size_of(stored)
 
-    def _purge(self, old: Bucket, new: Bucket) -> None:
-        """Note the generations that a change purges, and unload their permissions."""
-        for bucket_id in index.list_purged_ids(old, new):
-            view = self.engine.view()
-            has_records = bucket_id in self.by_id or index.has_records(view, bucket_id)
-            self.gone.add(bucket_id, new.name, may_have_records=has_records)
-            self.by_id.pop(bucket_id, None)
-            self.retained.pop(bucket_id, None)
-            if bucket_id in self.sizes:
-                self._reload_permissions(bucket_id)
+    def _take(self, bucket: Bucket, orphaned: Container[str] = ()) -> None:
+        """Update the memory for a committed state.
 
-    def _reload_permissions(self, bucket_id: bytes) -> None:
-        for permission in list(index.scan_permissions(self.engine.view(), bucket_id)):
-            self._take(permission)
-
-    def _take(self, bucket: Bucket) -> None:
-        """Update the memory for a committed state."""
+        Watchers see a permission of a purged bucket as deleted. With an index, `orphaned` has them.
+        """
         old = self.states.get(bucket.name)
         if old is not None:
             bucket = old.merge(bucket)
             self._count(old, -size_of(old))
-        is_orphaned = self._is_orphaned(bucket)
+        purged = self.gone.unindexed or ()
+        is_orphaned = bucket.name in orphaned or bucket_id_of_permission(bucket.name) in purged
         if index.needs_memory(bucket) and not is_orphaned:
             self._count(bucket, size_of(bucket))
             self.states[bucket.name] = bucket
         elif old is not None:
             del self.states[bucket.name]
-        if bucket.name in self.unstored:
-            self.hold([bucket.merge(self.unstored.pop(bucket.name))])
+        if (held := self.unstored.pop(bucket.name, None)) and bucket.merge(held) != bucket:
+            self.unstored[bucket.name] = bucket.merge(held)
         if is_orphaned:
             self._entry_changed(msgspec.structs.replace(bucket, deleted=True))
         elif bucket.is_entry:
@@ -429,16 +452,10 @@ class BucketTable:
         else:
             self._index(old or Bucket(bucket.name), bucket)
 
-    def _is_orphaned(self, state: Bucket) -> bool:
-        """Return True for a permission in a purged bucket, which its watchers see as deleted."""
-        bucket_id = bucket_id_of_permission(state.name)
-        return bool(bucket_id and bucket_id in self.gone)
-
     def _index(self, old: Bucket, bucket: Bucket) -> None:
         """Update the indexes by bucket id. The commit thread reads them concurrently, so a stored
         bucket must never appear in `gone`."""
         stored = bucket.stored_buckets()
-        revived = [each for each in stored if bucket.is_retaining and each not in self.by_id]
         self.by_id.update(stored)
         self.retained.update({each.bucket.bucket_id: each for each in bucket.retained})
         self.live.pop(old.bucket_id, None)
@@ -448,9 +465,8 @@ class BucketTable:
             self.retained.pop(bucket.bucket_id, None)
             if bucket.is_in_doubt:
                 self.doubtful.add(bucket.bucket_id)
-        for bucket_id in revived:  # A deletion by an older release may have purged them.
-            self.gone.discard(bucket_id)
-            self._reload_permissions(bucket_id)
+        for bucket_id in stored:
+            self.gone.discard(bucket_id)  # Only a deletion by an older release puts it there.
         (self.retaining.add if bucket.is_retaining else self.retaining.discard)(bucket.name)
 
     def _count(self, state: Bucket, size: int) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from dynamo.client.failure import TRY_LATER
 from dynamo.features.backup import table_reader
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.rules.manifest import Catalog
@@ -112,3 +113,16 @@ def test_pruning_keeps_the_segments_and_a_lost_one_is_reported_and_saved_again(
     assert "only a damaged snapshot records" in Secured(aged).run("restore dir --yes").output
     aged.snapshot()
     aged.run("check dir")
+
+
+def test_no_segment_is_saved_without_a_state_whose_row_is_corrupt(aged) -> None:
+    rows = aged.s3.cluster.up[0].buckets.engine.tables["buckets"]
+    row = b"\0key/ci-000007"
+    intact = rows.values[row]
+    rows.set(row, intact[:-1])
+    aged.run("make dir", TRY_LATER)
+    rows.set(row, intact)
+    aged.snapshot()
+    new = Secured(aged)
+    new.run("restore dir --yes")
+    assert new.s3.cluster.up[0].buckets.get(row.decode()).generation == 1

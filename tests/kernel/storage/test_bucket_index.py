@@ -8,8 +8,9 @@ from unittest.mock import patch
 
 import msgspec
 import pytest
+from twisted.internet.defer import fail
 
-from dynamo.errors import NoSuchBucket
+from dynamo.errors import NoSuchBucket, Overloaded, StorageFault
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import Right
 from dynamo.kernel.model import retention
@@ -197,3 +198,26 @@ def test_no_corrupt_index_row_changes_what_a_table_knows() -> None:
             assert (each.states, each.digest()) == (healthy.states, healthy.digest())
             assert LIVE.bucket_id in each.gone
             assert states[1].bucket_id in each.gone
+
+
+def test_a_committed_merge_takes_effect_without_a_read() -> None:
+    key = Bucket("\0key/k").create(1, 1, BucketProperties())
+    grant = Bucket(Right(LIVE.bucket_id, "k", "read").entry_name).create(1, 1, BucketProperties())
+    table = aged_table([LIVE, key, grant])
+    reused = Bucket("reused", 2000)
+    with patch.object(table.engine, "view", side_effect=StorageFault("The store is closed.")):
+        now(table.merge([LIVE.delete(2), key.delete(2), reused]))
+    assert (table.states, table.gone.uncleaned) == ({}, {LIVE.bucket_id: "live"})
+
+
+def test_a_rescan_that_the_disk_refuses_is_repeated_and_peers_are_asked() -> None:
+    tombstones = job_tombstones(1)
+    table = aged_table(tombstones)
+    digests = []
+    table.damage_watchers.append(lambda: digests.append(table.digest()))
+    flip_bit(table, "buckets", b"ci-000000")
+    with patch.object(table.committer, "submit", return_value=fail(Overloaded("commit queue"))):
+        table.get("ci-000000")
+    assert not digests
+    table.get("ci-000000")
+    assert digests == [aged_table(tombstones[1:]).digest()]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 import attrs
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.entries import bucket_id_of_permission
 from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.buckets.digests import digest_state
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -21,17 +22,29 @@ value is the previous replication factor."""
 
 @attrs.define
 class MergeOutcome:
-    """What a merge has changed."""
+    """What a merge has changed. It takes effect without further reads, which could fail."""
 
-    states: list[tuple[Bucket, Bucket]] = attrs.Factory(list)
-    """The old and the new state for each incoming one."""
+    states: list[Bucket] = attrs.Factory(list)
+    """The merged state for each incoming one."""
+
+    purged: dict[bytes, str] = attrs.Factory(dict)
+    """The names of the purged buckets by id. With an index, only those in `uncleaned`."""
+
+    uncleaned: set[bytes] = attrs.Factory(set)
+    """The purged buckets that may have records."""
+
+    permissions: list[Bucket] = attrs.Factory(list)
+    """The permissions of the buckets that were purged, or are stored again."""
+
+    orphaned: set[str] = attrs.Factory(set)
+    """The names of those permissions and states that the index lists for purged buckets."""
 
     spreading: dict[bytes, int] = attrs.Factory(dict)
     """The previous replication factor of each bucket whose factor has changed, by id."""
 
     digest_change: int = 0
     corruption: Corrupt | None = None
-    """Set if a corrupt row has made the index or `digest_change` unreliable."""
+    """Set if a corrupt row has made the outcome or the index unreliable."""
 
 
 @attrs.frozen
@@ -40,36 +53,51 @@ class BucketMergeJob:
 
     incoming: Sequence[Bucket]
     resident: Mapping[str, Bucket]
+    sizes: Container[bytes]
     spreading: Mapping[bytes, int]
     default_copies: int
 
     def run(self, txn: Transaction, *, is_indexed: bool) -> MergeOutcome:
         outcome = MergeOutcome()
-        written = []
-        has_lost_state = False
-        for bucket in self.incoming:
-            row = bucket.name.encode()
-            data = txn.get("buckets", row)
-            stored = STATE.decode_intact(row, data)
-            known = stored or self.resident.get(bucket.name)
-            old = known or Bucket(bucket.name)
-            new = old.merge(bucket)
-            has_lost_state |= data is not None and known is None
-            if new != old or (data is not None and stored is None):
-                txn.put("buckets", row, STATE.encode(row, new))
-                written.append((old, new))
-                outcome.digest_change += digest_state(new) - (digest_state(known) if known else 0)
-            if new.is_retaining or old.is_retaining:
-                mark_retaining(txn, row, new.is_retaining)
-            self._begin_spreading(txn, old, new, outcome.spreading)
-            outcome.states.append((old, new))
+        changes = [change for each in self.incoming if (change := self._merge(txn, each, outcome))]
         if not (is_indexed and index.has_header(txn)):
             index.invalidate(txn)
-            if has_lost_state:
-                outcome.corruption = Corrupt("A corrupt state was replaced.")
-        elif written:
-            _update_index(txn, written, outcome)
+            return outcome
+        outcome.purged = {each: outcome.purged[each] for each in sorted(outcome.uncleaned)}
+        try:
+            outcome.digest_change = _update_index(txn, changes)
+        except Corrupt as error:
+            index.invalidate(txn)
+            outcome.corruption = error
+        for state in (*outcome.states, *outcome.permissions):
+            if (bucket_id := bucket_id_of_permission(state.name)) and index.is_purged(
+                txn, bucket_id
+            ):
+                outcome.orphaned.add(state.name)
         return outcome
+
+    def _merge(
+        self, txn: Transaction, incoming: Bucket, outcome: MergeOutcome
+    ) -> tuple[Bucket, Bucket] | None:
+        """Merge one state. Return the old and the new one if its row was written."""
+        row = incoming.name.encode()
+        data = txn.get("buckets", row)
+        stored = STATE.decode_intact(row, data)
+        known = stored or self.resident.get(incoming.name)
+        if data is not None and known is None:
+            outcome.corruption = Corrupt("A corrupt state was replaced.")
+        old = known or Bucket(incoming.name)
+        new = old.merge(incoming)
+        outcome.states.append(new)
+        if new.is_retaining or old.is_retaining:
+            mark_retaining(txn, row, new.is_retaining)
+        if new == old and (data is None or stored is not None):
+            return None
+        txn.put("buckets", row, STATE.encode(row, new))
+        outcome.digest_change += digest_state(new) - (digest_state(known) if known else 0)
+        self._begin_spreading(txn, old, new, outcome.spreading)
+        self._note_purges(txn, old, new, outcome)
+        return old, new
 
     def _begin_spreading(
         self, txn: Transaction, old: Bucket, new: Bucket, spreading: dict[bytes, int]
@@ -86,18 +114,31 @@ class BucketMergeJob:
     def _copies(self, bucket: Bucket) -> int:
         return bucket.properties.n or self.default_copies
 
+    def _note_purges(
+        self, txn: Transaction, old: Bucket, new: Bucket, outcome: MergeOutcome
+    ) -> None:
+        earlier = old.stored_buckets()
+        for bucket_id in index.list_purged_ids(old, new):
+            outcome.purged[bucket_id] = new.name
+            if bucket_id in earlier or index.has_records(txn, bucket_id):
+                outcome.uncleaned.add(bucket_id)
+            if bucket_id in earlier or bucket_id in self.sizes:
+                outcome.permissions += index.scan_permissions(txn, bucket_id)
+        # A deletion by an older release may have purged a bucket that is retained or undeleted.
+        for bucket_id in new.stored_buckets() if new.is_retaining else ():
+            if bucket_id not in earlier:
+                outcome.purged.pop(bucket_id, None)
+                outcome.uncleaned.discard(bucket_id)
+                outcome.permissions += index.scan_permissions(txn, bucket_id)
 
-def _update_index(
-    txn: Transaction, written: Sequence[tuple[Bucket, Bucket]], outcome: MergeOutcome
-) -> None:
-    try:
-        before = index.BY_NAME.read_sum(txn).digest
-        writer = index.IndexWriter(txn)
-        for old, new in written:
-            writer.update(old, new)
-        writer.flush()
-        # Only the index knows the digest of a state whose row was corrupt.
-        outcome.digest_change = index.BY_NAME.read_sum(txn).digest - before
-    except Corrupt as error:
-        index.invalidate(txn)
-        outcome.corruption = error
+
+def _update_index(txn: Transaction, changes: Sequence[tuple[Bucket, Bucket]]) -> int:
+    """Return the change of the digest. Only the index knows that of a corrupt row."""
+    if not changes:
+        return 0
+    before = index.BY_NAME.read_sum(txn).digest
+    writer = index.IndexWriter(txn)
+    for old, new in changes:
+        writer.update(old, new)
+    writer.flush()
+    return index.BY_NAME.read_sum(txn).digest - before

@@ -8,7 +8,8 @@ from typing import NamedTuple
 from dynamo.kernel.merkle import MASK
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.storage.buckets.digests import digest_state
-from dynamo.kernel.storage.buckets.index import list_purged_ids
+from dynamo.kernel.storage.buckets.index import has_records, list_purged_ids
+from dynamo.kernel.storage.disk.engine import View
 
 
 class TableSummary(NamedTuple):
@@ -18,12 +19,16 @@ class TableSummary(NamedTuple):
     purged: dict[bytes, str]
     """The names of the purged buckets, by bucket id."""
 
+    uncleaned: list[bytes]
+    """Those that have records on this node."""
 
-def summarize(states: Iterable[Bucket]) -> TableSummary:
+
+def summarize(states: Iterable[Bucket], view: View) -> TableSummary:
     digest = 0
     purged = {}
     for state in states:
         digest += digest_state(state)
         for bucket_id in list_purged_ids(Bucket(state.name), state):
             purged[bucket_id] = state.name
-    return TableSummary(digest & MASK, purged)
+    uncleaned = [bucket_id for bucket_id in purged if has_records(view, bucket_id)]
+    return TableSummary(digest & MASK, purged, uncleaned)
