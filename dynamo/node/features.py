@@ -245,7 +245,7 @@ class Features:
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator, require_tag_access).app
         yield ZipsApi(coordinator).app
-        yield AuditApi(coordinator).app
+        yield AuditApi(coordinator, self.identity.web_identity.registry.find_url).app
         yield TraceApi(coordinator).app
         yield ScrubApi(self._kernel).app
         yield AsideApi(self._kernel).app

@@ -27,7 +27,7 @@ from botocore.exceptions import ClientError
 
 def is_refused(call, **arguments):
     try:
-        call(Bucket="home", **arguments)
+        call(Bucket="keycloak-home", **arguments)
     except ClientError as error:
         return error.response["ResponseMetadata"]["HTTPStatusCode"] == 403
 
@@ -40,8 +40,9 @@ assert is_refused(s3.list_objects_v2)
 print(s3.meta.endpoint_url, flush=True)
 count = 0
 while not select.select([sys.stdin], [], [], 0)[0] or count < 200:
-    s3.put_object(Bucket="home", Key=f"{own}/count", Body=b"%d" % count)
-    assert s3.get_object(Bucket="home", Key=f"{own}/count")["Body"].read() == b"%d" % count
+    s3.put_object(Bucket="keycloak-home", Key=f"{own}/count", Body=b"%d" % count)
+    response = s3.get_object(Bucket="keycloak-home", Key=f"{own}/count")
+    assert response["Body"].read() == b"%d" % count
     count += 1
 print(2 * count)
 """
@@ -59,13 +60,13 @@ def follow_recipe(cluster, provider, folder):
 def upload(page, user, folder):
     """Log in, and upload a file into the user's new folder."""
     sign_in(page, "Keycloak", user)
-    page.wait_for_text("home")
-    page.js("location.hash = '#/files/home/'")
+    page.wait_for_text("keycloak-home")
+    page.js("location.hash = '#/files/keycloak-home/'")
     page.click_button("New folder")
     page.wait("document.activeElement.matches('dialog input')")
     page.write(user)
     page.press("Enter")
-    page.wait(f"location.hash === '#/files/home/{user}/'")
+    page.wait(f"location.hash === '#/files/keycloak-home/{user}/'")
     (folder / f"{user}.txt").write_text(user)
     page.choose(folder / f"{user}.txt")
     page.wait(f"document.querySelector('table')?.innerText.includes('{user}.txt')")
@@ -73,14 +74,14 @@ def upload(page, user, folder):
 
 def start_client(cluster, page, user, other):
     """Check the other folder in the console, and run the console's example for boto3."""
-    page.js("location.hash = '#/files/home/'")
+    page.js("location.hash = '#/files/keycloak-home/'")
     page.wait_for_text(other)
     page.click_button("Use it from programs")
     page.click_button("boto3")
     page.wait_for_text("aws_session_token")
     example = page.text("dialog code").partition("s3.upload_file")[0]
     page.press("Escape")
-    page.js(f"location.hash = '#/files/home/{other}/'")
+    page.js(f"location.hash = '#/files/keycloak-home/{other}/'")
     page.wait_for_text("may not list")
     assert f"{other}.txt" not in page.text()
     command = [sys.executable, "-c", example + RUNNING_CLIENT, user, other]
@@ -105,9 +106,9 @@ def check(cluster, provider, folder):
             leaving.communicate()
             count, errors = staying.communicate("")
             assert staying.returncode == 0, errors
-            olga.js("location.hash = '#/files/home/olga/'")
+            olga.js("location.hash = '#/files/keycloak-home/olga/'")
             olga.wait_for_text("olga.txt")
-        ann.js("location.hash = '#/files/home/ann/'")
+        ann.js("location.hash = '#/files/keycloak-home/ann/'")
         ann.wait_for_text("logged out their holder")
     print(f"ann is logged out. The client of olga made {int(count)} requests, and none failed.")
 

@@ -11,6 +11,7 @@ from dynamo.config.validation import TOKEN_CHARS_MIN
 from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, SettingsFull
 from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.permissions import access_of
+from dynamo.features.access.policy_problems import PolicyProblems
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     RIGHTS,
@@ -220,9 +221,14 @@ class KeysApi:
     app = ApiRoutes()
 
     def __init__(
-        self, keys: AccessKeys, coordinator: Coordinator, wall_clock: Callable[[], float]
+        self,
+        keys: AccessKeys,
+        coordinator: Coordinator,
+        wall_clock: Callable[[], float],
+        problems: PolicyProblems,
     ) -> None:
         self._keys, self._coordinator, self._wall_clock = keys, coordinator, wall_clock
+        self._problems = problems
 
     @app.route("/v1/keys", methods=["POST"])
     @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(KeyExists, SettingsFull))
@@ -462,7 +468,7 @@ class KeysApi:
             create_buckets=key.create_buckets,
             email=key.email or None,
             rights=rights,
-            policy=None if key.policy is None else _describe_policy(key.policy),
+            policy=None if key.policy is None else self._describe_policy(key_id, key.policy),
             imported=bool(key.imported_secret),
             disabled=key.is_disabled,
             created_by=key.created_by,
@@ -473,14 +479,13 @@ class KeysApi:
             ],
         )
 
-
-def _describe_policy(policy: KeyPolicy) -> _KeyPolicy:
-    return _KeyPolicy(
-        dict(policy.documents),
-        policy.session or None,
-        policy.minio_user or None,
-        review_policy(policy),
-    )
+    def _describe_policy(self, key_id: str, policy: KeyPolicy) -> _KeyPolicy:
+        return _KeyPolicy(
+            dict(policy.documents),
+            policy.session or None,
+            policy.minio_user or None,
+            review_policy(policy) + self._problems.review_claims(key_id, policy),
+        )
 
 
 def read_end_ms(text: str, now: float) -> int:

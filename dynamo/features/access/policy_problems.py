@@ -12,7 +12,9 @@ import attrs
 from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.access.rules.people import ANY_ISSUER, qualifier_of
+from dynamo.features.access.rules.claim_review import ClaimQualifiers, ClaimReview
+from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_corrections, list_warnings
 from dynamo.features.access.rules.statements import Policy
@@ -33,16 +35,6 @@ _StoredPolicy = tuple[str, str, str]
 """The kind of a policy's holder ("bucket" or "key"), its name, and the policy's text."""
 
 
-class ClaimQualifiers(Protocol):
-    """Implemented by `dynamo.features.identity.rules.qualifiers.QualifierIndex`."""
-
-    def is_known(self, qualifier: str) -> bool:
-        """Return True if the qualifier of a claim key stands for an issuer."""
-
-    def list_shared(self, key_id: str | None) -> frozenset[str]:
-        """Return the qualifiers of several issuers that one key trusts, or any keys for None."""
-
-
 class IssuerNames(Protocol):
     """Implemented by `dynamo.features.identity.registry.IssuerRegistry`."""
 
@@ -56,18 +48,39 @@ class PolicyProblems:
 
     keys: AccessKeys
     issuers: IssuerNames | None = None
-    _qualifiers: ClaimQualifiers | None = None
+    _claims: ClaimReview | None = None
     _reviewed: dict[_StoredPolicy, list[Problem]] = attrs.field(factory=dict)
 
     def problems(self) -> Iterator[Problem]:
-        qualifiers = None if self.issuers is None else self.issuers.index_qualifiers()
-        known = self._reviewed if qualifiers is self._qualifiers else {}
-        self._qualifiers = qualifiers
+        claims = self._update_claims()
+        known = self._reviewed
         self._reviewed = {
-            each: known[each] if each in known else list(_review(*each, self._qualifiers))
+            each: known[each] if each in known else list(_review(*each, claims))
             for each in self._list_policies()
         }
         return islice(chain.from_iterable(self._reviewed.values()), PROBLEMS_MAX)
+
+    def review_claims(self, key_id: str, policy: KeyPolicy) -> list[str]:
+        """Return the warnings about a key's policy that depend on issuers and other keys."""
+        documents = _parse_with_claims(policy)
+        if not documents or (claims := self._update_claims()) is None:
+            return []
+        return [warning for each in documents for warning in claims.list_warnings(each, key_id)]
+
+    def _update_claims(self) -> ClaimReview | None:
+        if self.issuers is None:
+            return None
+        qualifiers = self.issuers.index_qualifiers()
+        if self._claims is None or self._claims.qualifiers is not qualifiers:
+            policies = (
+                (key_id, document)
+                for key_id, key in self.keys.table.keys.items()
+                if key.policy is not None
+                for document in _parse_with_claims(key.policy)
+            )
+            self._claims = ClaimReview(qualifiers, policies)
+            self._reviewed = {}
+        return self._claims
 
     def _list_policies(self) -> Iterator[_StoredPolicy]:
         for bucket in self.keys.buckets.table.live.values():
@@ -78,9 +91,15 @@ class PolicyProblems:
                 yield from (("key", key_id, text) for _, text in key.policy.documents)
 
 
-def _review(
-    kind: str, name: str, text: str, qualifiers: ClaimQualifiers | None
-) -> Iterator[Problem]:
+def _parse_with_claims(policy: KeyPolicy) -> list[Policy]:
+    """Return the documents that have claim keys. Imported policies have none."""
+    with suppress(PolicyError):
+        if not policy.minio_user:
+            return [each for each in validate_policy(policy) if each.needs_release_0_7]
+    return []
+
+
+def _review(kind: str, name: str, text: str, claims: ClaimReview | None) -> Iterator[Problem]:
     def report(code: str, summary: str, findings: list[str], remedy: Remedy) -> Problem:
         says = f"The policy of the {kind} {name!r} {summary}."
         return Problem(code, "note", name, says, " ".join(findings[:FINDINGS_MAX]), (remedy,))
@@ -93,21 +112,7 @@ def _review(
             yield report("policy_corrected", summary, found, _REVIEW)
         # S3 cannot return warnings. Those of a key's policy are shown with that policy.
         warnings = list_warnings(policy) if is_of_bucket else []
-        if qualifiers is not None:
-            warnings += _review_claims(policy, None if is_of_bucket else name, qualifiers)
+        if claims is not None:
+            warnings += claims.list_warnings(policy, None if is_of_bucket else name)
         if warnings:
             yield report("policy_ineffective", "may not work as intended", warnings, _CORRECT)
-
-
-def _review_claims(policy: Policy, key_id: str | None, known: ClaimQualifiers) -> Iterator[str]:
-    for statement in policy.statements:
-        shared = known.list_shared(key_id or statement.only_key)
-        for key in sorted(statement.claim_keys):
-            qualifier = qualifier_of(key)
-            if not known.is_known(qualifier):
-                yield f"In {statement.label}, {key!r} names no issuer."
-            elif qualifier in shared and f"{ANY_ISSUER}:iss" not in statement.claim_keys:
-                yield (
-                    f"In {statement.label}, {key!r} may stand for people of several issuers, so it "
-                    f"allows nothing. Replace {qualifier!r} with the name of an issuer."
-                )

@@ -58,7 +58,9 @@ class AccessControl:
     def routes(self) -> tuple[ApiRoutes, ...]:
         """Return the routes for keys, grants, policies, presigned URLs and `/v1/access`."""
         config, cluster = self._config, self._kernel.cluster
-        keys_api = KeysApi(self.keys, self._kernel.coordinator, cluster.agreed_clock)
+        keys_api = KeysApi(
+            self.keys, self._kernel.coordinator, cluster.agreed_clock, self.policy_problems
+        )
         s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
         nodes = partial(_addresses, cluster.view)
         policies = PoliciesApi(self.keys, self.gate, cluster.agreed_clock)

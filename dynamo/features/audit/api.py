@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Literal
 
 import attrs
@@ -73,6 +73,7 @@ class _AuditPage(msgspec.Struct):
 @attrs.define(eq=False)
 class AuditApi:
     coordinator: Coordinator
+    find_issuer_url: Callable[[str], str | None]
 
     app = ApiRoutes()
 
@@ -96,7 +97,8 @@ class AuditApi:
         found = {name: reply.entries for name, reply in replies.items()}
         entries, end = merge_findings(found, asked, before, limit)
         if issuer := given.get("issuer"):
-            entries = [each for each in entries if issuer in (each.issuer, each.issuer_name)]
+            url = self.find_issuer_url(issuer)
+            entries = [each for each in entries if each.has_issuer(issuer, url)]
         dropped = [
             _Dropped(name, kind, timestamp(number // 1000))
             for name, reply in sorted(replies.items())

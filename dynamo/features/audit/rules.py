@@ -83,6 +83,11 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     display_name: str = ""
     """The subject's name at the time of the login. People may be able to change it."""
 
+    def has_issuer(self, issuer: str, url: str | None) -> bool:
+        """Match an issuer's name or URL. Release 0.6.0 recorded only `url`."""
+        is_older = not self.issuer_name
+        return issuer in (self.issuer, self.issuer_name) or (is_older and self.issuer == url)
+
     def has_subject(self, subject: str) -> bool:
         """Release 0.6.0 recorded the users of the console as `NAME (SUBJECT)`."""
         is_older = bool(self.issuer) and not self.issuer_name

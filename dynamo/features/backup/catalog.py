@@ -148,6 +148,7 @@ class ClusterCatalog:
             await table.change_access(bucket, wanted.access)
         outcomes = [await self._restore_entry(entry, bucket) for entry in wanted.entries]
         outcomes += [await table.change_entry(change) for change in wanted.changes]
+        outcomes += [await table.record_logout(*logout) for logout in wanted.logouts]
         if wanted.former_token:
             outcomes.append(await table.retire_token(wanted.former_token))
         if wanted.source is not None:

@@ -72,10 +72,18 @@ class IssuerCache:
             raise bad_token(f"{unknown} If it is new, add the issuer again with current --keys.")
         raise bad_token(f"{unknown} The issuer does not publish it, or it is too weak.")
 
-    def announces(self, claim: str) -> bool:
-        """Return True if the last fetched discovery document lists a claim as supported."""
+    def announces(self, claim: str) -> bool | None:
+        """Return whether the last discovery document lists a claim, or None if it has no list."""
         supported = self._discovery.claims_supported
-        return isinstance(supported, list) and claim in supported
+        return claim in supported if isinstance(supported, list) else None
+
+    async def list_keys(self) -> list[SigningKey]:
+        """Return the signing keys, or none if they cannot be fetched."""
+        try:
+            await self._refresh_if_old()
+        except IssuerFailed:
+            return []
+        return self._keys
 
     def can_verify(self, token: IdentityToken) -> bool:
         """Return True if a cached key, however old, has signed the token."""

@@ -23,6 +23,8 @@ TIMEOUT_S = 10.0
 RESPONSE_BYTES_MAX = 512 * 1024
 T = TypeVar("T")
 
+_NEEDS_TOKEN = " If it requires a bearer token, add it again with a valid --token-file."
+
 
 class IssuerFailed(CallersFault):
     """The issuer is unreachable, rejected a request, or sent an invalid response."""
@@ -94,7 +96,7 @@ class IssuerClient:
         if issuer.client_id or not (issuer.keys or issuer.keys_url):
             base = (issuer.internal_url or issuer.url).rstrip("/")
             url = f"{base}/.well-known/openid-configuration"
-            discovery = await self._request(issuer, url, Discovery, headers)
+            discovery = await self._request(issuer, url, Discovery, headers, advice=_NEEDS_TOKEN)
             if discovery.issuer != issuer.url:
                 raise IssuerFailed(
                     f"The discovery document names the issuer {quote_value(discovery.issuer)} "
@@ -105,7 +107,7 @@ class IssuerClient:
         if issuer.keys:
             return discovery, parse_key_set(issuer.keys.encode())
         url = issuer.keys_url or discovery.jwks_uri
-        data = await self._request(issuer, url, bytes, headers)
+        data = await self._request(issuer, url, bytes, headers, advice=_NEEDS_TOKEN)
         try:
             return discovery, parse_key_set(data)
         except ValueError as error:
@@ -144,7 +146,9 @@ class IssuerClient:
         kind: type[T],
         headers: dict[bytes, bytes],
         body: bytes = b"",
+        advice: str = "",
     ) -> T:
+        """Send a request. `advice` ends the message if the issuer denies access."""
         target = self.check_url(url)
         failed = f"The request to {target.origin}{target.path.partition('?')[0]} failed."
         client = self.http.make_client(url, ca=issuer.ca, timeout_s=TIMEOUT_S)
@@ -161,7 +165,8 @@ class IssuerClient:
         finally:
             client.close_idle()
         if response.status != 200:
-            raise IssuerFailed(f"{failed} {_explain_status(response.status, response.body)}")
+            explanation = _explain_status(response.status, response.body, advice)
+            raise IssuerFailed(f"{failed} {explanation}")
         if response.is_cut:
             raise IssuerFailed(f"{failed} The response is incomplete or too large.")
         if kind is bytes:
@@ -187,12 +192,10 @@ def _bearer(token: str) -> dict[bytes, bytes]:
     return {b"authorization": f"Bearer {token}".encode()} if token else {}
 
 
-def _explain_status(status: int, body: bytes) -> str:
+def _explain_status(status: int, body: bytes, advice: str) -> str:
     text = f"The issuer responded with status {status}"
     with suppress(ValueError, msgspec.MsgspecError, RecursionError):
         reported = msgspec.json.decode(body, type=_OAuthError)
         reason = ": ".join(filter(None, (reported.error, reported.error_description)))
         return f"{text}: {quote_value(reason)}."
-    if status in (401, 403):
-        return f"{text}. If it requires a bearer token, add it again with a valid --token-file."
-    return f"{text}."
+    return f"{text}.{advice if status in (401, 403) else ''}"

@@ -18,6 +18,7 @@ from dynamo.features.identity.registry import IssuerRegistry, NoSuchIssuer
 from dynamo.features.identity.rules.identity_token import parse_key_set
 from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX, DURATION_S_MIN
 from dynamo.features.identity.rules.trust import Issuer, TrustRule
+from dynamo.features.identity.web_identity import WebIdentity
 from dynamo.http.certificates import read_authorities
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
@@ -85,6 +86,9 @@ class _LoggedOut(msgspec.Struct):
     keys: list[str]
     """The IDs of the access keys that the person has created, or rotated last. They stay valid."""
 
+    skipped_issuers: list[str]
+    """The issuers with the same URL that share no known signing key. Their sessions stay valid."""
+
 
 class _NewTrustRule(msgspec.Struct, forbid_unknown_fields=True):
     """Lets matching tokens act as an access key. It needs either `key_id` or `admin`."""
@@ -133,6 +137,7 @@ class IssuersApi:
     registry: IssuerRegistry
     client: IssuerClient
     credentials: Credentials
+    identity: WebIdentity
 
     app = ApiRoutes()
 
@@ -198,14 +203,14 @@ class IssuersApi:
         subject = (await read_json(request, _Logout)).subject
         request.audit_note = AuditNote(target=f"{subject} at {issuer}", is_change=True)
         settings = await self.registry.fetch_issuer(_check_name(issuer))
-        await self.registry.log_out(settings, subject, self.credentials.wall_clock())
+        skipped = await self.identity.log_out(settings, subject)
         key_ids = {
             key_id
             for key_id, key in self.credentials.keys.table.keys.items()
             for author in (key.created_by, key.rotated_by)
             if author is not None and (author.issuer, author.subject) == (settings.url, subject)
         }
-        return json_answer(_LoggedOut(sorted(key_ids)))
+        return json_answer(_LoggedOut(sorted(key_ids), skipped))
 
     @app.route("/v1/trust-rules", methods=["POST"])
     @describe(
@@ -265,6 +270,7 @@ class IssuersApi:
             scopes=wanted.scopes if wanted.client_id else (),
             internal_url=wanted.internal_url,
             session_s_max=wanted.max_session,
+            is_strict=True,
         )
 
     def _describe(self, name: str, issuer: Issuer) -> _Issuer:

@@ -2,6 +2,9 @@
 
 A session carries the timestamp of its holder's latest logout, and ends when there is a later one.
 So no clocks are compared.
+
+A logout has two entries. That of the issuer outlasts a change of its settings, and that of the
+provider outlasts the removal of the issuer.
 """
 
 from __future__ import annotations
@@ -9,15 +12,14 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 
+import msgspec
+
 from dynamo.errors import NoSuchBucket, Refused
 from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
-from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, Issuer
+from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, LOGOUTS_MAX, Issuer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.wire.protocol import RELEASE_0_7
-
-LOGOUTS_MAX = 10_000
-"""Beyond this number, the oldest logout is forgotten once all its sessions have expired."""
 
 
 class Logouts:
@@ -34,18 +36,23 @@ class Logouts:
 
     def find_stamp(self, issuer: Issuer, subject: str) -> int:
         """Return the timestamp of a person's latest logout, or 0."""
-        entry = self._entries.get(_name_entry(issuer, subject))
-        return 0 if entry is None else entry.stamp
+        return max((entry.stamp for entry in self._find_entries(issuer, subject)), default=0)
 
-    def has_happened_since(self, issuer: Issuer, subject: str, time_s: float) -> bool:
-        entry = self._entries.get(_name_entry(issuer, subject))
-        return entry is not None and _time_ms_of(entry) >= time_s * 1000
+    def find_time_ms(self, issuer: Issuer, subject: str) -> int | None:
+        """Return the time of a person's latest logout, if there was one."""
+        return max(map(_time_ms_of, self._find_entries(issuer, subject)), default=None)
+
+    def _find_entries(self, issuer: Issuer, subject: str) -> list[Bucket]:
+        names = _name_entries(issuer, subject)
+        return [self._entries[name] for name in names if name in self._entries]
 
     async def add(self, issuer: Issuer, subject: str, now: float) -> None:
         """End a person's sessions. Raises `NotOffered`, `Refused` and `QuorumNotMet`."""
         self._buckets.require_version(RELEASE_0_7, "Logging out a person needs release 0.7")
-        name = _name_entry(issuer, subject)
-        now_ms = int(now * 1000)
+        for name in _name_entries(issuer, subject):
+            await self._store(name, int(now * 1000))
+
+    async def _store(self, name: str, now_ms: int) -> None:
         if name not in self._entries and len(self._entries) >= LOGOUTS_MAX:
             await self._forget_oldest(now_ms)
 
@@ -61,15 +68,17 @@ class Logouts:
         if now_ms <= _time_ms_of(oldest) + 2 * DURATION_S_MAX * 1000:
             raise Refused(
                 "too_many_logouts",
-                f"{LOGOUTS_MAX} people were logged out within a day. To end all sessions of a "
+                "Too many people were logged out within a day. To end all sessions of a "
                 "trust rule, run `dynamo key untrust`.",
             )
         with suppress(NoSuchBucket):
             await self._buckets.delete(oldest.name)
 
 
-def _name_entry(issuer: Issuer, subject: str) -> str:
-    return LOGOUT_PREFIX + hashlib.sha256(f"{issuer.id} {subject}".encode()).hexdigest()[:32]
+def _name_entries(issuer: Issuer, subject: str) -> list[str]:
+    scopes = (issuer.id, issuer.provider)
+    digests = (hashlib.sha256(msgspec.msgpack.encode((scope, subject))) for scope in scopes)
+    return [LOGOUT_PREFIX + digest.hexdigest()[:32] for digest in digests]
 
 
 def _time_ms_of(entry: Bucket) -> int:

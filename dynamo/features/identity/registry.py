@@ -72,6 +72,10 @@ class IssuerRegistry:
             if entry.exists:
                 self._rules[name] = decode_rule(entry.properties.entry)
 
+    def find_url(self, name: str) -> str | None:
+        issuer = self.issuers.get(name)
+        return None if issuer is None else issuer.url
+
     def list_rules(self, issuer: Issuer) -> dict[str, TrustRule]:
         """Return an issuer's rules by ID, unless the issuer or their key has been removed."""
         return {
@@ -130,14 +134,6 @@ class IssuerRegistry:
         if not entry.exists:
             raise NoSuchIssuer(name)
         return decode_issuer(entry.properties.entry)
-
-    async def log_out(self, issuer: Issuer, subject: str, now: float) -> None:
-        """End a person's sessions, under each name that their provider has been added with."""
-        twins = {
-            each.id: each for each in self.issuers.values() if each.provider == issuer.provider
-        }
-        for each in ({issuer.id: issuer} | twins).values():
-            await self.logouts.add(each, subject, now)
 
     async def add_rule(self, rule: TrustRule) -> str:
         """Store a rule idempotently, and return its ID. Raises `NoSuchKey` and `Refused`."""

@@ -26,6 +26,6 @@ class IdentityService:
     def routes(self) -> tuple[ApiRoutes, ...]:
         identity = self.web_identity
         return (
-            IssuersApi(identity.registry, identity.client, self._access.credentials).app,
+            IssuersApi(identity.registry, identity.client, self._access.credentials, identity).app,
             SignInApi(identity, self.sessions, self._access.gate).app,
         )

@@ -14,6 +14,7 @@ from dynamo.features.access.keys import ID_CHARS
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.access.rules.operation import StsSession, VerifiedSession
 from dynamo.features.access.rules.people import Person
+from dynamo.features.access.rules.session_limits import parse_session_policy
 from dynamo.features.identity.registry import IssuerRegistry
 from dynamo.features.identity.rules.session_token import (
     TOKEN_CHARS_MAX,
@@ -27,7 +28,7 @@ from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_M
 from dynamo.features.identity.rules.trust import ISSUER_PREFIX
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN
-from dynamo.kernel.wire.protocol import RELEASE_0_6
+from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp
 
@@ -88,6 +89,8 @@ class Sessions:
         self.require_support()
         if policy:
             check_policy(policy)
+            if parse_session_policy(policy).needs_release_0_7:
+                self._keys.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
         sealing_key = await self._keys.sealing.make()
         now = self._credentials.wall_clock()
         current_secret = self._list_parent_secrets(login.key_id, now)[0]

@@ -23,7 +23,11 @@ from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerFailed
 from dynamo.features.identity.issuers_api import ISSUER_NAME
 from dynamo.features.identity.registry import NoSuchIssuer
-from dynamo.features.identity.rules.claims import KnownClaims, add_user_info, without_user_info
+from dynamo.features.identity.rules.claims import (
+    KnownClaims,
+    add_user_info,
+    drop_unconfirmed_address,
+)
 from dynamo.features.identity.rules.identity_token import (
     IdentityToken,
     bad_token,
@@ -191,7 +195,8 @@ class SignInApi:
         client = self.identity.client
         cache = self.identity.cache_of(issuer)
         discovery = await cache.discover()
-        if sent.iss is None and discovery.authorization_response_iss_parameter_supported is True:
+        announces_iss = discovery.authorization_response_iss_parameter_supported is True
+        if issuer.is_strict and announces_iss and sent.iss is None:
             raise bad_token("The response lacks the parameter `iss`, which the issuer announces.")
         form = {
             "code": sent.code,
@@ -213,7 +218,9 @@ class SignInApi:
         except (IssuerFailed, AccessDenied) as error:
             gap = f"The issuer's UserInfo could not be read. {error}"
             log.warn("Logins through {url} may be refused. {why}", url=issuer.url, why=gap)
-            return without_user_info(token.claims, gap)
+            if cache.announces("email_verified") is False:  # UserInfo would not have sent it.
+                return KnownClaims(token.claims, gap)
+            return KnownClaims(drop_unconfirmed_address(token.claims), gap)
         return add_user_info(token.claims, user_info)
 
     async def _fetch_user_info(self, issuer: Issuer, url: str, access_token: str) -> Claims:
@@ -257,12 +264,14 @@ def _require_own_token(token: IdentityToken, issuer: Issuer, verifier: str) -> N
     client_id = issuer.client_id
     if not token.find_audience([client_id]) or claims.get("azp", client_id) != client_id:
         raise bad_token(f"The token's audience or authorized party is not {client_id!r}.")
+    if claims.get("nonce") != _derive_nonce(verifier):
+        raise bad_token("The token's nonce belongs to another login. Log in again.")
+    if not issuer.is_strict:
+        return
     if "azp" not in claims and not {client_id, *issuer.audiences}.issuperset(token.audiences):
         raise bad_token("The token has further audiences, but no authorized party (`azp`).")
     if token.issued_at is None:
         raise bad_token("The token lacks the claim `iat`, which an ID token must have.")
-    if claims.get("nonce") != _derive_nonce(verifier):
-        raise bad_token("The token's nonce belongs to another login. Log in again.")
 
 
 def _derive_nonce(verifier: str) -> str:

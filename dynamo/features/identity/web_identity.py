@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import attrs
+from twisted.internet.defer import Deferred, gatherResults
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import AccessDenied
@@ -13,10 +14,12 @@ from dynamo.features.access.permissions import RequestAccess
 from dynamo.features.identity.issuer_cache import IssuerCache
 from dynamo.features.identity.issuer_client import IssuerClient, IssuerFailed
 from dynamo.features.identity.registry import ISSUERS_MAX, IssuerRegistry
-from dynamo.features.identity.rules.claims import KnownClaims, without_user_info
+from dynamo.features.identity.rules.claims import KnownClaims, drop_unconfirmed_address
 from dynamo.features.identity.rules.identity_token import (
+    CLOCK_SKEW_S,
     IdentityToken,
     bad_token,
+    have_common_key,
     parse_token,
     quote_value,
 )
@@ -26,6 +29,7 @@ from dynamo.features.identity.rules.trust import Issuer, describe_claims, name_c
 from dynamo.features.identity.sessions import VerifiedLogin
 from dynamo.text.keys import role_arn
 from dynamo.text.phrases import names
+from dynamo.text.timestamps import timestamp
 
 
 @attrs.define(eq=False)
@@ -62,21 +66,55 @@ class WebIdentity:
         # Prefer the refusal of the issuer that has signed the token.
         raise min(refusals, key=lambda error: error.code != "access_denied")
 
+    async def log_out(self, issuer: Issuer, subject: str) -> list[str]:
+        """End a person's sessions, under each name that their provider has been added with.
+
+        Return the names of the issuers that have the same URL, but may have other users.
+        """
+        logouts = self.registry.logouts
+        now = self.credentials.wall_clock()
+        await logouts.add(issuer, subject, now)  # This must not wait for the provider.
+        others = {
+            name: other
+            for name, other in sorted(self.registry.issuers.items())
+            if other.url == issuer.url and other.id != issuer.id
+        }
+        checks = [Deferred.fromCoroutine(self._are_twins(issuer, each)) for each in others.values()]
+        skipped = []
+        for name, is_twin in zip(others, await gatherResults(checks), strict=True):
+            if is_twin:
+                await logouts.add(others[name], subject, now)
+            else:
+                skipped.append(name)
+        return skipped
+
+    async def _are_twins(self, issuer: Issuer, other: Issuer) -> bool:
+        """Return True if two issuers with the same URL are provably one provider."""
+        if issuer.provider == other.provider:
+            return True
+        keys = await self.cache_of(issuer).list_keys()
+        return have_common_key(keys, await self.cache_of(other).list_keys())
+
     def _read_claims(self, issuer: Issuer, token: IdentityToken) -> KnownClaims:
         """STS has no access token with which it could ask UserInfo about an address."""
         is_open = "email" in token.claims and token.claims.get("email_verified") is None
-        if is_open and self.cache_of(issuer).announces("email_verified"):
+        if issuer.is_strict and is_open and self.cache_of(issuer).announces("email_verified"):
             gap = "The issuer supports email_verified, but the token lacks it. Have it included."
-            return without_user_info(token.claims, gap)
+            return KnownClaims(drop_unconfirmed_address(token.claims), gap, "email")
         return KnownClaims(token.claims)
 
     def _require_new(self, issuer: Issuer, token: IdentityToken) -> None:
         """Refuse a token that somebody has kept from before their logout."""
+        logout_ms = self.registry.logouts.find_time_ms(issuer, token.registered.sub)
+        if logout_ms is None:
+            return
+        until_ms = logout_ms + CLOCK_SKEW_S * 1000  # The issuer's clock may be ahead.
         issued_at = token.issued_at or self.credentials.wall_clock() - DURATION_S_MAX
-        if self.registry.logouts.has_happened_since(issuer, token.registered.sub, issued_at):
+        if int(issued_at) <= until_ms // 1000:
+            retry = timestamp((until_ms // 1000 + 1) * 1000)
             raise bad_token(
-                "An administrator has logged out the token's subject. Get a new token from the "
-                "issuer. It needs the claim `iat`."
+                f"An administrator has logged out the token's subject. Try again after {retry}, "
+                "with a token that was issued after that time. It needs the claim `iat`."
             )
 
     def _find_issuers(self, token: IdentityToken) -> list[tuple[str, Issuer, str]]:
@@ -130,7 +168,7 @@ class WebIdentity:
 
     def explain_mismatch(self, issuer: Issuer, claims: KnownClaims, role: str | None = None) -> str:
         rules = self.registry.list_rules(issuer).values()
-        seen = describe_claims(claims.values, rules, "unknown" if claims.gap else "missing")
+        seen = describe_claims(claims.values, rules, claims.is_unknown)
         scope = "" if role is None else f" for the access key {quote_value(role)}"
         advice = claims.gap or "The admin can add a rule with `dynamo key trust`."
         return f"No trust rule{scope} matches the token's claims: {seen}. {advice}"

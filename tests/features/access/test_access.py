@@ -533,7 +533,7 @@ def test_secret_sent_over_an_insecure_connection_is_rejected() -> None:
 
 def test_client_can_query_its_identity_and_permissions() -> None:
     node, nothing = Node(), Any
-    keys = KeysApi(node.keys, nothing, node.clock.seconds)  # type: ignore[arg-type]
+    keys = KeysApi(node.keys, nothing, node.clock.seconds, nothing)  # type: ignore[arg-type]
     app = AccessApi(keys, "n1:9001", "demo", lambda: ["n1:8001", "n2:8001"]).app
 
     def ask(**headers: str) -> Any:

@@ -27,11 +27,11 @@ def trust(site, key_id):
     return json.loads(site.admin("POST", "/v1/trust-rules", body).body)["id"]
 
 
-def log_in(site, role="app", key=1):
+def log_in(site, role="app", key=1, **claims):
     form = {
         "Action": "AssumeRoleWithWebIdentity",
         "RoleArn": f"arn:aws:iam::000000000000:role/{role}",
-        "WebIdentityToken": make_token(site.s3.cluster, key),
+        "WebIdentityToken": make_token(site.s3.cluster, key, **claims),
     }
     return site.send("POST", "/", urlencode(form).encode(), {"Content-Type": FORM})
 
@@ -137,6 +137,27 @@ def test_a_node_that_knows_no_issuers_still_gets_the_files(site, monkeypatch):
     monkeypatch.setattr(table, "IDENTITY_PREFIXES", ())
     assert "issuer idp needs release 0.6" in new.run("restore dir", 1).stderr
     assert new.can_read("shop/private", "owner")
+
+
+def test_a_logout_is_restored_and_never_made_older(site):
+    first = site.snapshot()
+    site.s3.cluster.pass_time(2)
+    site.admin("POST", "/v1/issuers/idp/logout", {"subject": "ann"})
+    logout_s = site.s3.cluster.wall_ms() // 1000
+    site.snapshot()
+    new = Secured(site)
+    new.run(f"restore dir --as-of {first}")
+    assert b"logged out" in log_in(new, iat=logout_s).body
+    assert log_in(new, iat=logout_s + 61).status == 200
+    buckets = new.s3.cluster.up[0].features.access.keys.buckets
+
+    def read_logouts():
+        return table.read_permissions(list(buckets.table.states.values()), buckets.table).logouts
+
+    before = read_logouts()
+    new.s3.cluster.run(table.PermissionTable(buckets).record_logout(min(before), 1))
+    new.run("restore dir")
+    assert read_logouts() == before
 
 
 def test_no_session_is_valid_in_a_new_cluster(site):

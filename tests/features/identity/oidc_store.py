@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from dynamo.features.identity.rules.trust import Issuer
 from tests.features.identity.sts_store import StsStore
 from tests.support.issuer import URL, FakeIssuer, make_token
 from tests.support.s3 import ADMIN
@@ -23,6 +24,14 @@ class OidcStore(StsStore):
     def add_issuer(self, name="idp", **settings):
         body = {"url": URL, "audiences": ["store"], "client_id": "console", **settings}
         return self.call(ADMIN, f"PUT /v1/issuers/{name}", body)
+
+    def add_issuer_of_0_6(self):
+        """Replace the issuer and its rule by ones that release 0.6.0 has stored."""
+        self.call(ADMIN, "DELETE /v1/issuers/idp")
+        registry = self.features.identity.web_identity.registry
+        issuer = Issuer("old", URL, ("store",), client_id="console")
+        self.cluster.run(registry.store_issuer("idp", issuer))
+        self.rule = self.trust("root", sub="ann")
 
     def trust(self, key_id, issuer="idp", **claims):
         body = {"issuer": issuer, "claims": claims, "key_id": key_id, "admin": key_id is None}

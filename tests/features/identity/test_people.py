@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli.root import root
+from dynamo.features.access.limited_access import LimitedAccess
 from dynamo.features.audit.rules import AuditEntry, AuditQuery
 from dynamo.features.identity import logouts
 from dynamo.features.identity.sessions import VerifiedLogin
@@ -73,7 +74,8 @@ def store():
 def test_the_recipe_gives_each_person_a_private_folder(store):
     recipe = GUIDE.read_text().partition("## Private folders")[2]
     policy = next(part for part in recipe.split("\n\n") if '"Statement"' in part)
-    store.set_policy(*json.loads(dedent(policy).replace(":::home", ":::box"))["Statement"])
+    policy = dedent(policy).replace("keycloak-home", "box").replace("Keycloak", "idp")
+    store.set_policy(*json.loads(policy)["Statement"])
     folders = {"ann": "ann", "*": "*", "a?n": "a?n", "ann/x": "ann%2Fx", "ann%2Fx": "ann%252Fx"}
     for subject, own in folders.items():
         session = store.staff(subject)
@@ -89,6 +91,9 @@ def test_the_recipe_gives_each_person_a_private_folder(store):
     for route in ("objects", "deleted", "changes", "zip", "versions/ann/file"):
         for query in ("", "?delimiter=/", "?prefix=ann/&delimiter=/", "?prefix=&delimiter=z"):
             assert b"ann/file" not in store.call(bob, f"GET /v1/buckets/box/{route}{query}").body
+    guests = store.make_key("guests")["id"]
+    store.set_policy(*json.loads(policy)["Statement"], key=guests)
+    assert not store.can_write(store.add_other(key_id=guests), "ann/file")
 
 
 @pytest.mark.parametrize("qualifier", ["JWT", "idp", URL, URL.removeprefix("http://")])
@@ -134,11 +139,69 @@ def test_a_bucket_policy_tells_the_issuers_of_different_keys_apart(store):
         assert [store.can_write(each, "ann/a") for each in (ann, stranger)] == expected
 
 
+def test_folders_of_two_issuers_in_one_place_are_reported(store, tmp_path):
+    warning = "its own bucket or prefix"
+    guests = store.make_key("guests")["id"]
+    for key_id in ("app", guests):
+        store.set_policy(allow("*", "box/${jwt:sub}/*"), key=key_id)
+    assert "Warning" not in store.dynamo("key trust guests --issuer idp --claim sub=ann")
+    assert store.describe_problems() == "[]"
+    store.call(ADMIN, "DELETE /v1/issuers/idp")
+    store.add_issuer()
+    store.trust("app", groups="staff")
+    store.add_other(key_id=guests)
+    assert warning in store.dynamo("key trust guests --issuer other --claim sub=ann")
+    path = tmp_path / "policy.json"
+    for resource, is_shared in [
+        ("box/${other:sub}/*", True),
+        ("box/${jwt:iss}/${jwt:sub}/*", False),
+        ("guests/${jwt:sub}/*", False),
+    ]:
+        path.write_text(json.dumps(document(allow("*", resource))))
+        assert (warning in store.dynamo(f"key policy guests {path}")) == is_shared
+        assert store.describe_problems().count(warning) == 2 * is_shared
+    store.set_bucket_policy(allow("GetObject", "box/${other:sub}/*"))
+    assert warning in store.describe_problems()
+
+
+def test_a_negated_condition_excludes_the_members_of_a_group(store):
+    people = (store.staff(), store.staff(groups=["staff", "interns"]))
+    for operator, expected in [
+        ("StringNotEquals", [True, False]),
+        ("StringNotLike", [True, False]),
+        ("ForAnyValue:StringNotEquals", [True, True]),
+        ("StringEquals", [False, True]),
+    ]:
+        store.set_policy(allow("*", "*", Condition={operator: {"jwt:groups": "interns"}}))
+        assert list(map(store.can_read, people)) == expected
+
+
+def test_a_variable_with_several_values_counts_against_its_holder(store):
+    people = (store.staff(), store.staff(groups=["staff", "interns"]))
+    store.set_policy(allow("*", "box/${jwt:groups, 'staff'}/*"))
+    assert [store.can_write(each, "staff/a") for each in people] == [True, False]
+    store.set_policy(allow("*", "*"), deny("*", "box/${jwt:groups}/*"))
+    assert [store.can_write(each, "staff/a") for each in people] == [False, False]
+    assert all(map(store.can_read, people))
+    assert "may have several values" in store.dynamo("key policy app")
+
+
+def test_a_deny_on_a_role_with_a_path_matches_or_warns(store):
+    store.set_policy(allow("*", "*"))
+    session = store.staff()
+    for role, is_denied in (("team/app", True), ("team/root", False), ("team/*", False)):
+        condition = {"ArnLike": {"aws:PrincipalArn": ROLE.replace("app", role)}}
+        store.set_bucket_policy(deny("GetObject", "box/*", Condition=condition))
+        assert store.can_read(session) != is_denied
+        assert ("by their path" in store.describe_problems()) == ("*" in role)
+
+
 def test_the_printed_names_of_a_session_deny_and_never_allow(store):
     session = store.staff()
     caller = store.sts(session, "GetCallerIdentity")
     for key, name in [
         ("aws:PrincipalArn", ROLE),
+        ("aws:PrincipalArn", ROLE.replace("/", "/team/")),
         ("aws:PrincipalArn", caller.text("*/Arn")),
         ("aws:userid", caller.text("*/UserId")),
         ("aws:PrincipalType", "AssumedRole"),
@@ -176,7 +239,8 @@ def test_a_claim_that_is_not_known_counts_against_its_holder(store):
     store.issuer.pages["/userinfo"] = 500
     (unasked,) = sign_in(store, sub="bob")["sessions"]
     assert store.can_write(store.staff(), "secret/b")
-    for session in (store.staff(groups=["staff", noise]), unasked["credential"]):
+    overage = store.start_session(sub="bob", _claim_names={"groups": "src1"})
+    for session in (store.staff(groups=["staff", noise]), unasked["credential"], overage):
         assert (store.can_read(session), store.can_write(session, "secret/b")) == (True, False)
 
 
@@ -187,6 +251,8 @@ def test_sts_wants_the_verification_of_an_address_if_the_issuer_supports_it(stor
     store.add_issuer(audiences=["store", "more"])
     assert b"supports email_verified" in store.log_in(role="app", email="ann@a").body
     assert store.log_in(role="app", email="ann@a", email_verified=True).status == 200
+    store.set_policy(allow("*", "*"), deny("*", "*", Condition={"StringLike": {"jwt:upn": "x"}}))
+    assert store.can_read(store.staff(email="ann@a"))
 
 
 def test_a_logout_ends_one_persons_sessions_on_all_nodes_and_lists_their_keys():
@@ -211,9 +277,31 @@ def test_a_logout_ends_one_persons_sessions_on_all_nodes_and_lists_their_keys():
         assert store.call(admin, "GET /v1/keys").status == 403
         for token in (kept_token, store.token(iat=None)):
             assert sts_error(store.log_in(token)) == (400, "InvalidIdentityToken")
-        store.cluster.pass_time(1.5)
-        ended.append(store.start_session())
+        ended.append(store.start_session(iat=store.cluster.wall_ms() // 1000 + 61))
         assert store.can_read(ended[-1])
+
+
+def test_a_logout_covers_the_issuers_that_share_a_signing_key_and_names_the_others(store):
+    store.set_policy(allow("*", "*"))
+    store.add_issuer("cli", audiences=["cli"], client_id="", keys_url=f"{URL}/keys")
+    store.trust("root", "cli", sub="ann")
+    people = (store.start_session(aud="cli"), store.add_other(URL))
+    output = store.dynamo("issuer logout idp ann")
+    assert list(map(store.can_read, people)) == [False, True]
+    assert ("logout other ann" in output, "cli" in output) == (True, False)
+
+
+def test_a_logout_outlasts_clock_skew_and_changes_of_the_issuer(store):
+    session = store.start_session()
+    kept_token = store.token(iat=store.cluster.wall_ms() // 1000 + 59)
+    store.dynamo("issuer logout idp ann")
+    store.add_issuer(keys_url=f"{URL}/keys")
+    assert not store.can_read(session)
+    assert b"Try again after 20" in store.log_in(kept_token).body
+    store.call(ADMIN, "DELETE /v1/issuers/idp")
+    store.add_issuer()
+    store.trust("root", sub="ann")
+    assert b"logged out" in store.log_in(kept_token).body
 
 
 def test_a_logout_ends_a_console_session_of_release_0_6(store):
@@ -227,7 +315,7 @@ def test_a_logout_ends_a_console_session_of_release_0_6(store):
 
 
 def test_a_logout_is_forgotten_only_after_its_sessions_have_expired(store, monkeypatch):
-    monkeypatch.setattr(logouts, "LOGOUTS_MAX", 1)
+    monkeypatch.setattr(logouts, "LOGOUTS_MAX", 2)
     store.dynamo("issuer logout idp ann")
     for seconds, status in ((0, 409), (86_401, 200)):
         store.skip_time(seconds)
@@ -271,6 +359,19 @@ def test_the_audit_log_finds_people_by_issuer_and_subject(store):
     assert AuditQuery(key="ann").matches(AuditEntry(**fields, subject="olga (ann)", issuer=URL))
 
 
+def test_the_audit_log_finds_entries_of_release_0_6_by_the_issuers_name(store, monkeypatch):
+    def attribute_to(access, person):
+        access.subject = person.subject
+        access.issuer = person.issuer
+
+    monkeypatch.setattr(LimitedAccess, "attribute_to", attribute_to)
+    store.call(store.start_session(), "DELETE /box/open")
+    store.add_other()
+    for issuer, expected in (("idp", [None]), ("other", []), ("none", [])):
+        page = store.call(ADMIN, f"GET /v1/audit?key=ann&only=deletes&issuer={issuer}")
+        assert [each.get("issuer_name") for each in json.loads(page.body)["entries"]] == expected
+
+
 def test_key_trust_warns_of_rules_that_do_not_tell_people_apart(store):
     assert "Warning" not in store.dynamo("key trust app --issuer idp --claim sub=ann")
     assert "every user" in store.dynamo("key trust app --issuer idp --claim aud=store")
@@ -292,9 +393,10 @@ def test_what_release_0_6_would_misread_needs_an_upgrade_and_prevents_a_rollback
             store.call(ADMIN, "PUT /v1/keys/app/policy", document(statement)).status,
             store.add_issuer(max_session=900).status,
             store.call(ADMIN, "POST /v1/issuers/idp/logout", {"subject": "bob"}).status,
+            store.sts(ROOT, Policy=json.dumps(document(statement))).status,
         ]
 
-    assert change() == [204, 204, 200, 200]
+    assert change() == [204, 204, 200, 200, 200]
     keys = store.features.access.keys
     states = keys.buckets.table.states.values()
     now_ms = store.cluster.wall_ms()
@@ -309,5 +411,5 @@ def test_what_release_0_6_would_misread_needs_an_upgrade_and_prevents_a_rollback
     ]
     protocol = type(keys.buckets.view.protocol)
     monkeypatch.setattr(protocol, "members_before", lambda _, v: ["n2"] * (v >= RELEASE_0_7))
-    assert change() == [501] * 4
+    assert change() == [501] * 5
     assert store.can_read(store.start_session())

@@ -20,8 +20,17 @@ from dynamo.features.access.rules.operation import StsSession
 from dynamo.features.access.rules.people import CLAIMS, Person, escape_claim, to_qualifier
 from dynamo.features.access.rules.policy_conditions import PolicyError, read_key
 from dynamo.features.identity.rules import session_token, sts_requests
-from dynamo.features.identity.rules.claims import KnownClaims, add_user_info, without_user_info
-from dynamo.features.identity.rules.identity_token import parse_key_set, parse_token, quote_value
+from dynamo.features.identity.rules.claims import (
+    KnownClaims,
+    add_user_info,
+    drop_unconfirmed_address,
+)
+from dynamo.features.identity.rules.identity_token import (
+    have_common_key,
+    parse_key_set,
+    parse_token,
+    quote_value,
+)
 from dynamo.features.identity.rules.qualifiers import QualifierIndex
 from dynamo.features.identity.rules.session_token import (
     LoginFacts,
@@ -128,10 +137,11 @@ def test_only_strong_public_keys_for_signatures_are_used():
         {"use": "sig"},
         {"key_ops": ["verify"]},
         {"d": "", "key_ops": ["sign"]},
+        *({"key_ops": operations} for operations in (["sign"], [], None)),
         {"alg": 1},
     ):
         assert parse_keys({**key, **more}) == [key]
-    for more in ({"use": "enc"}, {"key_ops": ["sign"]}, {"alg": "ES256K"}, {"x": 1}):
+    for more in ({"use": "enc"}, {"key_ops": ["encrypt"]}, {"alg": "ES256K"}, {"x": 1}):
         assert parse_keys({**key, **more}) == []
     private = rsa.generate_private_key(65537, 1024)
     weak = jwt.get_algorithm_by_name("RS256").to_jwk(private.public_key(), as_dict=True)
@@ -139,6 +149,14 @@ def test_only_strong_public_keys_for_signatures_are_used():
     assert not parse_token(jwt.encode(TOKEN, private, "RS256")).is_signed_by([weak, key])
     with pytest.raises(ValueError, match="not a JSON Web Key Set"):
         parse_key_set(b"[]")
+
+
+def test_key_sets_are_compared_by_their_public_keys():
+    first, second = key_set(1, 2)["keys"]
+    assert have_common_key([first], [second, {**first, "kid": "renamed"}])
+    assert not have_common_key([first], [{**second, "kid": first["kid"]}])
+    one, other = ({"kty": "RSA", "n": modulus, "e": "AQAB"} for modulus in "ab")
+    assert (have_common_key([one], [one]), have_common_key([one], [other])) == (True, False)
 
 
 def test_release_0_6_and_this_one_read_each_others_session_tokens():
@@ -230,8 +248,8 @@ def test_claims_are_described_without_the_expected_values():
     rules = [TrustRule("", "", {"groups": "x", "email": "x", "team": "x"}, None)]
     claims = {**ANN, "groups": ["a", "b"], "email": "e", "email_verified": "False"}
     expected = "email is not verified; groups is 'a', 'b'; sub is 'ann'; team is missing"
-    assert describe_claims(claims, rules) == expected
-    assert describe_claims({}, [], "unknown") == "sub is unknown"
+    assert describe_claims(claims, rules, lambda name: False) == expected
+    assert describe_claims({}, [], lambda name: name == "sub") == "sub is unknown"
     assert find_claim({"a": {"b": 1}, "ab": 2, "a.": 3}, "a_b") == []
     for value in (None, True, "true", 1):
         assert find_claim({"email": "e", "email_verified": value}, "email") == ["e"]
@@ -244,6 +262,8 @@ def test_an_audience_that_is_added_again_has_another_admission():
     clients = ("console a", "sts a", "sts b", "sts c")
     assert list(map(first.find_admission, clients)) == ["", "", "", None]
     assert list(map(third.find_admission, clients)) == [None, "3", "", "2"]
+    assert not replace(second, is_strict=True).succeed(first).is_strict
+    assert second.succeed(replace(first, is_strict=True)).is_strict
     assert second.clients == ["sts b", "sts c"]
     assert (third.id, third.needs_release_0_7) == ("1", False)
     assert replace(first, internal_url="i").needs_release_0_7
@@ -254,6 +274,8 @@ def test_an_audience_that_is_added_again_has_another_admission():
     ("token", "user_info", "expected"),
     [
         (("a", None), (None, None), ["a"]),
+        (("a", None), ("b", None), ["a"]),
+        (("a", None), (None, True), ["a"]),
         (("a", None), (None, False), []),
         (("a", None), ("b", True), ["b"]),
         (("a", True), ("b", True), ["a"]),
@@ -277,11 +299,21 @@ def test_a_person_lacks_the_claims_that_could_not_be_fetched():
     token = {**ANN, "email": "e", "groups": ["", "g"]}
     known = {"iss": ("https://a",), "sub": ("ann",), "groups": ("g",)}
     person = Person(issuer="https://a", issuer_name="idp", subject="ann", claims=known)
-    assert without_user_info(token, "why").to_person("idp") == person
-    verified = without_user_info({**token, "email_verified": True}, "why").to_person("idp")
+    assert KnownClaims(drop_unconfirmed_address(token), "why").to_person("idp") == person
+    confirmed = drop_unconfirmed_address({**token, "email_verified": True})
+    verified = KnownClaims(confirmed, "why").to_person("idp")
     assert (verified.display_name, verified.claims["email"]) == ("e", ("e",))
     complete = KnownClaims({**token, "preferred_username": "n" * 99}).to_person("idp")
     assert (complete.display_name, tuple(complete.claims)) == ("n" * 80, CLAIMS)
+
+
+def test_single_claims_can_be_unknown():
+    for claims, unknown in [
+        (KnownClaims(ANN, "why", "email"), {"email"}),
+        (KnownClaims({**ANN, "_claim_names": {"groups": "src1"}}), {"groups"}),
+        (KnownClaims({**ANN, "_claim_names": 1}), set()),
+    ]:
+        assert set(CLAIMS).difference(claims.to_person("idp").claims) == unknown
 
 
 def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
@@ -297,6 +329,8 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
     index = QualifierIndex(issuers, rules)
     shared = [index.list_shared(key_id) for key_id in ("one", "two", "none", None)]
     assert shared == [set(), {"jwt"}, set(), {"jwt", "a"}]
+    assert index.list_providers("b", "two") == {issuers["b"].provider}
+    assert index.list_providers("b", "one") == index.list_providers("b", "none") == set()
     assert list(map(index.is_known, ("k8s", "first", "twin", "c"))) == [True, True, True, False]
     ann = Person(issuer="https://a/", issuer_name="A", subject="ann", claims={"sub": ("ann",)})
     ann = index.qualify(ann, "two")
@@ -316,9 +350,10 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
 
 def test_claim_keys_and_values_are_normalized():
     assert read_key("https://A:1/X/:Sub") == "a:1/x:sub"
+    assert read_key("ldap:8443:sub") == "ldap:8443:sub"
     assert to_qualifier("https://A/b://c/") == "a/b://c"
     assert escape_claim("a/%2F*") == "a%2F%252F*"
-    for key in ("aws:sub", "s3:name", "jwt:other", ":sub"):
+    for key in ("aws:sub", "s3:name", "jwt:other", ":sub", "LDAP:groups"):
         with pytest.raises(PolicyError):
             read_key(key)
 

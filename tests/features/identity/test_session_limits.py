@@ -151,7 +151,7 @@ def test_no_route_lets_an_admin_session_back_up_restore_or_add_trust(store):
     session = store.cluster.run(store.features.identity.sessions.issue(VerifiedLogin(None, "ann")))
     forbidden = re.compile("(GET|POST) /v1/backup/|PUT /v1/(token|issuers)|POST /v1/trust-rules")
     lines = set(filter(forbidden.match, api_requests()))
-    assert len(lines) == 16
+    assert len(lines) == 17
     assert list_refused(store, session.bearer, sorted(lines), API_PORT) == lines
 
 

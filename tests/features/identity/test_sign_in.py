@@ -113,6 +113,30 @@ def test_an_address_counts_only_if_user_info_could_be_asked_and_does_not_object(
         assert refusal in answer["detail"] if refusal else "sessions" in answer, page
 
 
+@pytest.mark.parametrize("supported", [["sub", "upn"], ["sub", "email_verified"]])
+def test_an_issuer_that_never_verifies_addresses_needs_no_user_info(store, supported):
+    store.trust("app", email="*@a")
+    store.issuer.pages[DISCOVERY]["claims_supported"] = supported
+    store.issuer.pages["/userinfo"] = 401
+    answer = sign_in(store, sub="bob", email="bob@a")
+    assert ("sessions" in answer) == ("email_verified" not in supported)
+    assert "--token-file" not in str(answer)
+
+
+def test_an_issuer_of_release_0_6_is_exempt_from_the_later_checks(store):
+    store.issuer.pages[DISCOVERY] |= {
+        "authorization_response_iss_parameter_supported": True,
+        "claims_supported": ["email_verified"],
+    }
+    store.add_issuer_of_0_6()
+    store.trust("app", email="*@a")
+    for _ in range(2):
+        assert "sessions" in sign_in(store, aud=["console", "other"], iat=None)
+        assert "nonce" in sign_in(store, nonce=None)["detail"]
+        assert store.log_in(sub="bob", email="bob@a").status == 200
+        assert store.add_issuer().status == 200
+
+
 def test_a_response_must_name_the_issuer_if_that_is_announced(store):
     store.issuer.pages[DISCOVERY]["authorization_response_iss_parameter_supported"] = True
     assert "lacks the parameter `iss`" in sign_in(store)["detail"]

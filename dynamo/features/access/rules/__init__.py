@@ -9,6 +9,7 @@
 - `bucket_policy`, `statements`, `policy_review`: parse policies, evaluate them, and find mistakes
 - `identity_policy`, `minio_rules`: key policies, and MinIO's semantics for imported ones
 - `people`: the person behind a session, and the condition keys for their claims
+- `claim_review`: finds claim keys that do not fit the issuers and trust rules
 - `session_limits`: what temporary credentials may not do
 - `s3_actions`, `policy_conditions`, `patterns`: the elements of a policy
 - `condition_keys`, `condition_values`: the condition keys, and their values for an operation

@@ -25,6 +25,9 @@ SHORT_ARN = re.compile(r"arn:aws:iam::(:user/.+|[^*].*:root)")
 SESSION_ARN = re.compile(r"arn:aws:(iam::[^:]*:role|sts::[^:]*:assumed-role)/.+")
 """Matches the ARN of a role, or of one of its sessions."""
 
+ROLE_WITH_PATH = re.compile(r"arn:aws:iam::[^:]*:role/(?P<path>.+/)(?P<name>[^/]+)")
+"""Matches the ARN of a role that has a path. STS ignores that path."""
+
 EXISTING_TAG = "s3:existingobjecttag/"
 REQUEST_TAG = "s3:requestobjecttag/"
 GRANT_KEYS = {f"s3:x-amz-grant-{name.lower().replace('_', '-')}": name for name in PERMISSIONS}
@@ -137,6 +140,9 @@ def list_spellings(key: str, value: str, wanted: str) -> Iterable[str]:
     if key == "aws:principalarn" and SHORT_ARN.fullmatch(wanted):
         key_id = value.rpartition(":user/")[2]
         return value, f"arn:aws:iam::{key_id}:root", f"arn:aws:iam:::user/{key_id}"
+    role = ROLE_WITH_PATH.fullmatch(wanted) if key == "aws:principalarn" else None
+    if role and value.endswith(f":role/{role['name']}"):
+        return value, value.replace(":role/", f":role/{role['path']}", 1)
     if key == "s3:x-amz-copy-source":
         names = {value, value.partition("?")[0]}
         return {slash + form for n in names for form in (n, unquote(n)) for slash in ("", "/")}

@@ -9,7 +9,7 @@ from __future__ import annotations
 import fnmatch
 import glob
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from dynamo.features.access.rules.people import escape_claim, is_claim_key
 from dynamo.text.cache import TextCache
@@ -55,6 +55,11 @@ def read_variables(text: str, read_key: Callable[[str], str]) -> str:
         return f"${{{read_key(name)}{default}}}"
 
     return _VARIABLE.sub(read, text)
+
+
+def to_wildcards(pattern: str, keys: Container[str]) -> str:
+    """Replace the variables with these names by `*`."""
+    return _VARIABLE.sub(lambda variable: "*" if variable[1] in keys else variable[0], pattern)
 
 
 def without_variables(text: str) -> str:

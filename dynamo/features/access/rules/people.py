@@ -20,7 +20,13 @@ CLAIMS = (
 )
 """The claims that policies can name. They are those of MinIO."""
 
-_CLAIM_KEY = re.compile(rf"(?!aws:|s3:)\S+:(?:{'|'.join(CLAIMS)})")
+LIST_CLAIMS = ("aud", "groups")
+"""The claims that commonly have several values."""
+
+Provider = tuple[str, ...]
+"""Identifies the issuers that have the same users."""
+
+_CLAIM_KEY = re.compile(rf"(?!aws:|s3:|ldap:[^:]*$)\S+:(?:{'|'.join(CLAIMS)})")
 
 
 class Person(msgspec.Struct, frozen=True, kw_only=True):

@@ -146,7 +146,9 @@ def _condition(operator: str, key: str, wanted: tuple[str, ...]) -> Condition:
             raise PolicyError(f"{text!r} is not a valid value for {operator}.")
     for_all = prefix == "ForAllValues"
     if_missing = for_all or rest != base or (is_negated and prefix != "ForAnyValue")
-    return Condition(key, wanted, test, is_negated, if_missing, "all" if for_all else "any")
+    # "Not in this group" must fail for its members, whatever other groups they have.
+    tests_all = for_all or (is_negated and not colon and is_claim_key(key))
+    return Condition(key, wanted, test, is_negated, if_missing, "all" if tests_all else "any")
 
 
 def _presence(key: str, wanted: tuple[str, ...]) -> Condition:

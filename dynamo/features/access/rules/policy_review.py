@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from dynamo.features.access.rules.condition_keys import (
     ANONYMOUS,
     KEYS_OF_ANONYMOUS,
+    ROLE_WITH_PATH,
     SESSION_ARN,
     SHORT_ARN,
     can_have_value,
 )
 from dynamo.features.access.rules.patterns import list_variables
+from dynamo.features.access.rules.people import LIST_CLAIMS
 from dynamo.features.access.rules.policy_conditions import Condition
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS
 from dynamo.features.access.rules.statements import Choice, Policy, Statement
@@ -42,8 +44,22 @@ def _find_mistakes(statement: Statement) -> Iterator[str]:
                 f"{name!r} is a name of temporary credentials, which can only select them for a "
                 "Deny. Name their access key, or test a claim such as jwt:sub."
             )
+        elif arn := _find_pattern_with_path(condition):
+            yield f"{arn!r} selects roles by their path, but access keys have none. Name each key."
+    for key in sorted(statement.claim_variables):
+        if key.rpartition(":")[2] in LIST_CLAIMS:
+            yield (
+                f"the variable {key!r} may have several values. An Allow then does not apply, and "
+                "a Deny applies to any value. Test the claim in a condition instead."
+            )
     if cause := _explain_no_match(statement):
         yield f"{cause}, so the statement never matches."
+
+
+def _find_pattern_with_path(condition: Condition) -> str | None:
+    arns = condition.wanted if condition.key == "aws:principalarn" else ()
+    roles = filter(None, map(ROLE_WITH_PATH.fullmatch, arns))
+    return next((role[0] for role in roles if not {"*", "?"}.isdisjoint(role["name"])), None)
 
 
 def _find_session_name(condition: Condition) -> str | None:

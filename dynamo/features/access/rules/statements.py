@@ -21,6 +21,7 @@ from dynamo.features.access.rules.patterns import (
     list_variables,
     matches_filled,
     matches_pattern,
+    to_wildcards,
 )
 from dynamo.features.access.rules.people import Person, is_claim_key
 from dynamo.features.access.rules.policy_conditions import Condition
@@ -111,9 +112,14 @@ class Statement:
     """True in the policy of an access key or a session."""
 
     @cached_property
+    def claim_variables(self) -> frozenset[str]:
+        keys = (key for text in self.texts() for key in list_variables(text))
+        return frozenset(filter(is_claim_key, keys))
+
+    @cached_property
     def claim_keys(self) -> frozenset[str]:
-        keys = [key for text in self.texts() for key in list_variables(text)]
-        return frozenset(filter(is_claim_key, (*keys, *(each.key for each in self.conditions))))
+        keys = (condition.key for condition in self.conditions)
+        return self.claim_variables.union(filter(is_claim_key, keys))
 
     @property
     def only_key(self) -> str | None:
@@ -145,6 +151,7 @@ class Statement:
             return self._matches(question)
         is_for_one_key = self.is_of_key or self.only_key is not None
         unknown = person.list_unknown(self.claim_keys)
+        unknown |= {key for key in self.claim_variables if len(person.find_values(key)) > 1}
         ambiguous = person.list_ambiguous(self.claim_keys, is_for_one_key=is_for_one_key)
         if not (unknown or ambiguous):
             return self._matches(question)
@@ -162,7 +169,9 @@ class Statement:
             return (unknown | ambiguous if is_negated else unknown).isdisjoint(keys)
 
         resources = self.resources
-        if not all(is_decided(list_variables(p), resources.is_negated) for p in resources.items):
+        if not resources.is_negated:
+            resources = Choice(tuple(to_wildcards(each, unknown) for each in resources.items))
+        elif not all(is_decided(list_variables(each), True) for each in resources.items):
             resources = Choice(("*",))
         kept = tuple(c for c in self.conditions if is_decided(c.list_keys(), c.is_negated))
         return attrs.evolve(self, resources=resources, conditions=kept)

@@ -35,7 +35,7 @@ from dynamo.features.backup.permissions.trust import TrustPlan, TrustPlanner
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
 from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
 from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
-from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, TRUST_PREFIX
+from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX, TRUST_PREFIX
 from dynamo.text.phrases import names, printable
 
 _GRANT_OUTCOMES = {
@@ -139,6 +139,7 @@ class AccessRestore:
                 if self._cluster.permissions.sources.get(birth, 0) < self._history.until_ms:
                     request = EntriesToRestore(source=(birth, self._history.until_ms))
                     self._link.ask("entries", request, list[Outcome])
+            self._restore_logouts()
         self._apply(self._grants.plan_ended_keys())
         trust = TrustPlanner(self._history, self._cluster, self._keys)
         self._apply_trust(trust.plan_removals())
@@ -155,6 +156,16 @@ class AccessRestore:
         elif absent := [key_id for key_id, plan in self._keys.items() if plan.status == "absent"]:
             warn(f"Only a restore without a bucket name creates the missing keys: {names(absent)}.")
         self._retire_tokens()
+
+    def _restore_logouts(self) -> None:
+        held = self._cluster.permissions.logouts
+        newest = self._history.logouts.most_common(LOGOUTS_MAX)
+        logouts = [(name, time_ms) for name, time_ms in newest if time_ms > held.get(name, 0)]
+        for start in range(0, len(logouts), ENTRIES_MAX):
+            request = EntriesToRestore(logouts=tuple(logouts[start : start + ENTRIES_MAX]))
+            if not self._link.ask("entries", request, list[Outcome]):
+                warn("The logouts of `dynamo issuer logout` are not restored before release 0.7.")
+                return
 
     def _restore_key(self, key_id: str, plan: KeyPlan) -> None:
         saved, held, wanted = self._history.keys[key_id].saved, plan.held, plan.wanted

@@ -108,6 +108,9 @@ class PermissionHistory:
     """The time of the newest snapshot."""
 
     former_tokens: set[str] = attrs.Factory(set)
+    logouts: Counter[str] = attrs.Factory(Counter)
+    """The latest of each of `Permissions.logouts`."""
+
     sealing_keys: dict[bytes, None] = attrs.Factory(dict)
     """The cluster encryption keys needed by the chosen and later snapshots."""
 
@@ -120,6 +123,7 @@ class PermissionHistory:
         for bucket, stamps in snapshot.revoked.items():
             self.revoked[bucket] |= stamps
         self.former_tokens.update(snapshot.permissions.former_tokens)
+        self.logouts |= Counter(snapshot.permissions.logouts)
         self.births.update(snapshot.catalog.births)
         self.until_ms = time_ms
         self._add_entries(snapshot)

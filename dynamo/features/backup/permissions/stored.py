@@ -102,6 +102,9 @@ class Permissions(msgspec.Struct, frozen=True):
     """The newest snapshot time that any restore has seen, by source cluster lineage id. A backup
     without that snapshot is an outdated copy, and may lack revocations."""
 
+    logouts: dict[str, int] = {}
+    """The time of each person's latest logout in milliseconds, by the hash that names its entry."""
+
 
 class EntryChange(msgspec.Struct, frozen=True):
     """Store an entry or its tombstone, unless it has changed since it was read."""

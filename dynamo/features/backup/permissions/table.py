@@ -37,6 +37,7 @@ from dynamo.features.backup.rules.manifest import with_fields
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
     ISSUER_PREFIX,
+    LOGOUT_PREFIX,
     decode_issuer,
     decode_rule,
 )
@@ -69,6 +70,11 @@ def read_permissions(
             int(state.name.removeprefix(_SOURCE)): int(state.properties.entry)
             for state in states
             if state.exists and state.name.startswith(_SOURCE)
+        },
+        {
+            state.name.removeprefix(LOGOUT_PREFIX): int(state.properties.entry)
+            for state in states
+            if state.exists and state.name.startswith(LOGOUT_PREFIX)
         },
     )
 
@@ -193,6 +199,16 @@ class PermissionTable:
             return "differs"
         with suppress(BucketExists):
             await self.buckets.make(FORMER_ADMIN + digest, BucketProperties(), change=False)
+        return "restored"
+
+    async def record_logout(self, digest: str, time_ms: int) -> Literal["restored"]:
+        """Record a person's logout, unless the cluster knows of a later one."""
+        content = BucketProperties(entry=b"%d" % time_ms)
+
+        def keep_later(present: BucketProperties) -> BucketProperties:
+            return content if time_ms > int(present.entry) else present
+
+        await self.buckets.make(LOGOUT_PREFIX + digest, content, change=True, edit=keep_later)
         return "restored"
 
     async def record_source(self, birth: int, time_ms: int) -> None:

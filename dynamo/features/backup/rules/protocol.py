@@ -27,6 +27,11 @@ SEGMENT_BYTES = 64 * 1024 * 1024
 
 Outcome = Literal["restored", "same", "differs", "locked", "failed"]
 
+_Logout = tuple[
+    Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")],
+    Annotated[int, msgspec.Meta(ge=0, le=10**14)],
+]
+
 
 class CatalogWanted(msgspec.Struct, frozen=True):
     """Request the catalog, with the content of some revocation segments."""
@@ -93,8 +98,8 @@ class ContentWanted(OfBucket, frozen=True):
 class EntriesToRestore(msgspec.Struct, frozen=True):
     """Restore access keys, grants, webhooks or remotes, or change permissions.
 
-    The response has an `Outcome` for each item of `entries` and `changes`, and for `former_token`.
-    Release 0.4 reads only the first three fields.
+    The response has an `Outcome` for each item of `entries`, `changes` and `logouts`, and for
+    `former_token`. Release 0.4 reads only the first three fields.
     """
 
     entries: Annotated[tuple[SavedEntry, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
@@ -107,6 +112,9 @@ class EntriesToRestore(msgspec.Struct, frozen=True):
     former_token: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?$")] = ""
     source: tuple[int, Count] | None = None
     """The source cluster's id and newest snapshot time, recorded to detect outdated backups."""
+
+    logouts: Annotated[tuple[_Logout, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
+    """Items of `Permissions.logouts`. Releases before 0.7 ignore them."""
 
 
 class BucketToRestore(msgspec.Struct, frozen=True):

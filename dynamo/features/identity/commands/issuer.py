@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any, BinaryIO
 
 import click
@@ -11,7 +12,7 @@ from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
 from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.option_types import DURATION
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import Json, fetch_keys
 from dynamo.text.decoding import decode_text
@@ -119,12 +120,18 @@ def log_out(session: Session, name: str, subject: str) -> None:
     client = session.client()
     answer = client.ask("POST", f"/v1/issuers/{quoted(name)}/logout", body={"subject": subject})
     key_ids = answer.json()["keys"]
-    text = f"Any sessions of the subject {subject!r} have ended. "
+    text = f"Any sessions of the subject {subject!r} at {name} have ended. "
     if key_ids:
         text += "They may know the secrets of these keys, so rotate or remove them."
     else:
         text += "No key records them as its author."
     session.print_or_say(answer, text)
+    for other in answer.json()["skipped_issuers"]:
+        warn(
+            f"The issuer {other} was skipped. It has the same URL, but no signing key is known to "
+            f"be the same. If it has the same users, run:  dynamo issuer logout {other} "
+            f"{shlex.quote(subject)}"
+        )
     if key_ids and not session.as_json:
         rows = [(key["name"], key["id"]) for key in fetch_keys(client) if key["id"] in key_ids]
         print_table(("NAME", "ID"), rows)

@@ -28,7 +28,7 @@ def _read_claims(ctx: click.Context, param: click.Parameter, texts: list[str]) -
     return claims
 
 
-def _find_mistakes(claims: dict[str, str], key: Json | None, issuers: list[Json]) -> Iterator[str]:
+def _find_mistakes(claims: dict[str, str], key: Json | None) -> Iterator[str]:
     if all(name in ("aud", "azp", "iss") or not claims[name].strip("*") for name in claims):
         yield "This rule matches every user of the issuer. To select some, test groups or sub."
     if key is None or not key.get("policy"):
@@ -36,12 +36,7 @@ def _find_mistakes(claims: dict[str, str], key: Json | None, issuers: list[Json]
     policy = "".join(key["policy"]["documents"].values()).lower()
     if variable := re.search(r"\$\{aws:user(id|name)\}", policy):
         yield f"In the key's policy, {variable[0]} is the same for all users. Use ${{jwt:sub}}."
-    trusted = [each for each in issuers if any(r["key_id"] == key["id"] for r in each["rules"])]
-    if "jwt:" in policy and "jwt:iss" not in policy and len({i["url"] for i in trusted}) > 1:
-        yield (
-            "The key trusts several issuers, so `jwt:` in its policy allows nothing. Replace `jwt` "
-            "with the name of an issuer."
-        )
+    yield from map(printable, key["policy"].get("warnings", ()))
 
 
 @click.command()
@@ -79,7 +74,9 @@ def trust(
     if access["access"] == "open":
         warn("Trust rules have no effect until you set `access: keys`.")
     issuers = fetch_issuers(client)
-    for mistake in _find_mistakes(claims, parent, issuers):
+    if key_id is not None:
+        parent = find_key(client, key_id)  # The rule may have caused warnings.
+    for mistake in _find_mistakes(claims, parent):
         warn(mistake)
     is_for_sts = any(each["name"] == issuer and each["audiences"] for each in issuers)
     if admin or session.as_json or not is_for_sts:

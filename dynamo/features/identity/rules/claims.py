@@ -15,6 +15,16 @@ class KnownClaims(NamedTuple):
     gap: str = ""
     """Why the issuer may know more than `values`, as a sentence, or "" if they are complete."""
 
+    gap_claim: str = ""
+    """The only claim that `gap` concerns, or "" if it concerns all absent ones."""
+
+    def is_unknown(self, name: str) -> bool:
+        """Return True if the issuer may have values for a claim that `values` lacks."""
+        distributed = self.values.get("_claim_names")  # OpenID Connect Core, section 5.6.2
+        if isinstance(distributed, dict) and name in distributed:
+            return True
+        return bool(self.gap) and self.gap_claim in ("", name) and name not in self.values
+
     def to_person(self, issuer_name: str) -> Person:
         values = self.values
         names = (*find_claim(values, "preferred_username"), *find_claim(values, "email"), "")
@@ -24,7 +34,7 @@ class KnownClaims(NamedTuple):
             issuer_name=issuer_name,
             subject=values["sub"],
             display_name=names[0][:DISPLAY_NAME_CHARS_MAX],
-            claims={name: claims[name] for name in CLAIMS if name in values or not self.gap},
+            claims={name: claims[name] for name in CLAIMS if not self.is_unknown(name)},
         )
 
 
@@ -32,14 +42,16 @@ def add_user_info(token: Claims, user_info: Claims) -> KnownClaims:
     """Prefer the token's claims, but never combine an address with the verification of another."""
     values = {**user_info, **token}
     if token.get("email_verified") is None:
-        values["email"] = user_info.get("email") or token.get("email")
-        values["email_verified"] = user_info.get("email_verified")
+        verified = user_info.get("email_verified")
+        first, second = (token, user_info) if verified is None else (user_info, token)
+        values["email"] = first.get("email") or second.get("email")
+        values["email_verified"] = verified
     elif is_unverified(user_info, "email"):
         values["email_verified"] = False
     return KnownClaims(values)
 
 
-def without_user_info(token: Claims, gap: str) -> KnownClaims:
+def drop_unconfirmed_address(token: Claims) -> Claims:
     """Return a token's claims, without an address that only UserInfo could confirm."""
     is_unconfirmed = token.get("email_verified") is None
-    return KnownClaims({n: v for n, v in token.items() if n != "email" or not is_unconfirmed}, gap)
+    return {name: value for name, value in token.items() if name != "email" or not is_unconfirmed}

@@ -142,8 +142,9 @@ def parse_key_set(data: bytes) -> list[SigningKey]:
     for each in listed:
         key = {name: each[name] for name in _PUBLIC_FIELDS if isinstance(each.get(name), str)}
         is_accepted = key.get("kty") != "oct" and key.get("alg") in (*ALGORITHMS, None)
-        operation = "sign" if "d" in each else "verify"  # A private key lists its own operation.
-        can_verify = "key_ops" not in each or operation in str(each["key_ops"])
+        operations = each.get("key_ops") or "verify"
+        # Some issuers publish the operation of the private key.
+        can_verify = "verify" in str(operations) or "sign" in str(operations)
         if is_accepted and can_verify and each.get("use", "sig") == "sig":
             if "alg" in key:
                 key["alg"] = _generalize(key["alg"])
@@ -152,6 +153,15 @@ def parse_key_set(data: bytes) -> list[SigningKey]:
                 if not public.Algorithm.check_key_length(public.key):
                     keys.append(key)
     return keys
+
+
+def have_common_key(some: Iterable[SigningKey], others: Iterable[SigningKey]) -> bool:
+    """Return True if two key sets have the same public key, whatever they call it."""
+
+    def list_numbers(keys: Iterable[SigningKey]) -> set[str]:
+        return {key["n"] if key["kty"] == "RSA" else key["x"] for key in keys}
+
+    return not list_numbers(some).isdisjoint(list_numbers(others))
 
 
 def _generalize(algorithm: str) -> str:

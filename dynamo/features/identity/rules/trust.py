@@ -10,7 +10,7 @@ Like access keys, they are entries in the replicated bucket table:
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -23,7 +23,10 @@ ISSUER_PREFIX = ENTRY_PREFIX + "issuer/"
 TRUST_PREFIX = ENTRY_PREFIX + "trust/"
 IDENTITY_PREFIXES = (ISSUER_PREFIX, TRUST_PREFIX)
 LOGOUT_PREFIX = ADMIN + "/logout/"
-"""Backups omit these entries, because no session is valid in another cluster."""
+"""Release 0.6.0 neither saves nor restores entries with this prefix."""
+
+LOGOUTS_MAX = 20_000
+"""Maximum logout entries. A logout has one for the provider, and one for each of its names."""
 
 SHOWN_CHARS_MAX = 300
 
@@ -63,6 +66,9 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
     """A random ID for each of `clients` that was added later than the issuer. Sessions carry it, so
     those of a withdrawn audience stay ended when it is added again."""
 
+    is_strict: bool = False
+    """False if release 0.6.0 has added the issuer. It is exempt from the checks added since."""
+
     @property
     def provider(self) -> tuple[str, ...]:
         """Equal for issuers that have the same users. Kubernetes clusters share only their URL."""
@@ -85,7 +91,9 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
         """Return these settings as a change of `former`, which keeps its rules and sessions."""
         kept = {client: former.find_admission(client) for client in self.clients}
         admissions = {client: self.id if old is None else old for client, old in kept.items()}
-        return msgspec.structs.replace(self, id=former.id, admissions=admissions)
+        return msgspec.structs.replace(
+            self, id=former.id, admissions=admissions, is_strict=former.is_strict
+        )
 
 
 def name_client(audience: str, *, is_console: bool) -> str:
@@ -141,11 +149,14 @@ def _find_values(claims: Claims, path: str) -> Iterator[str]:
             yield from _find_values(value, path[len(name) + 1 :])
 
 
-def describe_claims(claims: Claims, rules: Iterable[TrustRule], absence: str = "missing") -> str:
+def describe_claims(
+    claims: Claims, rules: Iterable[TrustRule], is_unknown: Callable[[str], bool]
+) -> str:
     """Describe the claims that the rules test, without revealing the values that they expect."""
     parts = []
     for name in sorted({"sub", *(name for rule in rules for name in rule.claims)}):
         values = ", ".join(map(repr, find_claim(claims, name)))[:SHOWN_CHARS_MAX]
+        absence = "unknown" if is_unknown(name) else "missing"
         reason = "not verified" if is_unverified(claims, name) else absence
         parts.append(f"{name} is {values or reason}")
     return "; ".join(parts)
