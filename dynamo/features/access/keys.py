@@ -179,7 +179,12 @@ class AccessKeys:
             old = b"" if not old_until_ms else key.old_secret if is_repeated else key.secret
             until_ms = min(old_until_ms, key.old_until_ms) if is_repeated else old_until_ms
             return msgspec.structs.replace(
-                key, secret=sealed, old_secret=old, old_until_ms=until_ms, rotated_by=author
+                key,
+                secret=sealed,
+                old_secret=old,
+                old_until_ms=until_ms,
+                rotated_by=author,
+                old_secret_by=key.old_secret_by if is_repeated else key.rotated_by,
             )
 
         with rejecting(unless=lambda: is_proposed):

@@ -207,8 +207,8 @@ class IssuersApi:
         key_ids = {
             key_id
             for key_id, key in self.credentials.keys.table.keys.items()
-            for author in (key.created_by, key.rotated_by)
-            if author is not None and (author.issuer, author.subject) == (settings.url, subject)
+            for author in key.list_authors(self.credentials.wall_clock())
+            if (author.issuer, author.subject) == (settings.url, subject)
         }
         return json_answer(_LoggedOut(sorted(key_ids), skipped))
 

@@ -413,3 +413,33 @@ def test_what_release_0_6_would_misread_needs_an_upgrade_and_prevents_a_rollback
     monkeypatch.setattr(protocol, "members_before", lambda _, v: ["n2"] * (v >= RELEASE_0_7))
     assert change() == [501] * 5
     assert store.can_read(store.start_session())
+
+
+def test_an_unverified_address_does_not_escape_a_deny():
+    store = Company(1)
+    is_contractor = {"StringLike": {"jwt:email": "*@contractor.com"}}
+    store.set_policy(allow("*", "*"), deny("*", "*", Condition=is_contractor))
+    assert not store.can_read(store.staff(email="x@contractor.com", email_verified=False))
+    assert store.can_read(store.staff(email="x@example.com", email_verified=True))
+    assert store.can_read(store.staff())
+
+
+@pytest.mark.parametrize(("groups", "can_read"), [(["staff"], True), (["staff", "interns"], False)])
+def test_a_distributed_claim_is_known_if_user_info_has_it(groups, can_read):
+    store = Company(1)
+    is_intern = {"StringEquals": {"jwt:groups": "interns"}}
+    store.set_policy(allow("*", "*"), deny("*", "*", Condition=is_intern))
+    store.issuer.pages["/userinfo"] = {"sub": "bob", "groups": groups}
+    login = sign_in(store, sub="bob", _claim_names={"groups": "source"})
+    assert store.can_read(login["sessions"][0]["credential"]) == can_read
+
+
+def test_a_logout_lists_a_key_while_the_persons_secret_overlaps():
+    store = Company(1)
+    store.trust(None, groups="ops")
+    session = sign_in(store, sub="al", groups=["ops"])["sessions"][0]["credential"]
+    store.call(session, "POST /v1/keys/root/rotate", {})
+    store.dynamo("key rotate root --overlap 1h -y")
+    assert "root" in store.dynamo("issuer logout idp al")
+    store.skip_time(4000)
+    assert "root" not in store.dynamo("issuer logout idp al")

@@ -97,6 +97,14 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
 
     created_by: KeyAuthor | None = None
     rotated_by: KeyAuthor | None = None
+    old_secret_by: KeyAuthor | None = None
+    """The `rotated_by` of `old_secret`."""
+
+    def list_authors(self, now: float) -> list[KeyAuthor]:
+        """Return the key's creator, and those who have set a secret that is valid at `now`."""
+        has_overlap = bool(self.old_secret) and now * 1000 < self.old_until_ms
+        authors = (self.created_by, self.rotated_by, self.old_secret_by if has_overlap else None)
+        return [author for author in authors if author is not None]
 
 
 class Right(msgspec.Struct, frozen=True):

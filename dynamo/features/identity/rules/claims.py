@@ -19,11 +19,14 @@ class KnownClaims(NamedTuple):
     """The only claim that `gap` concerns, or "" if it concerns all absent ones."""
 
     def is_unknown(self, name: str) -> bool:
-        """Return True if the issuer may have values for a claim that `values` lacks."""
+        """Return True if the issuer may have values for a claim that `values` lacks, or has not
+        verified its value."""
+        if name in self.values:
+            return bool(self.values[name]) and is_unverified(self.values, name)
         distributed = self.values.get("_claim_names")  # OpenID Connect Core, section 5.6.2
         if isinstance(distributed, dict) and name in distributed:
             return True
-        return bool(self.gap) and self.gap_claim in ("", name) and name not in self.values
+        return bool(self.gap) and self.gap_claim in ("", name)
 
     def to_person(self, issuer_name: str) -> Person:
         values = self.values
