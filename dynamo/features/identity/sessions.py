@@ -6,7 +6,7 @@ import base64
 import hmac
 
 import attrs
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.credentials import Credentials
@@ -132,11 +132,15 @@ class Sessions:
                 "The session token is damaged, or belongs to other credentials or another cluster.",
             )
         content, facts = opened
-        self._require_valid(sealing_key, content, now)
-        key_id = content.session.key_id
-        key_name = "" if key_id is None else self._keys.table.keys[key_id].name
-        person = self._find_person(content, facts)
-        session = VerifiedSession(**asdict(content.session), key_name=key_name, person=person)
+        parent_secret = self._require_valid(sealing_key, content, now)
+        session = VerifiedSession(
+            **asdict(content.session), person=self._find_person(content, facts)
+        )
+        if session.key_id is not None:
+            # A rotation since the login may have brought the end forward.
+            end_s = self._keys.limit_to_secret(session.key_id, parent_secret, session.expires_s)
+            key_name = self._keys.table.keys[session.key_id].name
+            session = replace(session, key_name=key_name, expires_s=int(end_s))
         return session, content.secret
 
     def _find_person(self, content: TokenContent, facts: LoginFacts) -> Person | None:
@@ -160,7 +164,8 @@ class Sessions:
         )
         return self._registry.index_qualifiers().qualify(person, session.key_id)
 
-    def _require_valid(self, sealing_key: bytes, content: TokenContent, now: float) -> None:
+    def _require_valid(self, sealing_key: bytes, content: TokenContent, now: float) -> str:
+        """Return the secret of the session's parent. Raise `AccessDenied` if it has ended."""
         session = content.session
         if now >= session.expires_s:
             raise AccessDenied(
@@ -169,13 +174,18 @@ class Sessions:
                 "Request new ones.",
             )
         parents = self._list_parent_secrets(session.key_id, now)
-        secrets = (derive_secret(sealing_key, session.id, parent) for parent in parents)
-        if not any(hmac.compare_digest(secret, content.secret) for secret in secrets):
+        matching = [
+            parent
+            for parent in parents
+            if hmac.compare_digest(derive_secret(sealing_key, session.id, parent), content.secret)
+        ]
+        if not matching:
             raise _revoked(f"their {'access key' if session.key_id else 'admin token'} was rotated")
         for name, generation in content.entries.items():
             entry = self._entries.get(name)
             if not entry.exists or entry.generation != generation:
                 raise _revoked("their access key, trust rule or issuer was removed")
+        return matching[0]
 
     def _list_parent_secrets(self, key_id: str | None, now: float) -> tuple[str, ...]:
         """Return the valid secrets of a key or of the admin, the current one first."""

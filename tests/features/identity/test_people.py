@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
 from pathlib import Path
 from random import Random
 from textwrap import dedent
@@ -443,3 +444,29 @@ def test_a_logout_lists_a_key_while_the_persons_secret_overlaps():
     assert "root" in store.dynamo("issuer logout idp al")
     store.skip_time(4000)
     assert "root" not in store.dynamo("issuer logout idp al")
+
+
+def test_a_session_without_a_claim_sees_no_bucket_that_is_named_after_it():
+    store = Company(1)
+    store.set_policy(allow("*", "${jwt:preferred_username}", "${jwt:preferred_username}/*"))
+    assert b"<Name>box<" in store.call(store.staff(preferred_username="box"), "GET /").body
+    nameless = store.staff("bob")
+    assert b"<Name>" not in store.call(nameless, "GET /").body
+    assert store.call(nameless, "GET /v1/buckets/box").status == 403
+
+
+def test_each_word_of_a_scope_is_a_value():
+    store = Company(1)
+    is_reader = {"StringEquals": {"jwt:scope": "readonly"}}
+    store.set_policy(allow("*", "*"), deny("PutObject", "*", Condition=is_reader))
+    assert not store.can_write(store.staff(scope="openid readonly"), "x")
+    assert store.can_write(store.staff(scope="openid"), "x")
+
+
+def test_a_rotation_brings_the_announced_end_of_a_session_forward():
+    store = Company(1)
+    session = sign_in(store, sub="ann", groups=[])["sessions"][0]["credential"]
+    store.dynamo("key rotate root --overlap 20m -y")
+    end = json.loads(store.call(session, "GET /v1/access").body)["session"]["expires"]
+    seconds_left = datetime.fromisoformat(end).timestamp() - store.cluster.wall_ms() / 1000
+    assert 1190 < seconds_left <= 1200

@@ -297,6 +297,8 @@ def _may_overlap(pattern: str, question: PolicyRequest) -> bool:
     """Return False only if the pattern cannot match any resource under the requested prefix."""
     filled, prefix = fill(pattern, question.values), question.resource
     if filled is None:
-        return True
+        # Other variables may have a value in the actual request, but a missing claim has none.
+        others = set(filterfalse(is_claim_key, list_variables(pattern)))
+        return fill(to_wildcards(pattern, others), question.values) is not None
     head = re.split("[*?]", filled, maxsplit=1)[0]
     return head.startswith(prefix) or (head != filled and prefix.startswith(head))

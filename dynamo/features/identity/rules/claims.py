@@ -32,6 +32,7 @@ class KnownClaims(NamedTuple):
         values = self.values
         names = (*find_claim(values, "preferred_username"), *find_claim(values, "email"), "")
         claims = {name: tuple(filter(None, find_claim(values, name))) for name in CLAIMS}
+        claims["scope"] = tuple(" ".join(claims["scope"]).split())  # RFC 8693, section 4.2
         return Person(
             issuer=values["iss"],
             issuer_name=issuer_name,
