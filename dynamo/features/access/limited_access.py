@@ -46,6 +46,7 @@ from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.formats.authors import encode_author
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.text.phrases import format_names
 
 AN_ACCESS_KEY = "an access key"
 
@@ -450,6 +451,9 @@ def denial(client: Principal, what: str, credential: str = AN_ACCESS_KEY) -> Acc
     if client.session is not None:
         name = f"temporary credentials of the {name}"
     more = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
+    person = client.session and client.session.person
+    if person and (unknown := person.list_unknown_claims()):
+        more += f" These claims are too large, unverified or not fetched: {format_names(unknown)}."
     return AccessDenied("access_denied", f"The {name} may not {what}.{more}")
 
 

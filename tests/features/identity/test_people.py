@@ -470,3 +470,26 @@ def test_a_rotation_brings_the_announced_end_of_a_session_forward():
     end = json.loads(store.call(session, "GET /v1/access").body)["session"]["expires"]
     seconds_left = datetime.fromisoformat(end).timestamp() - store.cluster.wall_ms() / 1000
     assert 1190 < seconds_left <= 1200
+
+
+def test_a_refusal_names_the_claims_that_are_unknown():
+    store = Company(1)
+    store.set_policy(allow("*", "*", Condition={"StringLike": {"jwt:email": "*@example.com"}}))
+    session = store.staff(email="x@example.com", email_verified=False)
+    assert b"not fetched: email." in store.call(session, "GET /box/open").body
+    assert b"claims" not in store.call(store.staff(), "GET /box/open").body
+
+
+def test_a_subject_may_begin_with_a_hyphen():
+    store = Company(1)
+    store.set_policy(allow("*", "*"))
+    session = store.staff("-Ahc")
+    store.dynamo("issuer logout idp -- -Ahc")
+    assert not store.can_read(session)
+
+
+def test_adding_an_issuer_again_says_if_its_session_limit_is_dropped():
+    store = Company(1)
+    command = f"issuer add idp {URL} --audience store"
+    assert "no longer" not in store.dynamo(f"{command} --max-session 20m")
+    assert "no longer shortened" in store.dynamo(command)

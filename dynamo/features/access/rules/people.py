@@ -63,6 +63,9 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
             if qualifier_of(key) in self.qualifiers and key.rpartition(":")[2] not in self.claims
         }
 
+    def list_unknown_claims(self) -> list[str]:
+        return [claim for claim in CLAIMS if claim not in self.claims]
+
     def list_ambiguous(self, keys: Collection[str], *, is_for_one_key: bool) -> set[str]:
         """Return the claim keys for which somebody of another issuer may have the same value."""
         shared = self.shared_in_key if is_for_one_key else self.shared_in_cluster

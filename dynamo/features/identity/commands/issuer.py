@@ -68,7 +68,12 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
     """
     body = {field: value for field, value in options.items() if value}
     body |= {"url": url, "ca": read_ca(ca) if ca else ""}
-    answer = session.client().ask("PUT", f"/v1/issuers/{quoted(name)}", body=body)
+    client = session.client()
+    issuers = client.ask("GET", "/v1/issuers").json()["issuers"]
+    answer = client.ask("PUT", f"/v1/issuers/{quoted(name)}", body=body)
+    was_limited = any(each["name"] == name and each.get("max_session") for each in issuers)
+    if was_limited and "max_session" not in body:
+        warn("Its sessions are no longer shortened. To keep that, repeat this with --max-session.")
     text = f"To grant access, run:  dynamo key trust KEY --issuer {name} --claim sub=SUBJECT"
     if rules := answer.json()["rules"]:
         text = f"The issuer {name} was updated, and keeps {format_count(len(rules), 'trust rule')}."
@@ -115,7 +120,8 @@ def log_out(session: Session, name: str, subject: str) -> None:
     """End one person's sessions on all nodes, and list the keys that they made.
 
     NAME is their issuer. SUBJECT is their claim `sub`, as `dynamo audit` shows it, and not their
-    user name. Disable their account at the issuer first, or else they can log in again.
+    user name. Disable their account at the issuer first, or else they can log in again. If the
+    subject begins with a hyphen, put `--` before it.
     """
     client = session.client()
     answer = client.ask("POST", f"/v1/issuers/{quoted(name)}/logout", body={"subject": subject})
@@ -130,7 +136,7 @@ def log_out(session: Session, name: str, subject: str) -> None:
         warn(
             f"The issuer {other} was skipped. It has the same URL, but no signing key is known to "
             f"be the same. If it has the same users, run:  dynamo issuer logout {other} "
-            f"{shlex.quote(subject)}"
+            f"{'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
         )
     if key_ids and not session.as_json:
         rows = [(key["name"], key["id"]) for key in fetch_keys(client) if key["id"] in key_ids]
