@@ -116,6 +116,11 @@ MUTANTS = (
                 "if answer.context != context and not _covers(answer.context, context):",
                 "if False:",
             ),
+            Edit(
+                "dynamo.kernel.coordinator.buckets.bucket_closing:BucketClosing.require_open",
+                "if view.may_lack_metadata():",
+                "if view.may_be_stale():",
+            ),
         ),
     ),
     Mutant(

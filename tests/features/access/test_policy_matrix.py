@@ -127,7 +127,7 @@ NOT_BY_BUCKET_POLICY = re.compile(r"GET /v1/buckets/box(/code|/ring)?")
 NOT_BY_IDENTITY_POLICY = re.compile(r".* /v1/buckets/box/keys.*")
 SHARING = re.compile(
     r"(PUT|DELETE) /box\?(policy|publicAccessBlock|ownershipControls|replication|notification)"
-    r"|(PUT|POST|DELETE) /v1/buckets/box/(mirrors|webhooks).*|PUT /v1/buckets/box/keys/.*"
+    r"|(PUT|POST|DELETE) /v1/buckets/box/(mirrors|webhooks|keys/).*"
 )
 DELETING_BUCKETS = ("DELETE /v1/buckets/box", "POST /delete/bucket/")
 CHECKED_BY_HANDLER = (*DELETING_BUCKETS, "PUT /v1/buckets/box/settings", "POST /box?dynamo-mirror")
