@@ -24,7 +24,8 @@ class BoundedMap(MutableMapping[K, V]):
     """
 
     def __init__(self, limit: int, weigh: Callable[[K, V], int] | None = None) -> None:
-        self._limit, self._weigh = limit, weigh
+        self._limit = limit
+        self._weigh = weigh
         self._entries = OrderedDict[K, V]()
         self.weight = 0
 

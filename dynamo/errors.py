@@ -57,7 +57,8 @@ class BadRequest(CallersFault):
 
     def __init__(self, code: str, detail: str, http_status: int = 400) -> None:
         super().__init__(detail)
-        self.code, self.http_status = code, http_status
+        self.code = code
+        self.http_status = http_status
 
 
 class ClientLeft(BadRequest):
@@ -99,7 +100,8 @@ class NoSuchFile(CallersFault):
 
     def __init__(self, bucket: str, key: str) -> None:
         super().__init__(f"Bucket {bucket!r} has no file named {key!r}.")
-        self.bucket, self.key = bucket, key
+        self.bucket = bucket
+        self.key = key
 
 
 class NoSuchVersion(CallersFault):
@@ -245,7 +247,10 @@ class QuorumNotMet(Unavailable):
         got = f"only {answered} answered in time" if answered else "too few are available"
         replicas = "1 replica" if needed == 1 else f"{needed} replicas"
         super().__init__(f"The {operation} needs {replicas}, but {got}{tail}.")
-        self.operation, self.answered, self.needed, self.why = operation, answered, needed, why
+        self.operation = operation
+        self.answered = answered
+        self.needed = needed
+        self.why = why
 
 
 class Overloaded(Unavailable):
@@ -278,7 +283,8 @@ class PeerFault(DynamoError):
 
     def __init__(self, peer: str, detail: str) -> None:
         super().__init__(f"{peer}: {detail}")
-        self.peer, self.detail = peer, detail
+        self.peer = peer
+        self.detail = detail
 
 
 class PeerUnreachable(PeerFault):

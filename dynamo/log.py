@@ -210,7 +210,8 @@ class FaultLog:
     """
 
     def __init__(self, logger: Any, text: str) -> None:
-        self._logger, self._text = logger, text
+        self._logger = logger
+        self._text = text
         self.why = ""
         """The error of the last attempt, or "" if it succeeded."""
 

@@ -133,7 +133,8 @@ class NodeService(MultiService):
         handlers and the process's timers. `twistd` has twistd's own options."""
         super().__init__()
         self._manager = manager
-        self._node, self._restarter = node, restarter
+        self._node = node
+        self._restarter = restarter
         self._stopping: Deferred[Any] | None = None
         self._twistd = twistd
         self._heed = heed
@@ -239,7 +240,8 @@ def makeService(options: Options) -> IService:
     """Return the service for the file `options["conf"]`. twistd calls this and then starts it."""
     end_on_signals_as_init()
     collect_rarely()
-    path, twistd = options["conf"], getattr(options, "parent", None) or {}
+    path = options["conf"]
+    twistd = getattr(options, "parent", None) or {}
     try:
         check_twistd_paths(twistd)
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
@@ -362,7 +364,8 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
         raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")
     use_monotonic_time(reactor, NODE_CLOCK)
     relay = LogRelay(globalLogPublisher, time.time)
-    disks, in_thread = find_disks(config), run_in_pool(reactor)
+    disks = find_disks(config)
+    in_thread = run_in_pool(reactor)
     config, roster = replace(config, doubts=(*config.doubts, *disks.warnings)), Roster(config)
     if disks.listed is not None:
         roster = DiskRoster(config, disks.listed, disks.seen, reactor, in_thread)

@@ -65,7 +65,8 @@ def _run() -> None:
     if None in (sys.stdin, sys.stdout, sys.stderr):
         sys.exit("The standard input, output and error must be open. They may be /dev/null.")
     _use_placeholders()
-    status, last_words = 1, ""
+    status = 1
+    last_words = ""
     try:
         try:
             status = root.main(prog_name="dynamo", standalone_mode=False)

@@ -17,7 +17,8 @@ def capacity_lines(room: Mapping[str, Any]) -> Iterator[str]:
     """Yield lines on used and free space, the largest buckets, and growth."""
     if room["used"] is None or room["fits"] is None:
         return
-    disks, copies = room["disks"], room["copies"]
+    disks = room["disks"]
+    copies = room["copies"]
     each = f" with {copies} replicas each" if copies > 1 else ""
     for code, fits in room.get("fits_coded", {}).items():
         each += f", or {size(fits)} of large files with {code} erasure coding"
@@ -38,7 +39,8 @@ def capacity_lines(room: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _outlook(room: Mapping[str, Any]) -> Iterator[str]:
-    growth, full_in_s = room["growth"], room["full_in_seconds"]
+    growth = room["growth"]
+    full_in_s = room["full_in_seconds"]
     if growth is None:
         yield "The growth rate is available after the first hour."
     else:

@@ -89,7 +89,8 @@ def _merge_remedies(
 
 def describe_tolerance(tolerance: Json) -> str:
     """Return a line with the durability and the availability of `GET /v1/problems`."""
-    durability, availability = tolerance["durability"], tolerance["availability"]
+    durability = tolerance["durability"]
+    availability = tolerance["availability"]
     data = f"{durability} without losing data"
     if durability < 0:
         data = "some data is missing or not verified"

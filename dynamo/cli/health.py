@@ -116,7 +116,8 @@ def _identify(problem: Json) -> object:
 
 def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
     """Infer problems from membership and readiness, for releases without `/v1/problems`."""
-    node, members = cluster["node"], [m for m in cluster["members"] if belongs(m)]
+    node = cluster["node"]
+    members = [m for m in cluster["members"] if belongs(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
         yield _problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
     if why := why_not_ready(client):
@@ -176,7 +177,8 @@ def down_since(problems: Iterable[Json]) -> dict[str, float]:
 
 def state_of(member: Json, away_s: float | None = None) -> str:
     """Return a member's state label. `away_s` is its downtime in seconds."""
-    liveness, refill = member["liveness"], member.get("refill")
+    liveness = member["liveness"]
+    refill = member.get("refill")
     if liveness in ("dead", "left"):
         word = "down" if liveness == "dead" else "stopped"
         return word if away_s is None else f"{word} for {span(away_s)}"
@@ -279,7 +281,8 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
         member["name"]: sum(p["hints"] for p in processes_of(member) if p["name"] not in delivered)
         for member in members
     }
-    hints, keepers = sum(kept.values()), [name for name, count in kept.items() if count]
+    hints = sum(kept.values())
+    keepers = [name for name, count in kept.items() if count]
     change = cluster.get("change")
     found = []
     if away:
@@ -311,14 +314,16 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
 
 def change_text(change: Json) -> str:
     """Describe a ring change in progress."""
-    joining, leaving = change.get("joining") or (), change.get("leaving") or ()
+    joining = change.get("joining") or ()
+    leaving = change.get("leaving") or ()
     who = [f"{names(joining)} {'is' if len(joining) == 1 else 'are'} joining"] if joining else []
     who += [f"{names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"] if leaving else []
     if regrouping := change.get("regrouping"):
         verb = "is" if len(regrouping) == 1 else "are"
         who.append(f"{names(regrouping)} {verb} changing the number of processes")
     text = " and ".join(who) or "The ring is changing"
-    left, seconds = change.get("partitions_left"), change.get("seconds_left")
+    left = change.get("partitions_left")
+    seconds = change.get("seconds_left")
     if change.get("missing"):
         return f"{text}, waiting for {names(change['missing'])}."
     if left:

@@ -46,7 +46,9 @@ class Download:
         Raise `Failure` if there is no such file, or if it has several siblings and none is named.
         That error tells the user to choose one with `option`.
         """
-        self._client, self._place, self._option = client, place, option
+        self._client = client
+        self._place = place
+        self._option = option
         self._target = place.url_with(version=version or None, r=r)
         self._response = self._open({"Range": byte_range} if byte_range else {})
         self.headers = self._response.headers

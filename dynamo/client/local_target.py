@@ -124,7 +124,8 @@ class _Draft:
     """A temporary file in the directory with the descriptor `folder`."""
 
     def __init__(self, folder: int, name: str) -> None:
-        self._folder, self._name = folder, name
+        self._folder = folder
+        self._name = name
         self._draft = f".dynamo-{secrets.token_hex(6)}.part"
         mode = self._mode()
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC

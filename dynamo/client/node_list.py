@@ -25,7 +25,8 @@ def node_url(text: str) -> str:
     has_scheme = "://" in text
     try:
         parts = urlsplit(text if has_scheme else f"http://{text}")
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
     except ValueError:
         host = port = None
     if (
@@ -114,7 +115,8 @@ class NodeList:
         scheme = urlsplit(self._start).scheme
         urls = [f"{scheme}://{address}" for address in addresses]
         cluster = KnownCluster(name, urls, self._day)
-        self._urls, self._remembered = list(dict.fromkeys((self._start, *urls))), ""
+        self._urls = list(dict.fromkeys((self._start, *urls)))
+        self._remembered = ""
         if self.current == self._start and not _leads_elsewhere(self._start, own_address):
             self._known.remember(self._start, cluster)
 

@@ -17,7 +17,9 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]
     """A click parameter type that accepts a quantity parsed by `read`, or a keyword."""
 
     def __init__(self, name: str, read: Callable[[str], object], *words: str) -> None:
-        self.name, self._read, self._words = name, read, words
+        self.name = name
+        self._read = read
+        self._words = words
 
     def or_word(self, *words: str) -> Quantity:
         """Return a variant of this type that accepts these keywords."""

@@ -153,7 +153,8 @@ def parse_entry(entry: Mapping[str, Any]) -> FileInfo:
 
 def parse_sibling(headers: Message, data: bytes) -> FetchedSibling:
     """Return the sibling in a response, or in one part of a multipart response."""
-    version, etag = headers.get("X-Dynamo-Version", ""), headers.get("ETag", "")
+    version = headers.get("X-Dynamo-Version", "")
+    etag = headers.get("ETag", "")
     return FetchedSibling(
         data, version, etag.strip('"'), headers.get("Content-Type", ""), stored_headers(headers)
     )

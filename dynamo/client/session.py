@@ -100,7 +100,8 @@ def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(subcommand)
     def run(ctx: click.Context, /, node: str | None, as_json: bool, **options: Any) -> Any:
         session = ctx.ensure_object(Session)
-        session.node, session.as_json = node or session.node, as_json
+        session.node = node or session.node
+        session.as_json = as_json
         return subcommand(session, **options)
 
     return run

@@ -15,7 +15,9 @@ def work_on(items: Iterable[T], begin: Callable[[], Callable[[T], object]], thre
     Each thread calls `begin()` once to get its per-item function. The first exception stops all
     threads and is re-raised.
     """
-    iterator, lock, errors = iter(items), Lock(), list[BaseException]()
+    iterator = iter(items)
+    lock = Lock()
+    errors = list[BaseException]()
 
     def run() -> None:
         try:

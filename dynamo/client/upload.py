@@ -63,7 +63,8 @@ def upload_file(
     file: Any = source
     if not (hasattr(file, "seekable") and file.seekable()):
         return _upload_unseekable(client, file, url, count, headers)
-    start, digest = file.tell(), hashlib.sha256()
+    start = file.tell()
+    digest = hashlib.sha256()
     while block := _read(file, BLOCK):
         digest.update(block)
     length = file.tell() - start
@@ -92,14 +93,16 @@ def _upload_unseekable(
         digest = hashlib.sha256(start).hexdigest()
         count(len(start))
         return _put(client, url, lambda: (start,), digest, len(start), headers)
-    seen, unsent = blake3(), [start]
+    seen = blake3()
+    unsent = [start]
 
     def blocks() -> Iterator[bytes]:
         if not unsent:
             raise BodyConsumed(
                 "The connection was lost, and the input cannot be read a second time."
             )
-        block, sent = unsent.pop(), 0
+        block = unsent.pop()
+        sent = 0
         while block:
             seen.update(block)
             sent += len(block)

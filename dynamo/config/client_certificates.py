@@ -31,7 +31,8 @@ CURVE_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 HOST_NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
-_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
+_BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
+_END = datetime(2120, 1, 1, tzinfo=UTC)
 _NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
 
 
@@ -91,7 +92,8 @@ def issue_chain(
 
 
 def _authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
-    key, signer = _authority_key(secret, cluster), _authority_key(signed_with or secret, cluster)
+    key = _authority_key(secret, cluster)
+    signer = _authority_key(signed_with or secret, cluster)
     made = (
         x509.CertificateBuilder()
         .subject_name(_NAME)

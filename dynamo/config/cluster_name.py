@@ -61,7 +61,8 @@ def adopt_name(config: Config, host_name: str) -> Config:
     This lets an unnamed configuration join a cluster created by `dynamo init`. Raise `ConfigError`
     if the name cannot be stored.
     """
-    seeds, folder = other_seeds(config), config.node.data_dir
+    seeds = other_seeds(config)
+    folder = config.node.data_dir
     if seeds and config.cluster.name == ClusterConfig().name and not exists(folder / "store"):
         secret = next(iter(with_secret(config).cluster.secrets), "")
         if (name := ask_name(seeds, secret)) == derive_name(secret or host_name):

@@ -71,7 +71,8 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
     An unknown, unreferenced DYNAMO_ variable is probably misspelled, and raises `ConfigError`.
     """
     _refuse_unknown(environ, only_used(values, environ))
-    merged, given = dict(values), given_variables(environ)
+    merged = dict(values)
+    given = given_variables(environ)
     for variable, key in given.items():
         *sections, field = _split_key(key, merged)
         nested = _copy_section(merged, sections)
@@ -155,7 +156,8 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
             written = find_key(parse(read_text(source))[1], error.key)
     if written is None:
         return ConfigError(error.key, error.problem, source, error.line)
-    problem, line = error.problem, error.line or written.line
+    problem = error.problem
+    line = error.line or written.line
     for value in written.values:
         read = value.value if value.style else read_value(value.value)
         if value.value and not is_secret(error.key) and problem.startswith(f"{shown(read)} is "):

@@ -40,9 +40,12 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
         values[name] = found = dict(values.get(name) or {})
         return found
 
-    listen, advertise, cluster = section("listen"), section("advertise"), section("cluster")
+    listen = section("listen")
+    advertise = section("advertise")
+    cluster = section("cluster")
     for key in PORTS:
-        bound, advertised = getattr(config.listen, key), getattr(config.advertise, key)
+        bound = getattr(config.listen, key)
+        advertised = getattr(config.advertise, key)
         if bound is not None and (
             bound.is_loopback or advertised.is_loopback or host != advertised.host
         ):
@@ -77,7 +80,8 @@ def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> P
     if values == parse(read_text(str(file)))[0]:
         return None
     names = (file.with_name(f"{file.name}.{number}") for number in count(1))
-    kept, mode = next(filterfalse(exists, names)), stat.S_IMODE(file.stat().st_mode)
+    kept = next(filterfalse(exists, names))
+    mode = stat.S_IMODE(file.stat().st_mode)
     head = f"# `dynamo expand` has written this. The former file is {kept.name}.\n"
     replace_file(kept, file.read_bytes(), mode=mode, owner_of=file)
     replace_file(file, (head + write_text(values)).encode(), mode=mode, owner_of=file)

@@ -99,7 +99,8 @@ def prepare(
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
     needs_admin = is_reachable or config.access == "keys"
-    configured, rotated = config.cluster.secrets, folder.read_rotated()
+    configured = config.cluster.secrets
+    rotated = folder.read_rotated()
     config = with_secret(config)
     if not config.listen.cluster.is_loopback and is_new:
         if config.cluster.secret is None and is_first:

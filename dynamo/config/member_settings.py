@@ -37,7 +37,9 @@ def member_config(host: Config, index: int, steps: int | None = None) -> Config:
     The process receives a share of the host's resource limits. Its cluster port is the host's plus
     `steps * PORT_STEP`; `steps` defaults to `index`.
     """
-    node, limits, count = host.node, host.limits, host.node.processes
+    node = host.node
+    limits = host.limits
+    count = host.node.processes
     steps = index if steps is None else steps
     scrub_rate = host.repair.scrub_bytes_per_second
     if scrub_rate is not None and not node.disks:  # The processes share one disk.

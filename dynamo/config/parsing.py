@@ -86,7 +86,8 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     """
     sections = _known_sections(values)
     access = _read_typed(sections, values.get("access"))
-    node, listen = sections["node"], sections["listen"]
+    node = sections["node"]
+    listen = sections["listen"]
     for key in ("api", "cluster"):
         if listen.get(key) is None:
             rule = RULES[f"listen.{key}"]
@@ -221,7 +222,8 @@ def _unknown(key: str, prefix: str) -> ConfigError:
 
     The suggestion is the most similar key of the same section, or else of any section.
     """
-    near, full = prefix.rstrip("."), f"{prefix}{key}"
+    near = prefix.rstrip(".")
+    full = f"{prefix}{key}"
     here = list(_INNER.get(near) or _SECTIONS[near]) if near else [*_SECTIONS, "access"]
     homes = [name.rpartition(".")[0] for name in RULES if name.rpartition(".")[2] == key]
     anywhere = {name.rpartition(".")[2]: name for name in RULES}
@@ -297,5 +299,6 @@ def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> Conf
     match = re.search(r"`\$\.((?:\w+\.)+)(\w+)", message)
     if match is None:
         return ConfigError("", "has a value of the wrong type; compare it with conf/node.yaml")
-    section, key = match[1].rstrip("."), match[2]
+    section = match[1].rstrip(".")
+    key = match[2]
     return refused(f"{section}.{key}", sections[section].get(key))

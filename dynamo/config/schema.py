@@ -33,7 +33,10 @@ class ConfigError(DynamoError):
         text = ": ".join(part for part in (place, key, problem) if part)
         # A path from a variable may have a line break, which would hide the cause.
         super().__init__(text.replace("\r", "\\r").replace("\n", "\\n"))
-        self.source, self.key, self.problem, self.line = source, key, problem, line
+        self.source = source
+        self.key = key
+        self.problem = problem
+        self.line = line
 
 
 class LifecycleConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -56,7 +56,8 @@ def open_cluster_name(seeds: Iterable[Address]) -> str | None:
 def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
     """Return True if a seed identifies itself by this node name. The identity is not verified."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     mark = certified_name(name).encode()
 
     def ask(seed: Address) -> bool:
@@ -124,7 +125,8 @@ def _ask(seed: Address, cluster_name: str) -> SeedStatus:
 
 def _get(address: Address, path: str) -> tuple[int | None, bytes]:
     """Return (status, body). The status is None if connecting fails, and 0 for invalid HTTP."""
-    connection, status = HTTPConnection(*address, timeout=PATIENCE_S), None
+    connection = HTTPConnection(*address, timeout=PATIENCE_S)
+    status = None
     try:
         connection.connect()
         status = 0

@@ -98,7 +98,9 @@ def find_ambiguous_values(
 
 def _find_scalar_typo(config: Config, key: str, value: yaml.ScalarNode) -> str:
     """Return why a YAML scalar looks like a typo, or ""."""
-    start, end, kind = value.start_mark, value.end_mark, value.tag.rpartition(":")[2]
+    start = value.start_mark
+    end = value.end_mark
+    kind = value.tag.rpartition(":")[2]
     if key == "node.data_dir" and kind == "str" and not value.value:
         return "is empty, which means the directory of this file; name a directory"
     if kind == "null":

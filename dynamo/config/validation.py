@@ -289,7 +289,8 @@ def is_text(key: str) -> bool:
 
 def refused(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
-    rule, displayed = RULES[key], "the value" if is_secret(key) else shown(value)
+    rule = RULES[key]
+    displayed = "the value" if is_secret(key) else shown(value)
     if is_text(key) and value is not None and not isinstance(value, str | list | tuple | dict):
         return ConfigError(key, f"{displayed} is not text; put it in quotes")
     if isinstance(value, str) and has_variable(value):
@@ -361,7 +362,8 @@ def _check_bootstrap(wanted: BootstrapConfig) -> None:
 
 def _check_processes(config: Config) -> None:
     """Raise `ConfigError` if the process count exceeds the memory, port or name length limits."""
-    count, memory = config.node.processes, config.limits.memory_bytes
+    count = config.node.processes
+    memory = config.limits.memory_bytes
     if memory < count * MEMORY_BYTES_MIN:
         raise ConfigError(
             "limits.memory_bytes",
@@ -392,7 +394,8 @@ def _check_ranges(config: Config) -> None:
 
 def _check_length(config: Config) -> None:
     """Raise `ConfigError` if this node's names and addresses do not fit into a gossip packet."""
-    node, advertise = config.node, config.advertise
+    node = config.node
+    advertise = config.advertise
     member = MemberRecord(
         node.name,
         IDENTITY_MAX,
@@ -420,7 +423,8 @@ def _check_replication(replication: ReplicationConfig) -> None:
 
 
 def _check_gossip(gossip: GossipConfig) -> None:
-    interval, timeout = gossip.probe_interval, gossip.probe_timeout
+    interval = gossip.probe_interval
+    timeout = gossip.probe_timeout
     if interval is not None and timeout is not None and timeout >= interval:
         raise ConfigError(
             "gossip.probe_timeout",

@@ -67,7 +67,8 @@ def find_verbatim(
 
 def record_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
     """Write the `verbatim` file if it is missing. Call this before the store is created."""
-    note, text = data_dir / NOTE, HEAD + "".join(f"{key}\n" for key in sorted(keys))
+    note = data_dir / NOTE
+    text = HEAD + "".join(f"{key}\n" for key in sorted(keys))
     # A node with a full disk must start. It reads the same settings verbatim again.
     with suppress(OSError):
         if not exists(note):

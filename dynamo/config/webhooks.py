@@ -74,7 +74,8 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
 def _read_value(key: str, value: object, base: Path) -> object:
     """Return the value for a field of `Webhook`. Raise `ValueError`, or `OSError` for a file."""
     if key in _RANGES:
-        (low, high), kinds = _RANGES[key], (int, float) if key == "timeout" else (int,)
+        (low, high) = _RANGES[key]
+        kinds = (int, float) if key == "timeout" else (int,)
         value = read_values(value, describe_type(Seconds if key == "timeout" else int))
         if type(value) not in kinds or not low <= value <= high:  # type: ignore[operator]
             raise ValueError(f"{shown(value)} is not valid; use a number from {low} to {high}")

@@ -38,7 +38,8 @@ def load(
 
     `environ` provides overrides and `${NAME}` values. `host_name` is the default node name.
     """
-    source, file = os.fspath(path), Path(path).absolute()
+    source = os.fspath(path)
+    file = Path(path).absolute()
     base = Path.cwd() if source == NO_FILE else file.parent
     try:
         written, keys = parse(read_text(source))

@@ -178,7 +178,8 @@ def _collect(section: yaml.Node, prefix: str, keys: dict[str, Written], levels: 
         if not isinstance(key, yaml.ScalarNode):
             problem = "has a placeholder or brackets in place of a key; write key: value"
             raise ConfigError("", problem, line=key.start_mark.line + 1)
-        name, line = f"{prefix}{key.value}", key.start_mark.line + 1
+        name = f"{prefix}{key.value}"
+        line = key.start_mark.line + 1
         if name in keys:
             # A user who keeps only one of two sections loses the settings of the other.
             advice = "put all its keys under one" if value.id == "mapping" else "keep one"

@@ -28,7 +28,8 @@ class DemoCluster:
     """The nodes of the demo. `launcher` must be connected before the first node starts."""
 
     def __init__(self, reactor: Any, nodes: Sequence[NodeProcess], client: DemoClient) -> None:
-        self._reactor, self._client = reactor, client
+        self._reactor = reactor
+        self._client = client
         self.nodes = list(nodes)
         self.launcher = Launcher(self._process_changed)
         self.stopping = False
@@ -158,7 +159,8 @@ class DemoCluster:
 
         The cluster does not accept their old data any more.
         """
-        running, ended = self.running(), [n for n in self.nodes if n.ended is not None]
+        running = self.running()
+        ended = [n for n in self.nodes if n.ended is not None]
         if not running or not ended:
             return []
         url = f"{running[0].url}/v1/cluster"
@@ -186,7 +188,8 @@ class DemoCluster:
         while node.is_alive and node.pid == pid:
             if not node.frozen:
                 reply = await self._client.ask("GET", f"{node.url}/readyz")
-                code, node.waits_for = reply.field("problem"), ""
+                code = reply.field("problem")
+                node.waits_for = ""
                 if reply.status not in (0, 200):
                     node.waits_for = (code and reply.field("detail")) or str(reply)
                 # A joining node already serves clients while it fetches its partitions.

@@ -33,7 +33,10 @@ class News:
         returned: Collection[str],
         tell: Callable[[str], object],
     ) -> None:
-        self._client, self._cluster, self._returned, self._tell = client, cluster, returned, tell
+        self._client = client
+        self._cluster = cluster
+        self._returned = returned
+        self._tell = tell
         self._told: set[tuple[str, ...]] = set()
         self._loop = LoopingCall(lambda: Deferred.fromCoroutine(self.ask()))
         self._loop.clock = reactor

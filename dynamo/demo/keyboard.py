@@ -21,7 +21,8 @@ def cbreak_settings(settings: list[Any]) -> list[Any]:
     """Return terminal settings with echo and line buffering disabled."""
     changed = [*settings[:_CHARACTERS], list(settings[_CHARACTERS])]
     changed[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON)
-    changed[_CHARACTERS][termios.VMIN], changed[_CHARACTERS][termios.VTIME] = 1, 0
+    changed[_CHARACTERS][termios.VMIN] = 1
+    changed[_CHARACTERS][termios.VTIME] = 0
     return changed
 
 
@@ -30,7 +31,9 @@ class Keyboard:
     """The keyboard of the terminal `fd`. `pressed(key)` is called for each key."""
 
     def __init__(self, reactor: Any, fd: int, pressed: Callable[[str], object]) -> None:
-        self._reactor, self._fd, self._pressed = reactor, fd, pressed
+        self._reactor = reactor
+        self._fd = fd
+        self._pressed = pressed
         self._saved: list[Any] | None = None
         """The terminal settings to restore, or None if they are unchanged."""
 

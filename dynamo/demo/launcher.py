@@ -63,7 +63,8 @@ class _Launcher:
     """The launcher process. `demo` is its socket to the demo."""
 
     def __init__(self, demo: socket.socket, command: Sequence[str] | None) -> None:
-        self._demo, self._command = demo, command
+        self._demo = demo
+        self._command = command
         self._names: dict[int, str] = {}
         """The names of the running nodes by process id."""
         self._terminal = termios.tcgetattr(0) if os.isatty(0) else None

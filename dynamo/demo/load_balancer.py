@@ -62,7 +62,9 @@ class DemoLoadBalancer(Factory):
         site: Site,
         choose: Callable[[Collection[NodeProcess]], NodeProcess | None],
     ) -> None:
-        self.reactor, self.site, self.choose = reactor, site, choose
+        self.reactor = reactor
+        self.site = site
+        self.choose = choose
         self.visitors: set[Visitor] = set()
 
     def startFactory(self) -> None:
@@ -156,7 +158,8 @@ class Visitor(Protocol):
             self._serve_here(request)
             return
         self._expire_in(None)
-        self._head, self._kept = head, request
+        self._head = head
+        self._kept = request
         self.transport.pauseProducing()
         self._pass_on()
 
@@ -187,7 +190,8 @@ class Visitor(Protocol):
 
     def send_over(self, link: _Link) -> None:
         """Send the request over a new connection to a node."""
-        self._connecting, self._link = None, link
+        self._connecting = None
+        self._link = link
         link.transport.setTcpNoDelay(True)
         link.transport.registerProducer(self.transport, True)
         self.transport.registerProducer(link.transport, True)
@@ -197,7 +201,8 @@ class Visitor(Protocol):
 
     def answer(self, data: bytes) -> None:
         """Forward response data to the client."""
-        self._kept, self._answered = None, True
+        self._kept = None
+        self._answered = True
         self.transport.write(data)
 
     def node_lost(self) -> None:

@@ -75,7 +75,8 @@ def add_node(others: Sequence[Config]) -> str:
 
     Raise `Refused` if there are too many nodes already.
     """
-    first, taken = others[0], {config.node.name for config in others}
+    first = others[0]
+    taken = {config.node.name for config in others}
     free = [number for number in range(1, NODES_MAX + 1) if f"n{number}" not in taken]
     if not free:
         raise Refused("too_many_nodes", f"The demo has at most {NODES_MAX} nodes.")

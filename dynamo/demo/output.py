@@ -11,14 +11,18 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-GOOD, BAD, DIM = "green", "red", "dim"
+GOOD = "green"
+BAD = "red"
+DIM = "dim"
 
 
 class Screen:
     """Prints to `out`. `start` is the demo's start time on the monotonic clock `seconds`."""
 
     def __init__(self, out: TextIO, seconds: Callable[[], float], start: float) -> None:
-        self._out, self._seconds, self._start = out, seconds, start
+        self._out = out
+        self._seconds = seconds
+        self._start = start
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
         self._live: Live | None = None
         self.is_live = (
@@ -54,7 +58,8 @@ class Screen:
         if not self.is_live:
             return
         for line in lines:
-            line.no_wrap, line.overflow = True, "ellipsis"
+            line.no_wrap = True
+            line.overflow = "ellipsis"
         with suppress(OSError):
             if self._live is None:
                 self._live = Live(

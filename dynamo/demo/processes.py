@@ -43,7 +43,9 @@ class NodeProcess:
     """A node of the demo: its configuration, its process and its log file."""
 
     def __init__(self, conf: str, config: Config) -> None:
-        self.conf, self.config, self.name = conf, config, config.node.name
+        self.conf = conf
+        self.config = config
+        self.name = config.node.name
         self.log = config.node.data_dir.parent / f"{self.name}.log"
         self.address = config.advertise.api
         self.url = f"http://{self.address}"
@@ -85,11 +87,15 @@ class NodeProcess:
     def update(self, pid: int, happened: str) -> None:
         """Apply a launcher event: "started", "frozen", "thawed" or an exit status."""
         if happened == "started":
-            self.pid, self.ended, self.frozen, self.serves = pid, None, False, False
+            self.pid = pid
+            self.ended = None
+            self.frozen = False
+            self.serves = False
         elif happened in ("frozen", "thawed"):
             self.frozen = happened == "frozen"
         else:
-            self.ended, self.frozen = happened, False
+            self.ended = happened
+            self.frozen = False
         waiting, self._waiting = self._waiting, []
         for changed in waiting:
             if not changed.called:  # It may have been cancelled by a time-out.

@@ -62,7 +62,8 @@ def galaxy() -> bytes:
         # The golden angle spreads the stars evenly, and the second term bends them into two arms.
         distance = 11 * math.sqrt(star)
         angle = star * 2.39996 * 0.06 + (star % 2) * math.pi + distance / 90
-        x, y = distance * math.cos(angle), distance * math.sin(angle) * 0.6
+        x = distance * math.cos(angle)
+        y = distance * math.sin(angle) * 0.6
         size = 0.8 + 2.2 * (star * 7919 % 100 / 100) ** 3
         colour = f"hsl({200 + star * 31 % 160} 90% {70 + star * 17 % 25}%)"
         stars.append(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="{size:.1f}" fill="{colour}"/>')

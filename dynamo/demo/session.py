@@ -52,8 +52,11 @@ class DemoSession:
         traffic: Traffic,
         client: DemoClient,
     ) -> None:
-        self._reactor, self._screen, self._cluster = reactor, screen, cluster
-        self._traffic, self._client = traffic, client
+        self._reactor = reactor
+        self._screen = screen
+        self._cluster = cluster
+        self._traffic = traffic
+        self._client = client
         self.url = ""
         """Address of the demo's page, "" until `begin`."""
         self._keyboard = Keyboard(reactor, 0, self._press)
@@ -123,7 +126,8 @@ class DemoSession:
         """Fetch the problems about down nodes and unavailable files."""
         running = self._cluster.running()
         if len(running) == len(self._cluster.nodes) or not running:
-            self._remarks, self._trouble = {}, "" if running else "No node is running."
+            self._remarks = {}
+            self._trouble = "" if running else "No node is running."
             return
         self._asking = True
         try:
@@ -240,7 +244,8 @@ class DemoSession:
         if now - self._failures_told >= FAILURES_SECONDS:
             more = f" Further failures since the last report: {self._failures - 1}."
             self._screen.fault(why + (more if self._failures > 1 else ""))
-            self._failures, self._failures_told = 0, now
+            self._failures = 0
+            self._failures_told = now
 
 
 def _what_happened(node: NodeProcess, happened: str) -> str:

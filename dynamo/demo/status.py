@@ -82,7 +82,8 @@ def _node_lines(node: NodeProcess, remark: str, now: float, width: int) -> list[
         state = "stopped"
     style = _STYLES[node.state]
     if node.pid is None:
-        state, style = "is about to start", _STYLES["starting"]
+        state = "is about to start"
+        style = _STYLES["starting"]
     elif node.state in ("killed", "frozen"):
         state += f" {_ago(now - node.since)}"
     lines = [Text.assemble(f"  {node.name}  {where}", (state, style))]

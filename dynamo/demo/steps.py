@@ -57,7 +57,9 @@ class Demo:
     def __init__(
         self, reactor: Any, nodes: Sequence[NodeProcess], launcher: Any, screen: Screen, port: int
     ) -> None:
-        self._reactor, self._screen, self._port = reactor, screen, port
+        self._reactor = reactor
+        self._screen = screen
+        self._port = port
         self._client = DemoClient(reactor)
         self._cluster = DemoCluster(reactor, nodes, self._client)
         connect_launcher(reactor, launcher, self._cluster.launcher)
@@ -99,7 +101,8 @@ class Demo:
 
     def _announce(self, url: str) -> None:
         """Say that the demo is ready, and how to use it."""
-        nodes, screen = self._cluster.nodes, self._screen
+        nodes = self._cluster.nodes
+        screen = self._screen
         if screen.is_live:
             screen.step(f"{len(nodes)} nodes are up.")
             screen.plain("Press k to kill one of them. No request will fail.")
@@ -167,7 +170,8 @@ class Demo:
 
     async def _first_file(self) -> None:
         nodes = self._cluster.nodes
-        first, second = nodes[0], nodes[1 % len(nodes)]
+        first = nodes[0]
+        second = nodes[1 % len(nodes)]
         # A timed-out write and its retry may both arrive, so use last-write-wins.
         await self._ask(first, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
         await self._ask(first, "PUT", path_of(KEY), CONTENT)

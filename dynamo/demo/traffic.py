@@ -35,7 +35,10 @@ FINISH_SECONDS = 1.0
 
 class Traffic:
     def __init__(self, reactor: Any, client: DemoClient, rng: Random, cluster: DemoCluster) -> None:
-        self._reactor, self._client, self._rng, self._cluster = reactor, client, rng, cluster
+        self._reactor = reactor
+        self._client = client
+        self._rng = rng
+        self._cluster = cluster
         self.done = self.failed = 0
         self._latest: deque[float] = deque()
         """The completion times within the measurement window."""

@@ -44,7 +44,8 @@ class ChunkedBody:
         Raise `BadRequest` if the coding is not valid.
         """
         if self._buffered:
-            data, self._buffered = self._buffered + data, b""
+            data = self._buffered + data
+            self._buffered = b""
         pieces: list[bytes] = []
         at = 0
         if self._state != SIZE:
@@ -55,7 +56,8 @@ class ChunkedBody:
             if line is None:
                 self._buffer_size_line(data, at)
                 return pieces, None
-            size, start = int(line[1], 16), line.end()
+            size = int(line[1], 16)
+            start = line.end()
             stop = start + size
             if size and data[stop : stop + 2] == b"\r\n":
                 pieces.append(data[start:stop])
@@ -113,7 +115,9 @@ class ChunkedBody:
 
 def _decode_small_chunks(data: bytes, at: int, pieces: list[bytes]) -> int:
     """Fast path: decode small chunks from offset `at` into `pieces`. Return the new offset."""
-    find, known, append = data.find, _SMALL.get, pieces.append
+    find = data.find
+    known = _SMALL.get
+    append = pieces.append
     while (end := find(b"\r\n", at, at + 5)) > 0:
         size = known(data[at:end])
         if size is None:
@@ -211,7 +215,8 @@ class Deadline:
             self._timer = None
 
     def _tick(self) -> None:
-        self._timer, self._armed_for = None, NEVER
+        self._timer = None
+        self._armed_for = NEVER
         if self._at == NEVER:
             return
         left = self._at - self._reactor.seconds()

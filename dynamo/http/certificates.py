@@ -53,7 +53,8 @@ class IssuedCertificate:
     def __init__(
         self, issue: Callable[[], CertificateWithKey], seconds: Callable[[], float]
     ) -> None:
-        self._issue, self._seconds = issue, seconds
+        self._issue = issue
+        self._seconds = seconds
         self.renew()
 
     def getContext(self) -> SSL.Context:
@@ -63,7 +64,8 @@ class IssuedCertificate:
 
     def renew(self) -> None:
         """Issue a new certificate for future connections."""
-        made, self._issued = self._issue(), self._seconds()
+        made = self._issue()
+        self._issued = self._seconds()
         self._context, self.expires, _ = _make_context(made.certificate, made.key)
 
 
@@ -82,7 +84,9 @@ class FileCertificate:
         seconds: Callable[[], float],
         on_new_authorities: Callable[[], None] = lambda: None,
     ) -> None:
-        self._files, self._load, self._seconds = files, load, seconds
+        self._files = files
+        self._load = load
+        self._seconds = seconds
         self._on_new_authorities = on_new_authorities
         self._stamps = self._read_stamps()
         self._problem = ""

@@ -67,7 +67,8 @@ def report_request(request: Request, audit: Audit | None) -> None:
     """Record a completed request in the metrics and the audit log."""
     site = request.site
     if site.observe is not None:
-        method, seconds = request.method.decode(), site.reactor.seconds() - request.started
+        method = request.method.decode()
+        seconds = site.reactor.seconds() - request.started
         site.observe(request.route or "none", method, request.code, seconds, request.operation)
     if audit is not None:
         audit(request)
@@ -79,7 +80,8 @@ class Channel(ResponseChannel):
 
     def __init__(self, port: Port, serve: Callable[[Request], None], audit: Audit | None) -> None:
         super().__init__(port)
-        self._serve, self._audit = serve, audit
+        self._serve = serve
+        self._audit = audit
         self._state = _IDLE
         self._deadline = Deadline(port.reactor, self._act_on_deadline)
         self._buffer = b""
@@ -124,7 +126,8 @@ class Channel(ResponseChannel):
         self.guest = not self.site.connections.add(self)
 
     def dataReceived(self, data: bytes) -> None:
-        began, state = self.site.reactor.seconds(), self._state
+        began = self.site.reactor.seconds()
+        state = self._state
         if self._partial is not None and state is ChannelState.HEAD:
             self._continue_head(self._partial, data)
         elif state is _IDLE and not self._buffer:
@@ -222,7 +225,8 @@ class Channel(ResponseChannel):
             self.is_reported = False
         else:
             report_request(request, self._audit)
-        self._request, self._last_route = None, request.route
+        self._request = None
+        self._last_route = request.route
         if self.counted:
             self._body_bytes = 0
             self._count()
@@ -378,7 +382,8 @@ class Channel(ResponseChannel):
         if request.started - self.silent_at >= FRESH_S:
             self.acknowledge_old_request()
         self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
-        length, buffer = head.length, self._buffer
+        length = head.length
+        buffer = self._buffer
         streamed = length is None or length > COLLECT_MAX or head.expects_continue
         if length is not None and len(buffer) >= length and (length == 0 or not streamed):
             self._state = _HANDLING  # As `_enter`, without reading the clock.
@@ -421,7 +426,8 @@ class Channel(ResponseChannel):
     def _body_data(self, data: bytes) -> None:
         """Append received bytes to the body, and buffer any excess for the next request."""
         self._enter(self._state)
-        framing, request = self._framing, self._request
+        framing = self._framing
+        request = self._request
         if framing is None or request is None:
             return
         try:
@@ -475,7 +481,8 @@ class Channel(ResponseChannel):
         if self._partial is not None:
             size += len(self._partial.data)
         if size != self.counted:
-            change, self.counted = size - self.counted, size
+            change = size - self.counted
+            self.counted = size
             self.site.budget.add(change)
 
     def _release_buffers(self) -> None:

@@ -39,10 +39,12 @@ class ChunkedResponse:
         await self._send_chunk()
 
     async def _send_chunk(self) -> None:
-        request, is_framed = self.request, not self.request.head.http10
+        request = self.request
+        is_framed = not self.request.head.http10
         if not request.startedWriting:
             request.channel.persistent &= is_framed
             request.begin(200, self.headers + [(b"Transfer-Encoding", b"chunked")] * is_framed)
-        data, self._unsent = bytes(self._unsent), bytearray()
+        data = bytes(self._unsent)
+        self._unsent = bytearray()
         if request.method != b"HEAD":
             await request.send(b"%x\r\n%b\r\n" % (len(data), data) if is_framed else data)

@@ -105,9 +105,12 @@ def answer_error(error: BaseException, path: bytes, node: str = "") -> Answer:
     """Return the response for an error, in the format of the API that `path` belongs to."""
     status = status_of(error)
     if status is None or not isinstance(error, DynamoError):
-        status, code, detail = 500, DynamoError.code, UNEXPECTED
+        status = 500
+        code = DynamoError.code
+        detail = UNEXPECTED
     else:
-        code, detail = error.code, str(error) or HTTPStatus(status).description
+        code = error.code
+        detail = str(error) or HTTPStatus(status).description
     headers = error_headers(error, status)
     if not is_under_v1(path):
         return json_answer(

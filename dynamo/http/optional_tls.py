@@ -48,8 +48,11 @@ class OptionalTls(Factory):
         accepts_plaintext: Callable[[], bool],
         connections: Connections,
     ) -> None:
-        self.inside, self.clock, self.accepts_plaintext = inside, clock, accepts_plaintext
-        self.tls, self.connections = tls, connections
+        self.inside = inside
+        self.clock = clock
+        self.accepts_plaintext = accepts_plaintext
+        self.tls = tls
+        self.connections = connections
 
     def doStart(self) -> None:
         """Also start the wrapped factory, which has its own timers."""
@@ -72,7 +75,8 @@ class _FirstByte(Protocol):
     is_busy = False
 
     def __init__(self, listener: OptionalTls, addr: Any) -> None:
-        self._listener, self._addr = listener, addr
+        self._listener = listener
+        self._addr = addr
         self._timer: Any = None
 
     def connectionMade(self) -> None:

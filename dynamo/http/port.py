@@ -108,7 +108,8 @@ class Port:
         """Return the first lines of a response: the status, Server and Date."""
         second = int(self.wall_clock())
         if second != self._second:
-            self._second, self._lines = second, {}
+            self._second = second
+            self._lines = {}
         if status not in self._lines:
             parts = status, HTTPStatus(status).phrase.encode(), SERVER, self.date()
             self._lines[status] = b"HTTP/1.1 %d %s\r\nServer: %s\r\nDate: %s\r\n" % parts

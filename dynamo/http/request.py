@@ -225,7 +225,8 @@ class Request(WebRequest):
 
     def answer(self, answer: Answer) -> None:
         """Send a whole response in one write."""
-        status, body = answer.status, answer.body
+        status = answer.status
+        body = answer.body
         if status in NO_BODY:
             data = self.make_head(status, answer.headers)
         else:

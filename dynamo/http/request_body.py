@@ -66,7 +66,9 @@ class StreamingBody:
         self, length: int | None, sender: Sender, budget: MemoryBudget, spool: Spool | None
     ) -> None:
         self.length = length
-        self._sender, self._budget, self._spool = sender, budget, spool
+        self._sender = sender
+        self._budget = budget
+        self._spool = spool
         self._seen = 0
         """Bytes buffered at the last stall check."""
         self._pieces: deque[bytes] = deque()
@@ -166,7 +168,8 @@ class StreamingBody:
         if self._held >= size or self._ended or self._error is not None:
             return
         assert self._waiter is None, "one reader at a time"
-        self._waiter, self._wanted = Deferred(self._forget), size
+        self._waiter = Deferred(self._forget)
+        self._wanted = size
         waiter = self._waiter
         self._sender.expect(size - self._held)
         self._sender.invite_sender()

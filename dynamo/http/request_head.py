@@ -124,10 +124,13 @@ def parse(block: bytes) -> RequestHead:
         line, end, rest = block.partition(b"\r\n")
         block = _escaped(line) + end + rest
     _feed(parser, block + END)
-    target, fields, version = seen.target, seen.fields, parser.get_http_version()
+    target = seen.target
+    fields = seen.fields
+    version = parser.get_http_version()
     if not target or not version.startswith("1."):
         raise BadHead(BAD_LINE)
-    http10, host = version == "1.0", fields.get(b"host")
+    http10 = version == "1.0"
+    host = fields.get(b"host")
     if host is None:
         if not http10:
             raise BadHead("An HTTP/1.1 request needs a Host header.")

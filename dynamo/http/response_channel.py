@@ -175,7 +175,8 @@ class ResponseChannel(Protocol):
     def expect_acknowledgements(self, seconds: float) -> None:
         """Set TCP_USER_TIMEOUT. By default, Linux retransmits for about 15 minutes."""
         if self._tcp is not None and sys.platform == "linux":
-            number, value = socket.TCP_USER_TIMEOUT, int(seconds * 1000)
+            number = socket.TCP_USER_TIMEOUT
+            value = int(seconds * 1000)
             self._tcp.socket.setsockopt(socket.IPPROTO_TCP, number, value)
 
     def stays_open(self) -> bool:

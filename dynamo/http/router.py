@@ -133,7 +133,8 @@ class Router:
     def _match(self, request: Request) -> Match:
         """Return the route of a request. Raise Werkzeug's `NotFound` or `MethodNotAllowed`."""
         # `request_head` has escaped all bytes that are not ASCII.
-        method, path = request.method.decode("ascii"), request.path.decode("ascii")
+        method = request.method.decode("ascii")
+        path = request.path.decode("ascii")
         if path.startswith("//"):
             # Werkzeug would drop the extra slash, which could bypass a proxy's path rules.
             raise NotFound

@@ -51,7 +51,9 @@ class Spool:
     def __init__(
         self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes], spare: int = 0
     ) -> None:
-        self._folder, self._in_thread, self._random_bytes = folder, in_thread, random_bytes
+        self._folder = folder
+        self._in_thread = in_thread
+        self._random_bytes = random_bytes
         self._file: IO[bytes] | None = None
         self._spare = spare
         # Allocate low offsets first, because some file systems lack sparse files.

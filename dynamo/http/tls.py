@@ -72,7 +72,8 @@ class TlsTransport(Protocol):
     transport: Any
 
     def __init__(self, tls: SSL.Connection, protocol: IProtocol) -> None:
-        self._tls, self._protocol = tls, protocol
+        self._tls = tls
+        self._protocol = protocol
         self._writer: DirectWriter | None = None
         """None if the transport below has no socket, as in the simulator."""
         self._unsent: deque[bytes | memoryview] = deque()
@@ -120,7 +121,8 @@ class TlsTransport(Protocol):
             # A FIN without close_notify may be a truncation attack.
             reason = Failure(ConnectionLost())
         self._stop_sending()
-        protocol, self._producer = self._protocol, None
+        protocol = self._protocol
+        self._producer = None
         del self._protocol, self._tls  # Break reference cycles.
         protocol.connectionLost(reason)
 
@@ -221,7 +223,8 @@ class TlsTransport(Protocol):
 
     def _encrypt(self) -> list[bytes]:
         """Encrypt about `SEND_BYTES` of queued plaintext, and return the records."""
-        unsent, size = self._unsent, 0
+        unsent = self._unsent
+        size = 0
         output: list[bytes] = []
         while unsent and size < SEND_BYTES:
             data = unsent[0]

@@ -40,7 +40,8 @@ class Journal:
         _LEVELS[notice.level]("{text}{cause}", text=notice.text, cause=cause)
         if notice.quiet:
             return
-        now, summary = self._wall_clock(), notice.summary if self.has_processes else ""
+        now = self._wall_clock()
+        summary = notice.summary if self.has_processes else ""
         if any(
             earlier.text == summary and now - earlier.at < TOGETHER_S for earlier in self._reports
         ):

@@ -169,7 +169,8 @@ class Metrics:
 
     def _counted(self) -> Iterable[Metric]:
         """Convert the dictionary-based counters to Prometheus metric families."""
-        counts, histograms = self._requests.items(), self._seconds.items()
+        counts = self._requests.items()
+        histograms = self._seconds.items()
         yield from _request_metrics(
             "dynamo",
             ("route", "method"),

@@ -377,7 +377,8 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     @property
     def host_names(self) -> tuple[str, ...]:
         """The host names and IP addresses by which clients may call this node."""
-        listen, advertise = self.listen, self.advertise
+        listen = self.listen
+        advertise = self.advertise
         needed = (listen.api, listen.cluster, advertise.api, advertise.cluster)
         optional = (each for each in (listen.s3, advertise.s3) if each is not None)
         hosts = (address.host for address in (*needed, *optional))

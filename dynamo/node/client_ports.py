@@ -34,8 +34,11 @@ def build_client_ports(
 ) -> ClientPorts:
     """Build the ports without opening them. `gate` is None without access control, and `s3` without
     an S3 port. `inherited_access` guards a new node that may yet have to require keys."""
-    settings, serve, reactor = kernel.settings, kernel.limits.serve_clients, kernel.env.reactor
-    listen, (api_guard, s3_guard) = settings.listen, _guards(kernel)
+    settings = kernel.settings
+    serve = kernel.limits.serve_clients
+    reactor = kernel.env.reactor
+    listen = settings.listen
+    (api_guard, s3_guard) = _guards(kernel)
     sites: list[tuple[Address, Site]] = []
     node = settings.node.host
     describe_api_error = partial(describe_error_elsewhere, node=node if gate is None else "")
@@ -65,7 +68,9 @@ def build_client_ports(
 def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
     """Return the guards that reject cross-site requests on the API and S3 ports."""
     settings = kernel.settings
-    listen, advertise, names = settings.listen, settings.advertise, settings.host_names
+    listen = settings.listen
+    advertise = settings.advertise
+    names = settings.host_names
     apis = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
     s3 = {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
     sites = site_hosts(kernel)
@@ -90,7 +95,8 @@ def client_certificate(
         return FileCertificate(files, partial(load_for_clients, *files), env.reactor.seconds)
     if not secrets.certificate_secrets:
         return None
-    name, hosts = config.cluster.name, ("localhost", "127.0.0.1", "::1", *config.host_names)
+    name = config.cluster.name
+    hosts = ("localhost", "127.0.0.1", "::1", *config.host_names)
     certificate = IssuedCertificate(
         lambda: issue_chain(secrets.certificate_secrets, name, hosts, env.wall_clock()),
         env.reactor.seconds,

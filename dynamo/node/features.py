@@ -128,8 +128,10 @@ class Features:
     """The services of all features on one kernel."""
 
     def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
-        self._kernel, self._preparation = kernel, preparation
-        config, coordinator = preparation.config, kernel.coordinator
+        self._kernel = kernel
+        self._preparation = preparation
+        config = preparation.config
+        coordinator = kernel.coordinator
         assert isinstance(coordinator.extensions.cipher, Encryption)
         self.encryption = coordinator.extensions.cipher
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
@@ -216,7 +218,8 @@ class Features:
 
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the features' web applications for the API port."""
-        config, coordinator = self._preparation.config, self._kernel.coordinator
+        config = self._preparation.config
+        coordinator = self._kernel.coordinator
         view = self._kernel.cluster.view
         yield VersionsApi(coordinator).app
         yield ChangesApi(self.changes).app
@@ -262,7 +265,8 @@ class Features:
         """Return the web application of the S3 port."""
         from dynamo.node.s3_port import build_s3  # Slow to import.
 
-        kernel, config = self._kernel, self._preparation.config
+        kernel = self._kernel
+        config = self._preparation.config
         return build_s3(
             kernel,
             config,
@@ -276,7 +280,8 @@ class Features:
 
 
 def _add_observers(kernel: Kernel) -> RequestObservers:
-    observers, handlers = kernel.extensions.audit, kernel.replica.local.handlers
+    observers = kernel.extensions.audit
+    handlers = kernel.replica.local.handlers
     assert isinstance(observers, RequestObservers)
     handlers[AuditSearch] = lambda asked: Deferred.fromCoroutine(observers.audit.search(asked))
     handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
@@ -309,7 +314,9 @@ def _add_feed(kernel: Kernel, config: Config) -> FeedParts:
 
 
 def _add_conditions(kernel: Kernel) -> Acceptor:
-    storage, cluster, env = kernel.storage, kernel.cluster, kernel.env
+    storage = kernel.storage
+    cluster = kernel.cluster
+    env = kernel.env
     writer = kernel.coordinator.extensions.conditional
     assert isinstance(writer, ConditionalWriter)
     acceptor = Acceptor(storage.records, cluster.view, kernel.replica.read_dependencies)
@@ -330,7 +337,8 @@ def _add_deliveries(
     http: HttpClients,
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
-    events, coordinator = config.events, kernel.coordinator
+    events = config.events
+    coordinator = kernel.coordinator
     webhooks = Webhooks(registry, http, kernel.cluster.agreed_clock.wall_ms)
     mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
     service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)

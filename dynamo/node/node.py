@@ -36,7 +36,8 @@ class Node(Service):
     """A node as a Twisted service."""
 
     def __init__(self, preparation: Preparation, env: Environment) -> None:
-        self._preparation, self._env = preparation, env
+        self._preparation = preparation
+        self._env = env
         self.config = preparation.config
         self._seams = build_seams(self.config, env)
         self.is_damaged = False
@@ -81,7 +82,9 @@ class Node(Service):
         self.kernel.cluster.view.left.addCallback(lambda _: self.on_left())
 
     def _build_servers(self) -> None:
-        kernel, features, env = self.kernel, self.features, self._env
+        kernel = self.kernel
+        features = self.features
+        env = self._env
         certificate = client_certificate(self.config, features.secret.own, env)
         self._ops = Ops(kernel, self.config, features, certificate)
         self.self_check = self._ops.self_check

@@ -13,7 +13,8 @@ class RequestObservers:
     """Implements the HTTP server's `Audit` hook. The constructor may raise `ConfigError`."""
 
     def __init__(self, config: Config, env: Environment) -> None:
-        self.audit, self.tracer = AuditLog(config, env), Tracer(config.node.name, env)
+        self.audit = AuditLog(config, env)
+        self.tracer = Tracer(config.node.name, env)
 
     def __call__(self, request: Request) -> None:
         self.audit.record(request)

@@ -44,9 +44,12 @@ class Ops:
         features: Features,
         certificate: FileCertificate | IssuedCertificate | None,
     ) -> None:
-        self._kernel, self._config = kernel, config
+        self._kernel = kernel
+        self._config = config
         self._asks_for_keys = features.access.asks_for_keys
-        env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
+        env = kernel.env
+        storage = kernel.storage
+        cluster = kernel.cluster
         store = UsageStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
         self._codes = codes = features.erasure_coding.forecasts
@@ -64,7 +67,8 @@ class Ops:
             startup_sources=features.startup_sources,
         )
         self._problems = HostProblems(features.processes, self.self_check)
-        view, name = cluster.view, config.cluster.name
+        view = cluster.view
+        name = config.cluster.name
         self._notices = notices = ClusterNotices(view, env.reactor)
         watch = ClusterWatch(notices.events, view, self._problems, notices.hear, env.reactor)
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
@@ -75,9 +79,14 @@ class Ops:
 
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the web applications for operators."""
-        kernel, config, check = self._kernel, self._config, self.self_check
-        env, view, changes = kernel.env, kernel.cluster.view, kernel.cluster.ring_changes
-        notices, underway = self._notices, partial(change_progress, kernel)
+        kernel = self._kernel
+        config = self._config
+        check = self.self_check
+        env = kernel.env
+        view = kernel.cluster.view
+        changes = kernel.cluster.ring_changes
+        notices = self._notices
+        underway = partial(change_progress, kernel)
         yield OperatorApi(kernel, config, check, asks_for_keys=self._asks_for_keys).app
         n = config.replication.n
         yield RingApi(

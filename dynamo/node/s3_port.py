@@ -35,7 +35,8 @@ def build_s3(
     webhooks: WebhookRegistry,
     self_check: SelfCheck,
 ) -> ApiRoutes:
-    rng, notifications = kernel.env.fork_rng(), Notifications(webhooks, feed)
+    rng = kernel.env.fork_rng()
+    notifications = Notifications(webhooks, feed)
     store = S3Store(
         coordinator=kernel.coordinator,
         new_id=lambda: rng.randbytes(16).hex(),

@@ -18,9 +18,15 @@ LIVENESS_STATES = ("alive", "suspect", "dead", "left")
 
 def readings(kernel: Kernel) -> Iterable[Gauge]:
     """Yield the gauges of the store, the members, gossip, the background tasks and the ports."""
-    records, engine, chunks = kernel.storage.records, kernel.storage.engine, kernel.storage.chunks
-    view, keeper, tasks = kernel.cluster.view, kernel.replica.tombstone_responder, kernel.background
-    runner, scrub, repair = tasks.runner, tasks.scrub, tasks.anti_entropy.counters
+    records = kernel.storage.records
+    engine = kernel.storage.engine
+    chunks = kernel.storage.chunks
+    view = kernel.cluster.view
+    keeper = kernel.replica.tombstone_responder
+    tasks = kernel.background
+    runner = tasks.runner
+    scrub = tasks.scrub
+    repair = tasks.anti_entropy.counters
     objects, size = records.totals()
     liveness = Counter({(word,): 0 for word in LIVENESS_STATES})
     liveness.update((m.liveness,) for m in view.members())
@@ -85,8 +91,10 @@ def _latency_gauges(replication: ReplicationContext) -> Iterable[Gauge]:
 
 def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
     """Yield the metrics for disk recovery, rebalancing, cleanup and undeliverable hints."""
-    disk_recovery, transfer = tasks.disk_recovery, tasks.transfer
-    state, coming = disk_recovery.puller.state, transfer.puller.state
+    disk_recovery = tasks.disk_recovery
+    transfer = tasks.transfer
+    state = disk_recovery.puller.state
+    coming = transfer.puller.state
     left = state.partitions_left if disk_recovery.node_state.refilling else 0
     yield Gauge("refill_partitions_left", {(): left})
     yield Gauge("transfer_partitions_left", {(): coming.partitions_left})

@@ -34,7 +34,8 @@ def greet(config: Config, *, asks_for_keys: bool) -> None:
 
 def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
     """Yield a warning, with its fix, for each insecure setting."""
-    listen, secrets = config.listen, config.cluster.secrets
+    listen = config.listen
+    secrets = config.cluster.secrets
     if not listen.cluster.is_loopback:
         if not secrets:
             yield (

@@ -50,7 +50,9 @@ class Restarter:
     def __init__(
         self, command: Sequence[str], seconds: Callable[[], float], prepare: Callable[[], object]
     ) -> None:
-        self._command, self._seconds, self._prepare = command, seconds, prepare
+        self._command = command
+        self._seconds = seconds
+        self._prepare = prepare
         self._folder = os.getcwd()
         self._began = seconds()
         count = os.environ.pop(VARIABLE, "")

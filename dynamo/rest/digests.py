@@ -66,7 +66,9 @@ class CheckedBody:
         """`checksums` supplies hash objects by algorithm; other claims use `hashlib`. `in_thread`
         offloads the hashing of large reads."""
         self.length = source.length
-        self._source, self._claims, self._in_thread = source, claims, in_thread
+        self._source = source
+        self._claims = claims
+        self._in_thread = in_thread
         self._running = dict(checksums)
         for claim in claims:
             if claim.algorithm not in self._running:

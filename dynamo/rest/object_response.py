@@ -151,7 +151,8 @@ async def serve_version(
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
-    etag, stored = f'"{shown.etag or version.etag}"', shown.stored
+    etag = f'"{shown.etag or version.etag}"'
+    stored = shown.stored
     modified_s = wall_ms_of(version.stamp) // 1000
     modified = http_date(modified_s)
     headers = [
@@ -166,7 +167,9 @@ async def serve_version(
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, NO_SNIFFING)
     if shown.is_sandboxed:
         headers.append(SANDBOX)
-    start, stop, status = 0, version.size, shown.status
+    start = 0
+    stop = version.size
+    status = shown.status
     span = shown.part
     has_range = b"range" in fields and (request.method == b"GET" or shown.head_has_ranges)
     if has_range and applies(request.header(b"if-range"), etag):
@@ -193,10 +196,12 @@ async def stream_body(
     request: Request, status: int, headers: Headers, pieces: AsyncIterator[bytes], size: int
 ) -> None:
     """Send `size` bytes to the client. The headers go out with the first piece."""
-    left, dropped = size, False
+    left = size
+    dropped = False
     try:
         async for piece in pieces:
-            is_first, left = left == size, left - len(piece)
+            is_first = left == size
+            left = left - len(piece)
             if left < 0:
                 break
             await request.send(piece, request.make_head(status, headers) if is_first else b"")

@@ -42,7 +42,8 @@ def parse_range(header: str, size: int) -> tuple[int, int] | None:
     if first is None and last is not None:
         start, stop = max(0, size - last), size  # `bytes=-N` are the last N bytes.
     elif first is not None and (last is None or first <= last):
-        start, stop = first, size if last is None else min(last + 1, size)
+        start = first
+        stop = size if last is None else min(last + 1, size)
     else:
         return None
     if start >= size:

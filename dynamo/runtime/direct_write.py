@@ -51,7 +51,8 @@ class DirectWriter:
         """Like `write`, but for several buffers in one vectored system call."""
         if len(pieces) == 1:
             return self.write(pieces[0], on_drained)
-        sent, rest = 0, []
+        sent = 0
+        rest = []
         if self.is_drained:
             with suppress(OSError):  # Twisted's own write will report the error.
                 sent = self._connection.getHandle().sendmsg(pieces)

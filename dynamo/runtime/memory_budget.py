@@ -168,7 +168,8 @@ class MemoryBudget:
         self._watched.pop(paused, None)
 
     def _check_stalls(self) -> None:
-        now, is_freed = self._clock.seconds(), False
+        now = self._clock.seconds()
+        is_freed = False
         for paused in list(self._watched):
             if self._watched.get(paused, now + 1) <= now:
                 del self._watched[paused]
@@ -274,7 +275,8 @@ class ReservedBudget(MemoryBudget):
         self, clock: IReactorTime, limit: int, patience_s: float, neighbour: MemoryBudget
     ) -> None:
         super().__init__(clock, limit, patience_s)
-        self._for_streams, self._neighbour = limit, neighbour
+        self._for_streams = limit
+        self._neighbour = neighbour
 
     def try_take(self, size: int) -> MemoryLease | None:
         if size > self.limit:

@@ -23,7 +23,8 @@ async def all_results(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> l
 async def results_in_batches(work: Iterable[Coroutine[Any, Any, T]], at_once: int = 64) -> list[T]:
     """Run coroutines in concurrent batches of `at_once`. Stop after the first batch with an
     error."""
-    waiting, results = iter(work), []
+    waiting = iter(work)
+    results = []
     while batch := list(islice(waiting, at_once)):
         results += await all_results(batch)
     return results

@@ -48,7 +48,8 @@ class PauseDetector:
 
     def start(self) -> None:
         now = self._clock.seconds()
-        self._beats, self._late_from = (now, now), now + PAUSE_S
+        self._beats = (now, now)
+        self._late_from = now + PAUSE_S
         self._long_from = now + LONG_PAUSE_S
         self._timer = self._clock.callLater(BEAT_S, self._beat)
 
@@ -86,6 +87,7 @@ class PauseDetector:
         assert self._beats is not None
         self.since_pause()
         now = self._clock.seconds()
-        self._beats, self._late_from = (self._beats[1], now), now + PAUSE_S
+        self._beats = (self._beats[1], now)
+        self._late_from = now + PAUSE_S
         self._long_from = now + LONG_PAUSE_S
         self._timer = self._clock.callLater(BEAT_S, self._beat)

@@ -27,7 +27,9 @@ KEPT_BYTES = 16 * 1024 * 1024
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
 _MADV_COLLAPSE = 25
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 _ANONYMOUS = re.compile(
@@ -98,7 +100,9 @@ def dense_pages(smaps: str) -> list[int]:
     """Return the huge-page-aligned addresses within mappings that are at least half resident."""
     pages: list[int] = []
     for first, last, used_kib in _ANONYMOUS.findall(smaps):
-        start, end, size = int(first, 16), int(last, 16), HUGE_PAGE_BYTES
+        start = int(first, 16)
+        end = int(last, 16)
+        size = HUGE_PAGE_BYTES
         if 2 * 1024 * int(used_kib) >= end - start:
             pages += range(start + -start % size, end - size + 1, size)
     return pages

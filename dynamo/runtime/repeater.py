@@ -54,7 +54,8 @@ class Repeater:
         Deferred.fromCoroutine(self._run_once())
 
     async def _run_once(self) -> None:
-        self._is_running, self._is_woken = True, False
+        self._is_running = True
+        self._is_woken = False
         pause_s: float | None = AFTER_FAULT_S
         try:
             pause_s = await self.run()

@@ -46,7 +46,8 @@ class StallMonitor:
         """Record a call of `took` seconds if it was slow and not nested in a timed function."""
         if took <= LIMIT_S or self.seconds is None or self.name:
             return
-        counts, now = self.counts, self.seconds()
+        counts = self.counts
+        now = self.seconds()
         counts[name if name in counts or len(counts) < NAMES_MAX else "others"] += 1
         if now < self._log_from or took < LOGGED_S:
             self._unlogged += 1

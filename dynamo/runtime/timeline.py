@@ -38,7 +38,8 @@ class Timeline:
     __slots__ = ("_seconds", "_since", "_spent", "_waits")
 
     def __init__(self, seconds: Callable[[], float], began: float) -> None:
-        self._seconds, self._since = seconds, began
+        self._seconds = seconds
+        self._since = began
         self._spent: dict[str, float] = {}
         self._waits: list[Wait] = []
 
@@ -53,7 +54,8 @@ class Timeline:
 
     def charge(self, place: str) -> None:
         """Charge the time since the last call to the category `place`."""
-        now, spent = self._seconds(), self._spent
+        now = self._seconds()
+        spent = self._spent
         spent[place] = spent.get(place, 0.0) + now - self._since
         self._since = now
 

@@ -111,7 +111,8 @@ def _plan(parser: _Parser, path: str) -> Plan:
 
 
 def _sweep(seeds: Sequence[int], jobs: int, flag: str) -> int:
-    report, began = Report(flag), time.perf_counter()
+    report = Report(flag)
+    began = time.perf_counter()
     work = RUNS[flag][1]
     bar = SeedProgress(len(seeds))
     interrupted = False

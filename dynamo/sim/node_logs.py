@@ -55,7 +55,8 @@ def watching_logs(world: World, tally: Tally) -> Iterator[None]:
         ours = str(event.get("log_namespace", "")).startswith("dynamo")
         if level < (LogLevel.info if ours else LogLevel.warn):
             return
-        who, text = current[0] or "sim", _format_event(event)
+        who = current[0] or "sim"
+        text = _format_event(event)
         world.trace.add(who, f"log {level.name}: {text}")
         is_alarm = level is LogLevel.critical and not any(words in text for words in _REFUSALS)
         if event.get("log_failure") is not None or is_alarm:

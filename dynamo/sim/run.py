@@ -40,7 +40,8 @@ SETTLE_S = 120.0
 
 POLL_S = 0.5
 SIZES = (5, 5, 5, 5, 5, 5, 3, 4, 7)
-OPERATIONS, OPERATIONS_BESIDE_RACES = 300, 60
+OPERATIONS = 300
+OPERATIONS_BESIDE_RACES = 60
 RACES_SHARE = 0.3
 READERS_SHARE = 0.6
 HINTS_ONLY_SHARE = 0.2
@@ -187,7 +188,8 @@ def _scenes(stage: _RunStage) -> Script | None:
 
 
 def _faults(stage: _RunStage, scenes: Script | None) -> tuple[PlannedFault, ...]:
-    names, seconds = stage.names, stage.seconds
+    names = stage.names
+    seconds = stage.seconds
     if scenes is not None:
         drawn = tuple(scenes.faults)
     else:
@@ -204,7 +206,9 @@ def _operations(
     stage: _RunStage, scenes: Script | None, drawn: tuple[PlannedFault, ...]
 ) -> tuple[Operation, ...]:
     """Generate the random workload and the operations that target faults, sorted by time."""
-    names, clients, seconds = stage.names, stage.clients, stage.seconds
+    names = stage.names
+    clients = stage.clients
+    seconds = stage.seconds
     found = workload.draw(
         stage.dice("operations"),
         names=names,
@@ -219,7 +223,8 @@ def _operations(
         first = _next_number(found)
         found += tuple(attrs.evolve(o, number=o.number + first) for o in scenes.operations)
     if stage.dice("reborn").random() < REBORN_SHARE:
-        dice, first = stage.dice("lives"), _next_number(found)
+        dice = stage.dice("lives")
+        first = _next_number(found)
         found += workload.lives(dice, names=names, clients=clients, seconds=seconds, first=first)
     # Drop operations that would overlap the final checks.
     return in_order(found, seconds)
@@ -414,7 +419,8 @@ class _Run:
         return False
 
     def _settle(self) -> None:
-        world, began = self._world, self._world.schedule.now
+        world = self._world
+        began = self._world.schedule.now
         if world.run_until(lambda: self._clients.idle() and self._faults.calm, POLL_S, SETTLE_S):
             self._oracle.settle(self._faults.release, self._faults.rot)
         else:

@@ -194,7 +194,8 @@ class Cluster:
 
     def _paths(self, names: Iterable[str]) -> list[Any]:
         ip = {name: host.machine.ip for name, host in self.world.hosts.items()}
-        some, every = [ip[n] for name in names for n in self._members(name)], list(ip.values())
+        some = [ip[n] for name in names for n in self._members(name)]
+        every = list(ip.values())
         # If every node was selected, use the links between the selected nodes.
         others = [address for address in every if address not in some] or every
         return self.world.network.paths_both_ways(some, others)

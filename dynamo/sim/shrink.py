@@ -98,13 +98,15 @@ class Shrinker:
 
 def subsets(items: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Iterator[Sequence[T]]:
     """Yield shrinking subsets of `items` that still fail (ddmin). The last one is 1-minimal."""
-    items, parts = list(items), 1
+    items = list(items)
+    parts = 1
     while items:
         size = -(-len(items) // parts)
         for start in range(0, len(items), size):
             rest = items[:start] + items[start + size :]
             if fails(rest):
-                items, parts = rest, max(parts - 1, 1)
+                items = rest
+                parts = max(parts - 1, 1)
                 yield items
                 break
         else:

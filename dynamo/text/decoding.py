@@ -54,7 +54,8 @@ class BadText(ValueError):
 
     def __init__(self, line: int, why: str) -> None:
         super().__init__(why.replace(";", f" in line {line};", 1))
-        self.line, self.why = line, why
+        self.line = line
+        self.why = why
 
 
 def decode_text(data: bytes) -> str:

@@ -105,7 +105,8 @@ def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     seconds = epoch(iso)
     if seconds is None:
         return MISSING
-    then, today = datetime.fromtimestamp(seconds), datetime.fromtimestamp(now)
+    then = datetime.fromtimestamp(seconds)
+    today = datetime.fromtimestamp(now)
     day = "today" if then.date() == today.date() else f"{then:%Y-%m-%d}"
     comes_twice = then.replace(fold=0).timestamp() != then.replace(fold=1).timestamp()
     zone = f"{then.astimezone():%z}" if comes_twice else ""  # Ambiguous at the end of DST.
@@ -124,7 +125,8 @@ def format_author(author: Mapping[str, str] | None) -> str:
     """Format the `author` object of a version, such as "app (DKX4…)"."""
     if author is None:
         return MISSING
-    kind, key = author["kind"], format_access_key(author["key"], author["name"])
+    kind = author["kind"]
+    key = format_access_key(author["key"], author["name"])
     if kind == "key":
         return key
     return f"{_AUTHORS.get(kind, kind)}, with {key}" if key else _AUTHORS.get(kind, kind)

@@ -99,14 +99,16 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     A bare number is multiplied by `bare_unit_s`. Pass that only if the field's name states the
     unit: a retention of "30" does not mean seconds.
     """
-    text, refusal = _unsigned(text), "is not a duration; write it like 30s, 12h, 90d or 1h30m"
+    text = _unsigned(text)
+    refusal = "is not a duration; write it like 30s, 12h, 90d or 1h30m"
     if (bare := _WITH_UNIT.fullmatch(text)) and not bare["unit"]:
         if bare_unit_s is None:
             raise ValueError(f"has no unit; write {text}s, {text}min, {text}h or {text}d")
         return float(_read_digits(text, refusal) * bare_unit_s)
     if iso := _ISO_TIME.fullmatch(text):
         text = "".join(iso.groups("")).lower()
-    seconds, end = Fraction(0), 0
+    seconds = Fraction(0)
+    end = 0
     while part := _PART_OF_TIME.match(text, end):
         if part[2] == "M" or part[2].lower().startswith("mo"):
             raise ValueError(f"may mean months, which differ in length; {_advise_unit(part[1])}")

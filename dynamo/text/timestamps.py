@@ -115,7 +115,8 @@ def _read_day(text: str, today: date) -> date:
     if text in ("today", "yesterday"):
         return today - timedelta(days=text == "yesterday")
     if named := _NAMED_DAY.fullmatch(text):
-        month, day = _find_month(named[2] or named[3]), int(named[1] or named[4])
+        month = _find_month(named[2] or named[3])
+        day = int(named[1] or named[4])
         return date(
             int(named[5] or today.year - ((month, day) > (today.month, today.day))), month, day
         )

@@ -41,7 +41,8 @@ def parse_url(text: str) -> TargetUrl:
         raise ValueError("has a space or a control character; write a space as %20")
     try:
         parts = urlsplit(text)
-        host, port = (parts.hostname or "").encode("idna").decode(), parts.port
+        host = (parts.hostname or "").encode("idna").decode()
+        port = parts.port
         path = quote((parts.path or "/") + (parts.query and f"?{parts.query}"), _AS_IT_IS)
     except ValueError:
         raise ValueError("has no valid host and port; use e.g. http://192.0.2.7:8080/") from None

@@ -44,7 +44,8 @@ class Misread(ValueError):
     def __init__(self, path: str, value: str, why: str) -> None:
         """`path` names the field, as in "expiry[0].days"."""
         super().__init__(why)
-        self.path, self.value = path, value
+        self.path = path
+        self.value = value
 
 
 def read_values(value: object, kind: inspect.Type, path: str = "") -> Any:

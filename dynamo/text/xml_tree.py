@@ -20,7 +20,8 @@ def read_tree(data: bytes) -> ElementTree.Element:
     decoded = decode_text(data).lstrip()
     if "<!DOCTYPE" in decoded:
         raise ValueError("declares a document type; leave that out")
-    builder, parser = ElementTree.TreeBuilder(), expat.ParserCreate()
+    builder = ElementTree.TreeBuilder()
+    parser = expat.ParserCreate()
 
     def start(name: str, attributes: Mapping[str, str]) -> None:
         builder.start(name.rpartition(":")[2], {})

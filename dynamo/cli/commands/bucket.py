@@ -118,13 +118,15 @@ def command() -> None:
 @with_cluster
 def make(session: Session, name: str, **properties: Any) -> None:
     """Create a bucket."""
-    client, path = session.client(), _path(name)
+    client = session.client()
+    path = _path(name)
     # A PUT would change a bucket that exists.
     if client.ask("GET", path, accept=(404,)).status != 404:
         raise Failure(
             f"Bucket {printable(name)} already exists. Use `dynamo bucket set` to change it."
         )
-    settings, code = _take_settings(properties), codes.take_code(properties)
+    settings = _take_settings(properties)
+    code = codes.take_code(properties)
     if settings.get("versioning") == "on":
         properties["conflicts"] = properties["conflicts"] or "latest"
     answer = client.ask("PUT", path, body=_given(properties))
@@ -146,8 +148,11 @@ def make(session: Session, name: str, **properties: Any) -> None:
 @with_cluster
 def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
     """Change bucket properties. Omitted properties keep their values."""
-    settings, code = _take_settings(properties), codes.take_code(properties)
-    client, path, given = session.client(), _path(name), _given(properties)
+    settings = _take_settings(properties)
+    code = codes.take_code(properties)
+    client = session.client()
+    path = _path(name)
+    given = _given(properties)
     if not (given or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
     # Older releases reset every property that a request omits.
@@ -189,12 +194,14 @@ def _with_code(text: str, code: NodeAnswer) -> str:
 @with_cluster
 def show(session: Session, name: str) -> None:
     """Show a bucket's properties, disk usage and fault tolerance."""
-    client, path = session.client(), _path(name)
+    client = session.client()
+    path = _path(name)
     answer = client.ask("GET", path)
     if session.as_json:
         session.print_answer(answer)
         return
-    bucket, coded = answer.json(), client.ask("GET", f"{path}/code", accept=(404,))
+    bucket = answer.json()
+    coded = client.ask("GET", f"{path}/code", accept=(404,))
     code = coded.json() if coded.status == 200 else None
     rows = [
         ("files", _about(bucket, number(bucket.get("objects")))),
@@ -212,7 +219,8 @@ def show(session: Session, name: str) -> None:
 
 def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Pop the versioning options from `options`, and return them as bucket settings."""
-    versioning, keep_s = options.pop("versioning"), options.pop("keep_old")
+    versioning = options.pop("versioning")
+    keep_s = options.pop("keep_old")
     settings = {} if versioning is None else {"versioning": versioning}
     if keep_s == "always":
         settings["old_versions"] = None
@@ -233,7 +241,9 @@ def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
 
     `dynamo bucket undelete` restores it during the grace period, which is one day by default.
     """
-    client, path, name = session.client(), _path(name), name.removesuffix("/")
+    client = session.client()
+    path = _path(name)
+    name = name.removesuffix("/")
     earlier = deleted_buckets.ask_deleted(client, name) if purge else []
     found = client.ask("GET", path, accept=(404,) if purge and earlier else ())
     if found.status == 404:
@@ -273,7 +283,8 @@ def undelete(session: Session, name: str, which: int | None) -> None:
 
     Without --id, this is the one that was deleted last.
     """
-    client, path = session.client(), _path(name, deleted_buckets.PATH)
+    client = session.client()
+    path = _path(name, deleted_buckets.PATH)
     once = {"Idempotency-Key": secrets.token_hex(16)}
     answer = client.ask("POST", f"{path}/undelete", _id_query(which), headers=once, accept=(409,))
     if answer.status == 409:

@@ -66,7 +66,8 @@ def command(
         meant = next((text for text in sources if _looks_stored(text)), None)
         kind, folder = "file", os.path.dirname(target)
         if meant is None and failure.code == "no_such_bucket" and _looks_stored(f"{folder}/"):
-            kind, meant = "folder", folder
+            kind = "folder"
+            meant = folder
         if failure.exit_code != NOT_THERE or meant is None:
             raise
         advice = f"The {kind} on this machine is ./{printable(meant)}."
@@ -119,8 +120,12 @@ class _Copy:
         stream: Sink | None,
         version: str | None,
     ) -> None:
-        self._session, self._plan, self._bar = session, plan, bar
-        self._folder, self._stream, self._version = folder, stream, version
+        self._session = session
+        self._plan = plan
+        self._bar = bar
+        self._folder = folder
+        self._stream = stream
+        self._version = version
         self._lock = Lock()
         self._done = self._failed = self._refused = self._bytes = 0
 
@@ -186,7 +191,8 @@ class _Copy:
     def _transfer(
         self, item: CopyItem, client: NodeClient, second: NodeClient, count: Count
     ) -> NodeAnswer | None:
-        source, target = item.source, item.target
+        source = item.source
+        target = item.target
         if isinstance(source, StoredPath):
             if isinstance(target, StoredPath):
                 return relay(client, second, (source, target), self._version, count)
@@ -203,7 +209,8 @@ class _Copy:
             self._stream.finish()
             return
         assert self._folder is not None, "a file needs a folder"
-        draft, complete = self._folder.begin(name), False
+        draft = self._folder.begin(name)
+        complete = False
         try:
             receive(source, draft, client, self._version, count)
             complete = True

@@ -34,7 +34,8 @@ def command(session: Session, conf: str | None) -> None:
     release to which the cluster can be rolled back. The exit status is the same as for
     `dynamo status`. With --json, it prints the problems reported by one node.
     """
-    client, severities = session.client(), list[Mapping[str, Any]]()
+    client = session.client()
+    severities = list[Mapping[str, Any]]()
     if session.as_json:
         answer = client.ask("GET", "/v1/problems", accept=(404,))
         if answer.status == 404:
@@ -42,7 +43,8 @@ def command(session: Session, conf: str | None) -> None:
             raise Failure(f"{no_problems_route_message(node)} Leave out --json.", NOT_THERE)
         session.print_answer(answer)
         click.get_current_context().exit(exit_status(answer.json()["problems"]))
-    findings, status = [], 0
+    findings = []
+    status = 0
     try:
         answer = client.cluster()
         cluster = answer.json()

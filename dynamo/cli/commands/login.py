@@ -41,7 +41,8 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     DYNAMO_ADMIN_TOKEN. If neither is set, the command prompts for one or reads it from standard
     input.
     """
-    session, stored = ctx.ensure_object(Session), read_login()
+    session = ctx.ensure_object(Session)
+    stored = read_login()
     if forget:
         store_login(None)
         return

@@ -32,7 +32,9 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     if place is None or place == SCHEME:
         print_buckets(session)
         return
-    wanted, client, found = read_path(place), session.client(), False
+    wanted = read_path(place)
+    client = session.client()
+    found = False
     if not wanted.is_folder:
         file = find_file(client, wanted)
         if file is not None:
@@ -53,7 +55,8 @@ def _print_page(session: Session, answer: Any, folder: StoredPath) -> None:
     if session.as_json:
         session.print_answer(answer)
         return
-    now, content = session.timing.wall(), answer.json()
+    now = session.timing.wall()
+    content = answer.json()
     start = len(folder.key) if folder.is_folder else folder.key.rfind("/") + 1
     rows = [(entry["key"], entry) for entry in content["objects"]]
     rows += [(prefix, None) for prefix in content["prefixes"]]

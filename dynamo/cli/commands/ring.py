@@ -227,7 +227,8 @@ def plan_warnings(made: Json, host_count: int = 1) -> list[str]:
 
 
 def _moves_text(kind: str, name: str, made: Json) -> str:
-    moved, seconds = size(made["bytes"]), span(max(made["seconds"], 1))
+    moved = size(made["bytes"])
+    seconds = span(max(made["seconds"], 1))
     sources = {move["from"] for move in made["moves"]} - {None}
     targets = sorted({move["to"] for move in made["moves"]})
     if made.get("fragment_bytes"):
@@ -262,7 +263,9 @@ def _with_cli_flags(why: str) -> str:
 def _follow(session: Session, hosts: Sequence[str], advice: str) -> None:
     """Show progress until these nodes have left the ring. Raise `Failure` if that is blocked."""
     subject = f"{names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
-    client, most, stuck = session.client(), 0, 0
+    client = session.client()
+    most = 0
+    stuck = 0
     try:
         with Bar(session.timing) as bar:
             while True:

@@ -27,7 +27,8 @@ def replace(session: Session, name: str) -> None:
     """Print the steps to replace a permanently failed node."""
     client = session.client()
     answer = client.cluster()
-    member, cluster = find_member(client, name), answer.json()
+    member = find_member(client, name)
+    cluster = answer.json()
     if session.as_json:
         session.print_answer(answer)
         return

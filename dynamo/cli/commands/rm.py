@@ -154,7 +154,8 @@ def _name_copies(client: NodeClient, folder: StoredPath) -> str:
 def _remove_folder(
     session: Session, client: NodeClient, folder: StoredPath, files: list[dict[str, Any]] | None
 ) -> None:
-    lock, done = Lock(), 0
+    lock = Lock()
+    done = 0
 
     def begin() -> Callable[[dict[str, Any]], None]:
         own = session.client()

@@ -133,7 +133,8 @@ def _print_nodes(
     hidden = not everybody and (
         len(healthy) > ROWS_MAX or (len(healthy) < len(members) and not slow)
     )
-    has_processes, rows = any("processes" in member for member in members), []
+    has_processes = any("processes" in member for member in members)
+    rows = []
     times = TIMES if any("round_trip" in member for member in members) else {}
     for member in members:
         if not hidden or states[member["name"]] != "healthy":

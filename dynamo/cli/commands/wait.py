@@ -33,9 +33,12 @@ def command(session: Session, timeout: float) -> None:
     progress, and every partition has all its replicas and fragments. Run it after each node of a
     rolling restart or rolling upgrade.
     """
-    timing, session.nodes.is_quiet = session.timing, True
+    timing = session.timing
+    session.nodes.is_quiet = True
     began = timing.now()
-    shown, told_at, delivered = "", began - NEWS_S, set[str]()
+    shown = ""
+    told_at = began - NEWS_S
+    delivered = set[str]()
     with Bar(timing) as bar:
         while True:
             answer, waits_for = check_cluster(session, delivered)
@@ -46,7 +49,8 @@ def command(session: Session, timeout: float) -> None:
                 raise Failure(f"The cluster is not healthy after {span(now - began)}. {waits_for}")
             bar.show(waits_for)
             if not bar.visible and waits_for != shown and now - told_at >= NEWS_S:
-                shown, told_at = waits_for, now
+                shown = waits_for
+                told_at = now
                 click.echo(waits_for, err=True)
             timing.sleep(min(POLL_S, timeout))
     if session.as_json:

@@ -32,7 +32,8 @@ def command(session: Session) -> None:
 
     The output starts with the most recent events. With --json, each event is one line of JSON.
     """
-    client, known = session.client(SILENCE_S), deque[bytes](maxlen=KNOWN_MAX)
+    client = session.client(SILENCE_S)
+    known = deque[bytes](maxlen=KNOWN_MAX)
     past = PAST
     while True:
         stream = client.exchange("GET", "/v1/events", {}, lambda response: response)

@@ -23,7 +23,8 @@ Json = Mapping[str, Any]
 @with_cluster
 def command(session: Session, file: str) -> None:
     """Show which nodes hold the replicas or fragments of a file."""
-    place, client = read_file_path(file), session.client()
+    place = read_file_path(file)
+    client = session.client()
     answer = client.ask("GET", f"/v1/ring/{quoted(place.bucket)}/{quoted(place.key)}")
     found = answer.json()
     replicas = found["replicas"]
@@ -62,7 +63,8 @@ def _print_placement(session: Session, bucket: str, key: str, found: Json) -> No
 
 def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
     """Print the replica table. `large` lists the siblings eligible for erasure coding."""
-    owners, replicas = found["preference"], found["replicas"]
+    owners = found["preference"]
+    replicas = found["replicas"]
     is_coded = any(version["coded"] for version in large)
     with_copy = {name.partition("/")[0] for version in large for name in version["copies"]}
     by_name = {replica["name"]: replica for replica in replicas}

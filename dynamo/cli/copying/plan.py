@@ -55,7 +55,10 @@ class CopyPlan:
     def __init__(
         self, client: NodeClient, sources: Sequence[Place], target: Place, *, deep: bool
     ) -> None:
-        self._client, self._sources, self._target, self._deep = client, sources, target, deep
+        self._client = client
+        self._sources = sources
+        self._target = target
+        self._deep = deep
         if isinstance(target, str) and any(isinstance(source, str) for source in sources):
             raise Failure(
                 "Both paths are local. A path in the store contains a slash, such as photos/.",

@@ -61,7 +61,8 @@ def read_authorities(config: Config, environ: Mapping[str, str]) -> str:
 
 
 def _find_set(name: str) -> StatefulSet:
-    host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+    host = os.environ["KUBERNETES_SERVICE_HOST"]
+    port = int(os.environ["KUBERNETES_SERVICE_PORT"])
     context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
     # From Python 3.13 on, the default refuses the authorities of many older clusters.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

@@ -58,7 +58,8 @@ class StatefulSet(NamedTuple):
         A ready pod is evicted instead, so that the disruption budget prevents this upgrade and a
         node drain from stopping two pods at the same time.
         """
-        path, options = self._path_of(pod.name), {"preconditions": {"uid": pod.uid}}
+        path = self._path_of(pod.name)
+        options = {"preconditions": {"uid": pod.uid}}
         if pod.is_ready:
             kind = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
             self._ask("POST", f"{path}/eviction", {**kind, "deleteOptions": options})
@@ -76,7 +77,8 @@ class StatefulSet(NamedTuple):
         found = self._ask("GET", self._path_of(name))
         if found is None or found["metadata"].get("deletionTimestamp"):
             return Pod(name)
-        about, status = found["metadata"], found["status"]
+        about = found["metadata"]
+        status = found["status"]
         states = {each["name"]: each["state"] for each in status.get("containerStatuses", ())}
         conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
         return Pod(

@@ -66,7 +66,9 @@ class Rollout:
     def __init__(
         self, pods: StatefulSet, session_of: Callable[[str], Session], timing: Timing
     ) -> None:
-        self._set, self._session_of, self._timing = pods, session_of, timing
+        self._set = pods
+        self._session_of = session_of
+        self._timing = timing
         self._delivered: set[str] = set()
         self._has_replaced = False
 
@@ -143,7 +145,9 @@ class Rollout:
 
     def _retry(self, step: Callable[[], bool | None], seconds: float, gives_up: str) -> bool | None:
         """Run a step again while it raises `TRY_LATER`, and print the reasons."""
-        until, told, tell_at = self._timing.now() + seconds, "", self._timing.now()
+        until = self._timing.now() + seconds
+        told = ""
+        tell_at = self._timing.now()
         while True:
             try:
                 return step()

@@ -56,11 +56,13 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
     the configuration, restarts the running node, and prints the first key and the join command for
     the next machine. Run it as the node's user or as root.
     """
-    session, paths = ctx.ensure_object(Session), confs or (find_conf(),)
+    session = ctx.ensure_object(Session)
+    paths = confs or (find_conf(),)
     environ = {name: value for name, value in os.environ.items() if name != SECRET}
     configs = [load_conf(path, environ) for path in paths]
     given = os.environ.get(SECRET, "").strip()
-    secret, host = _choose_secret(configs, given), _choose_host(configs[0], address)
+    secret = _choose_secret(configs, given)
+    host = _choose_host(configs[0], address)
     others = _other_members(session, configs) if configs[0].cluster.accepts_open else []
     if others and not given:
         confirm(
@@ -154,7 +156,9 @@ def _restart(session: Session, config: Config) -> bool:
     from dynamo.config.seed_inquiry import ask_seeds, is_certified_by
     from dynamo.kernel.wire.member_certificates import authority
 
-    name, folder, cluster = config.node.name, config.node.data_dir, config.cluster
+    name = config.node.name
+    folder = config.node.data_dir
+    cluster = config.cluster
     start = start_command(str(config.file))
     host = config.listen.cluster.host
     here = [

@@ -208,10 +208,13 @@ def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     from dynamo.config.secret_files import read_secrets
     from dynamo.config.secret_folder import SecretFolder, new_secret
 
-    name, seeds, folder = config.cluster.name, other_seeds(config), config.node.data_dir
+    name = config.cluster.name
+    seeds = other_seeds(config)
+    folder = config.node.data_dir
     is_given = bool(config.cluster.secret or config.cluster.secret_file)
     secret = "" if is_given else os.environ.get(SECRET, "").strip()
-    is_local, is_used = config.listen.cluster.is_loopback, exists(folder / "store")
+    is_local = config.listen.cluster.is_loopback
+    is_used = exists(folder / "store")
     told = ask_name(seeds, "") if not (is_given or secret) else None
     # A cluster on one machine needs no secret.
     if seeds and not (is_given or secret or is_local) and (not told or (is_named and told != name)):

@@ -24,7 +24,8 @@ def find_program(name: str) -> str | None:
 
 def start_command(conf: str) -> str:
     """Return a shell command that starts the node from any directory."""
-    own, on_path = find_program("dynamo"), shutil.which("dynamo")
+    own = find_program("dynamo")
+    on_path = shutil.which("dynamo")
     if own is None:
         program = [sys.executable, "-m", "dynamo.cli"]
     else:

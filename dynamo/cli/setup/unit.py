@@ -97,7 +97,8 @@ processes_option = click.option(
 @processes_option
 def command(conf: str, processes: str | None) -> None:
     """Print a systemd unit that runs a node with this installation."""
-    twistd, options = find_program("twistd"), list_twistd_arguments(conf)
+    twistd = find_program("twistd")
+    options = list_twistd_arguments(conf)
     if twistd is None:
         raise Failure("This installation lacks twistd. Install dynamo into a virtual environment.")
     line = " ".join(_quoted(word) for word in (twistd, *options))

@@ -12,7 +12,8 @@ from dynamo.runtime.byte_source import LARGE_READ
 
 def admit(request: Request, key_id: str, share: float) -> None:
     """Raise `Overloaded` if a key uses more than the fraction `share` of connections or memory."""
-    connections, memory = request.site.connections, request.site.budget
+    connections = request.site.connections
+    memory = request.site.budget
     connections.assign(request.channel, key_id)
     if not connections.enforce_key_limit(key_id, int(connections.limit * share)):
         raise Overloaded("connection limit per access key")

@@ -389,7 +389,8 @@ class AccessKeys:
 
         The old token is first recorded as retired, so that a stale token file cannot reinstate it.
         """
-        digest, known = token_digest(token), await self.buckets.latest(ADMIN)
+        digest = token_digest(token)
+        known = await self.buckets.latest(ADMIN)
         if known.properties.entry != digest:
             if (await self.buckets.latest(FORMER_ADMIN + digest.hex())).exists:
                 raise FormerToken

@@ -227,7 +227,9 @@ class KeysApi:
         wall_clock: Callable[[], float],
         problems: PolicyProblems,
     ) -> None:
-        self._keys, self._coordinator, self._wall_clock = keys, coordinator, wall_clock
+        self._keys = keys
+        self._coordinator = coordinator
+        self._wall_clock = wall_clock
         self._problems = problems
 
     @app.route("/v1/keys", methods=["POST"])
@@ -408,7 +410,8 @@ class KeysApi:
         return await self._take(request, ALL_BUCKETS, key_id)
 
     async def _take(self, request: Request, bucket_id: bytes, key_id: str) -> Answer:
-        given, attempt = read_query(request, _CHOICE_OF_RIGHTS), read_attempt(request)
+        given = read_query(request, _CHOICE_OF_RIGHTS)
+        attempt = read_attempt(request)
         reject_unsupported_headers(request.head.fields)
         if given.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
@@ -425,7 +428,8 @@ class KeysApi:
     async def create_link(self, request: Request) -> Answer:
         """Create a presigned URL for one file, signed with the client's access key."""
         wanted = await read_json(request, _NewLink)
-        bucket, key = check_bucket(wanted.bucket), check_key(wanted.key)
+        bucket = check_bucket(wanted.bucket)
+        key = check_key(wanted.key)
         if wanted.method not in ("GET", "PUT"):
             raise _bad("method must be GET or PUT.")
         path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}".encode()
@@ -450,7 +454,8 @@ class KeysApi:
         return json_answer(_Link(url.decode("latin-1"), wanted.method, until))
 
     def describe(self, key_id: str) -> KeyJson:
-        key, buckets = self._keys.table.keys[key_id], self._keys.buckets.table.live
+        key = self._keys.table.keys[key_id]
+        buckets = self._keys.buckets.table.live
         rights = [
             _RightOfKey(bucket.name, "owner", None)
             for bucket in buckets.values()

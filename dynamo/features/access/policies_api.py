@@ -178,9 +178,11 @@ class PoliciesApi:
     )
     async def check_access(self, request: Request, key_id: str) -> Answer:
         """Check whether an access key may make a request, and return the reason."""
-        asked, holder = await read_json(request, _AccessCheck), decode_path(key_id.encode())
+        asked = await read_json(request, _AccessCheck)
+        holder = decode_path(key_id.encode())
         request.audit_note = AuditNote(target=holder, is_change=False)
-        action, missing = _read_action(asked), set[str]()
+        action = _read_action(asked)
+        missing = set[str]()
         if holder not in self.keys.table.keys:
             raise NoSuchKey(holder)
         found = await self._decide(holder, action, asked, missing)

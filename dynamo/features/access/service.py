@@ -25,8 +25,11 @@ from dynamo.ops.cluster.host_status import host_statuses
 
 class AccessControl:
     def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
-        self._kernel, self._config = kernel, preparation.config
-        config, coordinator, view = preparation.config, kernel.coordinator, kernel.cluster.view
+        self._kernel = kernel
+        self._config = preparation.config
+        config = preparation.config
+        coordinator = kernel.coordinator
+        view = kernel.cluster.view
         self.asks_for_keys = config.access == "keys" or (
             # Clients of an older cluster have no keys, and an upgrade must not lock them out.
             config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
@@ -57,7 +60,8 @@ class AccessControl:
 
     def routes(self) -> tuple[ApiRoutes, ...]:
         """Return the routes for keys, grants, policies, presigned URLs and `/v1/access`."""
-        config, cluster = self._config, self._kernel.cluster
+        config = self._config
+        cluster = self._kernel.cluster
         keys_api = KeysApi(
             self.keys, self._kernel.coordinator, cluster.agreed_clock, self.policy_problems
         )

@@ -128,7 +128,8 @@ class AccessSetup:
 
     async def _use_own_token(self) -> None:
         """Install the token from `secrets/admin`, or delete the file if the token is retired."""
-        token, folder = self._token, self.preparation.folder
+        token = self._token
+        folder = self.preparation.folder
         is_replacement = self.keys.has_admin_token
         try:
             await self.keys.set_admin_token(token)
@@ -230,9 +231,11 @@ def log_new_cluster(preparation: Preparation) -> None:
     )
     if not config.listen.cluster.is_loopback:
         if is_private():
-            text, command = "run this command there", invitation(config)
+            text = "run this command there"
+            command = invitation(config)
         else:
-            text, command = "run the output of this command there", "dynamo invite"
+            text = "run the output of this command there"
+            command = "dynamo invite"
             command += f" --conf {quote(str(config.file))}" if config.file else ""
         log.info(
             "To add a node, install dynamo on another machine and {text}:",
@@ -259,7 +262,8 @@ def log_admin_token(preparation: Preparation, token: str) -> None:
 
 def announce_first_key(preparation: Preparation, made: NewKey) -> None:
     """Store the first key of the cluster, and log commands that use it."""
-    secret, folder = f"{made.id}.{made.secret}", preparation.folder
+    secret = f"{made.id}.{made.secret}"
+    folder = preparation.folder
     if folder is None:
         log.info("This is the first access key of the cluster, {key_id}.", key_id=made.id)
         return

@@ -81,7 +81,8 @@ class AuditApi:
     @describe("Cluster", query=_PARAMETERS, answers={200: _AuditPage})
     async def search_audit_log(self, request: Request) -> Answer:
         """Search the audit logs of all nodes."""
-        given, coordinator = read_query(request, _PARAMETERS), self.coordinator
+        given = read_query(request, _PARAMETERS)
+        coordinator = self.coordinator
         limit = min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
         before = _read_cursor(given.get("start_after"))
         query = _read_search(given, before[0], coordinator.wall_ms() / 1000)

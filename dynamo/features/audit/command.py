@@ -63,13 +63,15 @@ def command(
     Searches the audit logs of all nodes, newest entry first. A PATH that ends in / is a prefix. The
     exit status is 75 if a node's entries are missing.
     """
-    client, now = session.client(), session.timing.wall()
+    client = session.client()
+    now = session.timing.wall()
     place = None if path is None else read_path(path)
     query = {name: _read_time(name, text, now) for name, text in times.items() if text is not None}
     query |= {"file": f"{place.bucket}/{place.key}"} if place else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
     query |= {"issuer": issuer} if issuer else {}
-    entries, silent = list[Any](), dict[str, str]()
+    entries = list[Any]()
+    silent = dict[str, str]()
 
     def fetch(position: dict[str, str]) -> NodeAnswer:
         asked = {**query, **position, "limit": str(min(limit - len(entries), PAGE))}
@@ -111,7 +113,8 @@ def _read_time(option: str, text: str, now: float) -> str:
 
 
 def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
-    action, what = entry["action"], entry.get("file") or entry["target"]
+    action = entry["action"]
+    what = entry.get("file") or entry["target"]
     if named := _BUCKET_ACTIONS.get((action, entry["status"])):
         action = named
     elif entry["kind"] in ("delete", "expiry"):
@@ -120,14 +123,16 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
             "delete bucket" if is_bucket else "delete version" if "version" in entry else "delete"
         )
     elif " " in action:  # A REST action: method and route.
-        action, what = action.partition(" ")[0], entry["target"]
+        action = action.partition(" ")[0]
+        what = entry["target"]
         if not what.startswith("/"):
             what = f"{entry['action'].partition(' ')[2].partition('/<')[0]}: {what}"
     if "version" in entry:
         what = f"{what} ({entry['version']})"
     if entry["outcome"] != "done":
         action += _OUTCOMES.get(entry["outcome"], f": failed with {entry['status']}")
-    key, name = entry["key"], entry.get("name", "")
+    key = entry["key"]
+    name = entry.get("name", "")
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = f"{key[:ID_CHARS]}…"
     when = moment(entry["time"], now, with_seconds=True)
@@ -163,8 +168,6 @@ def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterabl
         if each["before"] > oldest:
             lost.setdefault(_KINDS.get(each["kind"], each["kind"] + "s"), []).append(each)
     for kind, found in lost.items():
-        nodes, before = (
-            names([each["node"] for each in found]),
-            max(each["before"] for each in found),
-        )
+        nodes = names([each["node"] for each in found])
+        before = max(each["before"] for each in found)
         yield f"The log of {nodes} was full, and lacks {kind} from before {moment(before, now)}."

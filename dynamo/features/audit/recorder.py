@@ -62,7 +62,8 @@ class AuditLog:
     """The last write error, or ""."""
 
     def __attrs_post_init__(self) -> None:
-        log, node = self.config.log, self.config.node
+        log = self.config.log
+        node = self.config.node
         self._segments = Segments(self.env.audit_folder, log.audit_bytes, node.name, node.processes)
         try:
             self._copy = None if log.audit is None else LogFile(str(log.audit))
@@ -146,7 +147,8 @@ class AuditLog:
             self._left_out += 1
             return
         if len(self._waiting) >= WAITING_MAX:
-            self._left_out, self._fault = self._left_out + 1, "its disk does not keep up"
+            self._left_out = self._left_out + 1
+            self._fault = "its disk does not keep up"
             return
         self._number = self._number + 1 if 0 <= self._number - now < _SECOND else now
         entry.number, entry.time = self._number, timestamp(self._number // 1000)
@@ -157,7 +159,8 @@ class AuditLog:
 
     def _may_record_refusal(self, second: int) -> bool:
         if second != self._second:
-            self._second, self._refusals = second, 0
+            self._second = second
+            self._refusals = 0
         self._refusals += 1
         return self._refusals <= REFUSALS_MAX
 

@@ -42,7 +42,8 @@ def entries_of(request: Request) -> Iterator[AuditEntry]:
     if not request.deletions:
         yield entry
     for each in request.deletions:
-        file, status = each.file[:TARGET_CHARS_MAX], each.status
+        file = each.file[:TARGET_CHARS_MAX]
+        status = each.status
         yield replace(
             entry,
             target=file if entry.target == entry.file else entry.target,
@@ -56,7 +57,8 @@ def entries_of(request: Request) -> Iterator[AuditEntry]:
 
 def describe_request(request: Request) -> AuditEntry:
     """Build a request's audit entry. The query is omitted, because it may contain secrets."""
-    note, status = request.audit_note, request.code if request.startedWriting else 0
+    note = request.audit_note
+    status = request.code if request.startedWriting else 0
     action = (note and note.action) or f"{request.method.decode('ascii')} {request.route}".strip()
     kind: Kind = "change" if is_notable(request) else "request"
     # An anonymous client that disconnects before being denied must not evict real changes.

@@ -71,7 +71,8 @@ class Segments:
                     self._evict_oldest(entry.kind)
                     segment = _OpenSegment(self._name(entry))
                     self._open[entry.kind] = segment
-                segment.size, segment.last = segment.size + len(line), entry.number
+                segment.size = segment.size + len(line)
+                segment.last = entry.number
                 lines.setdefault(segment.name, []).append(line)
             self._write(lines)
         except OSError:
@@ -79,7 +80,8 @@ class Segments:
             raise
 
     def search(self, query: AuditQuery, limit: int) -> list[AuditEntry]:
-        sizes, found = self.folder.sizes(), list[AuditEntry]()
+        sizes = self.folder.sizes()
+        found = list[AuditEntry]()
         names = (
             name
             for kind in query.kinds
@@ -124,9 +126,11 @@ class Segments:
 
     def _evict_oldest(self, kind: Kind) -> None:
         """Delete the oldest segments of a kind, so that one more fits for each process."""
-        sizes, needed = self.folder.sizes(), self._segment_bytes(kind) * self.processes
+        sizes = self.folder.sizes()
+        needed = self._segment_bytes(kind) * self.processes
         taken = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
-        used, room = sum(taken.values()), self.limit * SHARES[kind]
+        used = sum(taken.values())
+        room = self.limit * SHARES[kind]
         if self.folder.free_bytes() < RESERVE_BYTES:
             # Leave the disk's reserve free, so that clients can still delete files.
             room = min(room, max(used, SEGMENTS_MIN * needed))

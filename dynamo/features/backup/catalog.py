@@ -92,7 +92,8 @@ class ClusterCatalog:
         states = export.states
         buckets = [state for state in states if state.exists and not state.is_entry]
         live = [state for state in states if state.exists and state.is_entry]
-        entries, totals = _sort_entries(live), await coordinator.totals.of(buckets)
+        entries = _sort_entries(live)
+        totals = await coordinator.totals.of(buckets)
         saved = []
         for bucket in buckets:
             each = replace(_save_bucket(bucket), entries=tuple(entries.pop(bucket.bucket_id, ())))
@@ -156,7 +157,9 @@ class ClusterCatalog:
         return outcomes
 
     async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
-        name, content, buckets = entry.name, entry.content, self.coordinator.buckets
+        name = entry.name
+        content = entry.content
+        buckets = self.coordinator.buckets
         if not name.startswith(ENTRY_PREFIX) or name.startswith(LOCAL_ENTRIES):
             raise BadRequest(
                 "bad_body", f"The entry {name[:60]!r} cannot be restored from a backup."
@@ -190,7 +193,8 @@ class ClusterCatalog:
 
     async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
         """Create a bucket from a backup if missing. Fail if an unrelated bucket has its name."""
-        saved, buckets = wanted.saved, self.coordinator.buckets
+        saved = wanted.saved
+        buckets = self.coordinator.buckets
         known = await buckets.latest(check_bucket(saved.name))
         if known.exists and known.created_ms == saved.created_ms:
             return _save_bucket(known)
@@ -210,7 +214,8 @@ class ClusterCatalog:
 
     async def finish_bucket(self, wanted: BucketToFinish) -> None:
         """Complete a bucket's restore, and start its webhooks and mirrors as if newly added."""
-        bucket, now_ms = await self.find(wanted), self.coordinator.wall_ms()
+        bucket = await self.find(wanted)
+        now_ms = self.coordinator.wall_ms()
         texts = {name: text for name, text in wanted.documents.items() if name in ACTIVE}
         try:
             rules = Notification.decode(texts.get(NOTIFICATION, "")).rules

@@ -57,13 +57,16 @@ class BackupSource:
         """List the next records, excluding incomplete multipart uploads. Raises `QuorumNotMet`."""
 
         async def collect(merge: MergedScan) -> ListedRecords:
-            records, seen = list[SavedRecord](), 0
+            records = list[SavedRecord]()
+            seen = 0
             scan = SkippingScan(merge, TOMBSTONES, True)
             while (found := await scan.next()) is not None:
-                name, record = found[0].decode(), found[1]
+                name = found[0].decode()
+                record = found[1]
                 if until is not None and name > until:
                     break
-                key, version_id = name.partition("\0")[0], version_id_of(name)
+                key = name.partition("\0")[0]
+                version_id = version_id_of(name)
                 if key and version_id:
                     if record is UNREADABLE:
                         why = "Too few replicas of the file are readable."
@@ -78,7 +81,8 @@ class BackupSource:
                     return ListedRecords(records, name)
             return ListedRecords(records, None)
 
-        replicas, options = self.coordinator.replicas, safe_options(self.coordinator, self.bucket)
+        replicas = self.coordinator.replicas
+        options = safe_options(self.coordinator, self.bucket)
         quorum = replicas.quorum_for(self.bucket, options, "listing")
         first = Scan(self.bucket.bucket_id, after.encode(), b"", LISTED_MAX, quorum.strict)
         with replicas.in_flight.work():

@@ -60,7 +60,8 @@ class BodySection:
     """The next `length` bytes of a request's body, as a `ByteSource`."""
 
     def __init__(self, body: ByteSource, length: int) -> None:
-        self._body, self._left = body, length
+        self._body = body
+        self._left = length
         self.length: int | None = length
 
     async def read(self, size: int) -> bytes:
@@ -120,7 +121,8 @@ class RestoreTarget:
     async def _restore(
         self, saved: SavedRecord, sections: list[BodySection], request: RecordsToRestore
     ) -> RecordOutcome:
-        coordinator, properties = self.coordinator, self.bucket.properties
+        coordinator = self.coordinator
+        properties = self.bucket.properties
         keeps_latest = properties.conflicts == "latest"
         if keeps_latest and len(saved.versions) > 1:
             return RecordOutcome(
@@ -140,7 +142,8 @@ class RestoreTarget:
             for present in held.siblings():
                 if why := why_locked(present, coordinator.wall_ms(), bypass=False):
                     return RecordOutcome("locked", why)
-            wanted, context = list(range(len(saved.versions))), held.context
+            wanted = list(range(len(saved.versions)))
+            context = held.context
         elif unreadable := request.repairs.get(saved.name):
             damaged, context = _plan_repair(saved, held, unreadable)
             wanted += damaged
@@ -157,7 +160,8 @@ class RestoreTarget:
 
     async def _read_held(self, saved: SavedRecord) -> Record:
         """Return the cluster's record, or `EMPTY` if it is corrupt on every owner."""
-        replicas, view = self.coordinator.replicas, self.coordinator.view
+        replicas = self.coordinator.replicas
+        view = self.coordinator.view
         try:
             found = await replicas.read(self.bucket, saved.key, self._options, saved.version_id)
         except QuorumNotMet:
@@ -183,7 +187,8 @@ class RestoreTarget:
 
         `damaged` is the unreadable version that it replaces, if any.
         """
-        bucket, parts = self.bucket, self._parts_of(record.key)
+        bucket = self.bucket
+        parts = self._parts_of(record.key)
         if record.version_id == NULL and has_versions(bucket.properties):
             # Otherwise it would hide the versions that were written before its delete.
             saved = replace(saved, meta=with_position_kept(saved.meta, saved.stamp, stamp))
@@ -239,7 +244,8 @@ def _plan_repair(
 
     Raise `Refused` if the write would also replace a sibling that the backup lacks.
     """
-    others, matched = list(held.siblings()), dict[int, Version]()
+    others = list(held.siblings())
+    matched = dict[int, Version]()
     for number, version in enumerate(saved.versions):
         if same := [each for each in others if is_same_version(version, describe_version(each))]:
             matched[number] = same[0]

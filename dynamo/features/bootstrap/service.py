@@ -138,7 +138,8 @@ class Bootstrap:
 
     def problems(self) -> Iterator[Problem]:
         """Report differences between the `bootstrap` configuration and the cluster."""
-        node, key_id = host_of(self.coordinator.view.name), self.wanted.key_id
+        node = host_of(self.coordinator.view.name)
+        key_id = self.wanted.key_id
         if not self._is_done:
             says = f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"
             means = "The node is not ready until they exist."
@@ -170,10 +171,8 @@ def _describe_former_key(node: str, key_id: str) -> Problem:
 def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
     word = quote(key_id)
     if is_there:
-        state, command = (
-            "has a different secret in the cluster, which remains valid",
-            f"dynamo key rotate {word} --secret -",
-        )
+        state = "has a different secret in the cluster, which remains valid"
+        command = f"dynamo key rotate {word} --secret -"
     else:
         state = "was revoked"
         command = f"dynamo key make {word} --id {word} --secret - --owner '*' --create-buckets"

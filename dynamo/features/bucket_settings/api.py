@@ -161,7 +161,8 @@ class SettingsApi:
 
 
 def _settings_json(bucket: Bucket) -> _Settings:
-    properties, access = bucket.properties, rules_of(bucket)
+    properties = bucket.properties
+    access = rules_of(bucket)
     old_versions, expiry, other_rules = describe_rules(properties)
     return _Settings(
         versioning=versioning_word(properties),

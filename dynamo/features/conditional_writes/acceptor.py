@@ -67,7 +67,8 @@ class Acceptor:
         try:
             stored = read_fact(self.records.engine.view(), BALLOTS)
         except Corrupt:
-            stored, self.has_forgotten = None, True
+            stored = None
+            self.has_forgotten = True
         self._bound = int.from_bytes(stored or b"")
         self.promises.promise_all(self._bound)
 
@@ -79,7 +80,8 @@ class Acceptor:
         }
 
     async def _prepare(self, op: Prepare) -> PeerReply:
-        record_id, records = (op.bucket_id, op.key), self.records
+        record_id = (op.bucket_id, op.key)
+        records = self.records
         async with self._locks.of(record_id):
             await self._get_ready(record_id, op.ballot)
             if op.ballot <= self.promises.of(record_id):
@@ -93,7 +95,8 @@ class Acceptor:
             )
 
     async def _accept(self, proposal: Proposal) -> PeerReply:
-        record_id, in_flight = (proposal.bucket_id, proposal.key), self.records.in_flight
+        record_id = (proposal.bucket_id, proposal.key)
+        in_flight = self.records.in_flight
         with in_flight.work():
             async with self._locks.of(record_id):
                 await self._get_ready(record_id, proposal.ballot)
@@ -132,7 +135,9 @@ class Acceptor:
 
         Raises `MissingChunks`, `Corrupt`, `NoSuchBucket` and `StorageFull`.
         """
-        records, bucket_id, key = self.records, proposal.bucket_id, proposal.key
+        records = self.records
+        bucket_id = proposal.bucket_id
+        key = proposal.key
 
         def job(txn: Transaction, effects: CommitEffects) -> int:
             if (name := records.buckets.gone.get(bucket_id)) is not None:
@@ -178,7 +183,8 @@ class Acceptor:
             return ProposalsReply(self.promises.highest)
         await self.promise_all(op.ballot)
         found: list[Proposal] = []
-        size, last = 0, b""
+        size = 0
+        last = b""
         for row, proposal in proposal_rows.walk(self.records.engine.view(), op.after):
             if proposal is None:
                 raise Corrupt("A Paxos proposal on this node is corrupt and awaiting repair.")

@@ -56,7 +56,8 @@ class KeyLocks:
 
 class _Lock:
     def __init__(self, locks: KeyLocks, record_id: RecordId) -> None:
-        self._locks, self._record_id = locks, record_id
+        self._locks = locks
+        self._record_id = record_id
 
     async def __aenter__(self) -> None:
         taken = self._locks._acquire(self._record_id)

@@ -66,8 +66,11 @@ class Round:
         until: float,
     ) -> None:
         self._replication = replication = replicas.replication
-        self._preferences, self._until = replicas.preferences, until
-        self.blank, self.quorum, self.since = blank, quorum, since
+        self._preferences = replicas.preferences
+        self._until = until
+        self.blank = blank
+        self.quorum = quorum
+        self.since = since
         self.record_id = (blank.bucket_id, blank.key)
         self._layout = replication.view.layout
         self._owners = self._preferences.preference_list(*self.record_id, quorum.copies, True)
@@ -82,7 +85,8 @@ class Round:
     async def prepare(self) -> Proposal | None:
         """Get the promises of a majority. Return the proposal that must be completed first, if
         any."""
-        view, op = self._replication.view, Prepare(*self.record_id, self.blank.ballot)
+        view = self._replication.view
+        op = Prepare(*self.record_id, self.blank.ballot)
         await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
         accepted = []
         for name, reply in self._voters.items():
@@ -124,7 +128,8 @@ class Round:
 
     async def _read_hinted(self, name: str) -> Record:
         """Return the record of a hint holder. Wait for it only while it is believed to be up."""
-        view, poll = self._replication.view, Poll[str, ReadReply](self._replication.clock)
+        view = self._replication.view
+        poll = Poll[str, ReadReply](self._replication.clock)
         poll.ask(name, view.replica(name).call(Read(*self.record_id, False)))
         while poll.open:
             await poll.wait(PATIENCE_S)
@@ -137,7 +142,8 @@ class Round:
     async def decide(self, proposal: Proposal) -> dict[str, Context]:
         """Run the accept and commit phases. Return the causal context of each acknowledging
         node."""
-        view, op = self._replication.view, Accept(proposal)
+        view = self._replication.view
+        op = Accept(proposal)
 
         def accept(name: str) -> Deferred[PeerReply]:
             owner = view.replica(name)
@@ -167,7 +173,8 @@ class Round:
 
     def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
         """Write a record to its current owners, requiring a majority."""
-        record_id, quorum = (self.blank.bucket_id, key), self.quorum
+        record_id = (self.blank.bucket_id, key)
+        quorum = self.quorum
         preference = self._preferences.preference_list(*record_id, quorum.copies, True)
         required = max(needed for _, needed in preference.majorities.groups)
         if quorum.w < required:  # The ring has grown since the request began.

@@ -91,4 +91,5 @@ class StaleProposals(Task):
             await self.node_state.start_actor_epoch(random_epoch(self.rng), refill=True)
             await acceptor.drop_damage()
             return
-        self._due, self._seen = sorted(row for row, _ in found & self._seen), found
+        self._due = sorted(row for row, _ in found & self._seen)
+        self._seen = found

@@ -69,7 +69,8 @@ class ProposalTakeOver:
     ) -> tuple[dict[str, int], dict[str, DynamoError]]:
         """Return each member's highest promised ballot, and the errors of those that failed."""
         replies, errors = await ask_members(self.view, self.clock, members, TakeOver(0), PATIENCE_S)
-        highest, failed = {}, dict[str, DynamoError]()
+        highest = {}
+        failed = dict[str, DynamoError]()
         for name in members:
             if name in replies:
                 highest[name] = replies[name].highest
@@ -82,7 +83,8 @@ class ProposalTakeOver:
     async def _copy(self, name: str, ballot: int) -> None:
         """Have a member promise the ballot, and store its proposals for files that this node
         owns."""
-        in_flight, after = self.acceptor.records.in_flight, b""
+        in_flight = self.acceptor.records.in_flight
+        after = b""
         while True:
             with in_flight.work():
                 reply = await self.view.replica(name).call(TakeOver(ballot, after))
@@ -93,7 +95,8 @@ class ProposalTakeOver:
             after = reply.last
 
     def _is_owned(self, proposal: Proposal) -> bool:
-        view, copies = self.view, self.acceptor.records.merkle_index.copies_of(proposal.bucket_id)
+        view = self.view
+        copies = self.acceptor.records.merkle_index.copies_of(proposal.bucket_id)
         partition = view.ring.partition(proposal.bucket_id, proposal.key)
         rings = [ring for ring in (view.ring, view.second_ring) if ring is not None]
         return any(view.name in ring.owners(partition, copies) for ring in rings)

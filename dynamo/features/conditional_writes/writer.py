@@ -128,7 +128,8 @@ class ConditionalWriter:
         `PreconditionFailed` and `NoSuchFile` guarantee that the write never takes effect. After
         other errors the outcome is unknown.
         """
-        replicas, (bucket, quorum) = self.replicas, self._settings(order)
+        replicas = self.replicas
+        (bucket, quorum) = self._settings(order)
         earlier = RETRY_WINDOW_MS << LOGICAL_BITS if order.attempt.is_retry else 0
         request = _Request(order, draft, replicas.stamp() - earlier)
         record_id = (bucket.bucket_id, order.key.encode())
@@ -145,7 +146,8 @@ class ConditionalWriter:
 
     async def close(self, proposal: Proposal) -> int:
         """Complete or supersede an abandoned proposal. Return the ballot that resolves it."""
-        replicas, table = self.replicas, self.replicas.buckets.table
+        replicas = self.replicas
+        table = self.replicas.buckets.table
         bucket = table.live.get(proposal.bucket_id)
         if bucket is None and proposal.bucket_id not in table.gone:
             raise NotReady(
@@ -211,7 +213,8 @@ class ConditionalWriter:
 
     async def _evaluate(self, request: _Request, round_: Round) -> WriteResult:
         """Evaluate the condition and finish the request, after a successful prepare phase."""
-        order, known = request.order, round_.known
+        order = request.order
+        known = round_.known
         bucket, quorum = self._settings(order)
         if not quorum.is_exact or quorum.copies != round_.quorum.copies:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
@@ -250,7 +253,9 @@ class ConditionalWriter:
         self, request: _Request, bucket: Bucket, round_: Round, newest: FileVersion | None
     ) -> WriteResult:
         """Propose the version of a request whose condition holds."""
-        replicas, known, versioning = self.replicas, round_.known, versioning_of(bucket.properties)
+        replicas = self.replicas
+        known = round_.known
+        versioning = versioning_of(bucket.properties)
         if versioning != "Enabled" and not proposals.has_position(known):
             raise NotReady(
                 "The file was deleted while its bucket kept siblings. Conditional writes work "
@@ -282,7 +287,8 @@ class ConditionalWriter:
     ) -> WriteResult:
         """Return the result of a request that an earlier round has committed."""
         await self._confirm(round_)
-        record, version_id = round_.known, ""
+        record = round_.known
+        version_id = ""
         if versioning_of(bucket.properties):
             quorum = self._for_reads(round_.quorum)
             _, attempts = await find_attempts(

@@ -85,8 +85,10 @@ class DeliveryService:
         self.kinds = {each.kind: each for each in kinds}
         self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
         """The scheduler of each target that this member has used, by (kind, name)."""
-        self._wall_ms, self._http = coordinator.wall_ms, http
-        self._coordinator, self._view = coordinator, coordinator.view
+        self._wall_ms = coordinator.wall_ms
+        self._http = http
+        self._coordinator = coordinator
+        self._view = coordinator.view
         self._buckets = coordinator.buckets.table
         self._clock: IReactorTime = http.reactor
         self._context = WorkerContext(feed=feed, clock=self._clock, keep_s=keep_s)
@@ -144,7 +146,8 @@ class DeliveryService:
 
     def problems(self) -> list[Problem]:
         """Return the problems of all targets of the cluster, for the self-check."""
-        troubled, now = self.troubled(), self._wall_ms() / 1000
+        troubled = self.troubled()
+        now = self._wall_ms() / 1000
         kinds = (kind for _, kind in sorted(self.kinds.items()))
         return sort_by_urgency(each for kind in kinds for each in kind.find_problems(troubled, now))
 
@@ -164,7 +167,8 @@ class DeliveryService:
                 yield worker.describe()
 
     def _answer(self, op: DeliveriesRead) -> DeliveriesReply:
-        now_ms, own = self._wall_ms(), self.describe_own(op.bucket)
+        now_ms = self._wall_ms()
+        own = self.describe_own(op.bucket)
         wanted = tuple(each for each in own if not op.is_troubled or is_troubled(each, now_ms))
         return DeliveriesReply(wanted, self._lacking())
 

@@ -122,9 +122,13 @@ class DeliveryWorker:
         sender: ChangeSender,
         scheduler: TargetScheduler,
     ) -> None:
-        self.record, self.delivery = record, record.delivery
-        self._context, self._sender, self._scheduler = context, sender, scheduler
-        self._clock, self._wall_ms = context.clock, record.coordinator.wall_ms
+        self.record = record
+        self.delivery = record.delivery
+        self._context = context
+        self._sender = sender
+        self._scheduler = scheduler
+        self._clock = context.clock
+        self._wall_ms = record.coordinator.wall_ms
         self._progress = DeliveryProgress(position="", since_ms=self.delivery.created_ms)
         self._backlog = Backlog("", self.delivery.created_ms)
         self._unread_ms: int | None = None
@@ -164,7 +168,8 @@ class DeliveryWorker:
             return
         async with self._holding(self._context.records):
             self._is_changed, backlog, progress = False, self._backlog, self._progress
-            progress.position, progress.since_ms = backlog.position, backlog.since_ms
+            progress.position = backlog.position
+            progress.since_ms = backlog.since_ms
             progress.refused = 0 if self._auditor is None else len(backlog) - backlog.unrefused
             try:
                 await self.record.save(progress, backlog.set_aside)
@@ -174,7 +179,9 @@ class DeliveryWorker:
                     raise
 
     def describe(self) -> DeliveryStatus:
-        backlog, delivery, refused = self._backlog, self.delivery, self._backlog.refused
+        backlog = self._backlog
+        delivery = self.delivery
+        refused = self._backlog.refused
         fields = msgspec.structs.asdict(self._progress)
         del fields["position"], fields["since_ms"], fields["skips_before_ms"], fields["refused"]
         now_ms = self._wall_ms()
@@ -203,7 +210,8 @@ class DeliveryWorker:
     # Reading.
 
     async def _follow(self) -> None:
-        position, retries = "", 0
+        position = ""
+        retries = 0
         while not self._is_stopped:
             try:
                 position = await (self._read(position) if position else self._load())
@@ -232,7 +240,9 @@ class DeliveryWorker:
 
     async def _read(self, position: str) -> str:
         """Add the next feed page to the backlog, and return the following position."""
-        context, delivery, backlog = self._context, self.delivery, self._backlog
+        context = self._context
+        delivery = self.delivery
+        backlog = self._backlog
         while backlog.blocking_checkpoint >= context.share:
             self._unread_ms = self._unread_ms or self._wall_ms()
             self._has_capacity = Deferred()
@@ -245,8 +255,10 @@ class DeliveryWorker:
             prefix=delivery.prefix,
             with_minor=delivery.with_minor,
         )
-        self._unread_ms, self._unreadable = page.since_ms if page.has_more else None, (0, "")
-        is_wanted, oldest_ms = self._sender.is_wanted, self._progress.skips_before_ms
+        self._unread_ms = page.since_ms if page.has_more else None
+        self._unreadable = (0, "")
+        is_wanted = self._sender.is_wanted
+        oldest_ms = self._progress.skips_before_ms
         wanted = [each for each in page.changes if each.time_ms >= oldest_ms and is_wanted(each)]
         backlog.add(wanted, page.next, page.since_ms)
         if not page.has_more:
@@ -262,8 +274,10 @@ class DeliveryWorker:
 
     def _start_full_scan(self) -> str:
         """Fall back to a full scan after the feed position has expired. Return the new position."""
-        progress, since_ms = self._progress, self._backlog.since_ms
-        progress.gap_ms, self._unread_ms = self._wall_ms(), since_ms
+        progress = self._progress
+        since_ms = self._backlog.since_ms
+        progress.gap_ms = self._wall_ms()
+        self._unread_ms = since_ms
         if self.delivery.start != EVERYTHING:
             progress.skips_before_ms = max(self.delivery.created_ms, since_ms - LATE_MS)
         log.warn(
@@ -315,7 +329,8 @@ class DeliveryWorker:
         self._lost = (0, "")
         self._scheduler.sent += count
         progress.sent += count
-        progress.last_success_ms, progress.failing_since_ms = self._wall_ms(), 0
+        progress.last_success_ms = self._wall_ms()
+        progress.failing_since_ms = 0
         self._schedule_save()
 
     def _count_failure(self, why: str) -> None:
@@ -324,7 +339,9 @@ class DeliveryWorker:
         self._progress.last_error, self._progress.last_error_ms = why, self._wall_ms()
 
     def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
-        progress, backlog, why = self._progress, self._backlog, self._explain(error)
+        progress = self._progress
+        backlog = self._backlog
+        why = self._explain(error)
         sizes = {key: each.refused_bytes for key, each in error.files.items()}
         before = (backlog.blocking_checkpoint, backlog.unrefused, progress.last_error)
         if len(sizes) < len(changes):
@@ -341,10 +358,13 @@ class DeliveryWorker:
         return self._context.share * (1 if self._auditor is None else RETRY_LIST_PAGES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
-        progress, backlog, why = self._progress, self._backlog, self._explain(error)
+        progress = self._progress
+        backlog = self._backlog
+        why = self._explain(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
         before = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
-        now, capacity = self._clock.seconds(), self._retry_capacity()
+        now = self._clock.seconds()
+        capacity = self._retry_capacity()
         self._count_failure(why)
         if backlog.fail(changes, now, is_down=is_down, room=capacity) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
@@ -376,18 +396,21 @@ class DeliveryWorker:
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
             if is_due and has_caught_up and backlog.unrefused < self._context.share // 2:
                 try:
-                    why, pause_s = await self._audit_step(sender), 0.0
+                    why = await self._audit_step(sender)
+                    pause_s = 0.0
                 except Exception as error:
                     if self._is_stopped:
                         return
-                    why, pause_s = self._explain(error), PAUSE_MAX_S
+                    why = self._explain(error)
+                    pause_s = PAUSE_MAX_S
                 since_ms = self._unaudited[0] or self._wall_ms()
                 self._unaudited = (since_ms if why else 0, why)
             await deferLater(self._clock, pause_s)
 
     async def _audit_step(self, sender: AuditingSender) -> str:
         """Run one audit step, and return any non-fatal error message."""
-        backlog, progress = self._backlog, self._progress
+        backlog = self._backlog
+        progress = self._progress
         is_full = len(backlog) >= self._retry_capacity()
         async with self._holding(self._scheduler.checks):
             audited = await sender.audit(lambda key: is_full or key in backlog)

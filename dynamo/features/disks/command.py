@@ -20,7 +20,8 @@ from dynamo.features.disks.status_table import Json, list_disks, print_disks
 from dynamo.text.phrases import names, printable, size
 
 # The timeout and interval of polling for a change to appear. The node may restart meanwhile.
-SHOWN_S, POLL_S = 120.0, 0.2
+SHOWN_S = 120.0
+POLL_S = 0.2
 
 _node = click.argument("name", metavar="NODE", shell_complete=complete_member)
 _size = click.option(
@@ -145,7 +146,8 @@ def _change(session: Session, change: Json, yes: bool) -> None:
 
 def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
     """Return when the cluster's status shows a change, so that `dynamo wait` cannot miss it."""
-    client, deadline = session.client(), session.timing.now() + SHOWN_S
+    client = session.client()
+    deadline = session.timing.now() + SHOWN_S
     while session.timing.now() < deadline:
         with suppress(Failure):
             members = [each for each in client.cluster().json()["members"] if each["name"] == node]
@@ -189,7 +191,8 @@ def _as_option(found: re.Match[str]) -> str:
 
 
 def _is_shrinking(plan: Json) -> bool:
-    before, after = plan["room_before"], plan["room_after"]
+    before = plan["room_before"]
+    after = plan["room_after"]
     return None not in (before, after) and after < 0.99 * before
 
 
@@ -206,7 +209,9 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
         yield f"{change['remove']} hands over its data."
     if plan["moved"]:
         yield f"About {size(plan['moved'])} will move."
-    before, after, used = plan["room_before"], plan["room_after"], size(plan["used"])
+    before = plan["room_before"]
+    after = plan["room_after"]
+    used = size(plan["used"])
     if _is_shrinking(plan):
         yield f"Usable capacity shrinks from {size(before)} to {size(after)}. Files use {used}."
     elif None not in (before, after) and after > 1.01 * before:

@@ -78,7 +78,8 @@ class RetiredDisk:
 
         Raises `OSError`, and at the end `StorageFault` if a part of the store was unreadable.
         """
-        path, gaps = self.folder / "store" / DATA_FILE, list[Gap]()
+        path = self.folder / "store" / DATA_FILE
+        gaps = list[Gap]()
         with closing(LmdbFile(str(path))) as file:
             trees = next(filter(None, (read_catalog(file, head, gaps) for head in file.heads)), {})
             if FRAGMENTS in trees:

@@ -70,9 +70,11 @@ class DiskRoster(Roster):
     ) -> None:
         super().__init__(config)
         self.required = frozenset((0,))
-        self._listed, self._seen = listed, dict(seen)
+        self._listed = listed
+        self._seen = dict(seen)
         self._is_directory_new = not seen[str(self.node.data_dir)].has_store
-        self._reactor, self._in_thread = reactor, in_thread
+        self._reactor = reactor
+        self._in_thread = in_thread
         self._polls = LoopingCall(self._poll)
         self._polls.clock = reactor
         self._unanswered: dict[str, int] = {}
@@ -209,7 +211,8 @@ class DiskRoster(Roster):
 
     def _probed(self, folder: str, seen: DiskProbe) -> None:
         del self._unanswered[folder]
-        before, self._seen[folder] = self._seen.get(folder), seen
+        before = self._seen.get(folder)
+        self._seen[folder] = seen
         if self._polls.running and (before is None or before.label != seen.label):
             self.on_change()
 

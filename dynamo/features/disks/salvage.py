@@ -126,7 +126,8 @@ class DiskSalvage:
         return ChunksReply(tuple(await self.kernel.storage.records.unreferenced(op.digests)))
 
     async def _adopt(self, op: AdoptFragment) -> ChunksReply:
-        records, new = self.kernel.storage.records, op.fragment
+        records = self.kernel.storage.records
+        new = op.fragment
         if self.rebalance.plans.of(op.bucket_id) is None:
             raise NotReady("This node does not know the erasure code of the bucket yet.")
         row = fragment_rows.row_of(op.bucket_id, new.key, content_id(new.chunks), new.k, new.index)
@@ -151,7 +152,8 @@ class DiskSalvage:
             run.is_stopped = True
 
         ticks = LoopingCall(lambda: Deferred.fromCoroutine(run.report_progress()))
-        ticks.clock, self._is_running = self.kernel.env.reactor, True
+        ticks.clock = self.kernel.env.reactor
+        self._is_running = True
         try:
             disks = await run.find_disks(asked.folder)
             ticking = ticks.start(REPORT_S).addErrback(stop)
@@ -195,7 +197,8 @@ class _Run:
 
     async def report_progress(self) -> None:
         async with self._reporting:
-            line, self.progress.unlisted_files = msgspec.structs.replace(self.progress), []
+            line = msgspec.structs.replace(self.progress)
+            self.progress.unlisted_files = []
             await self.report(line)
 
     async def find_disks(self, folder: str) -> list[RetiredDisk]:
@@ -256,7 +259,8 @@ class _Run:
     async def _find_current(self, file: StoredFile) -> list[Fragment]:
         """Return the fragments that belong to an erasure-coded version which the cluster lists."""
         bucket = self.kernel.storage.buckets.by_id.get(file.bucket_id)
-        read, key = self.kernel.coordinator.replicas.read, file.key.decode(errors="replace")
+        read = self.kernel.coordinator.replicas.read
+        key = file.key.decode(errors="replace")
         record = (await read(bucket, key, RequestOptions())).record if bucket else EMPTY
         is_unknown = any(v.counter > record.context.get(v.actor, 0) for v in file.versions)
         if is_unknown and file.bucket_id not in self.kernel.storage.buckets.gone:
@@ -269,11 +273,14 @@ class _Run:
 
     async def _choose_holder(self, bucket_id: bytes, fragment: Fragment) -> Replica | None:
         """Return the member that should get a fragment, or None if the file does not need it."""
-        view, plan = self.kernel.cluster.view, self.rebalance.plans.of(bucket_id)
+        view = self.kernel.cluster.view
+        plan = self.rebalance.plans.of(bucket_id)
         if plan is None:
             raise NotReady("This node does not know the erasure code of a bucket yet.")
-        holders, content = plan.holders(fragment.key), content_id(fragment.chunks)
-        op, lacking = ListFragments(bucket_id, fragment.key), []
+        holders = plan.holders(fragment.key)
+        content = content_id(fragment.chunks)
+        op = ListFragments(bucket_id, fragment.key)
+        lacking = []
         for name, index in holders.items():
             with self._noting_errors():
                 held = (await self._ask(view.replica(name), op)).fragments
@@ -288,7 +295,8 @@ class _Run:
         self, disk: RetiredDisk, bucket_id: bytes, fragment: Fragment, holder: Replica
     ) -> None:
         """Send a fragment even if some chunks are lost. Each stripe is rebuilt on its own."""
-        upload, sent = self.kernel.coordinator.replicas.write_id(None), []
+        upload = self.kernel.coordinator.replicas.write_id(None)
+        sent = []
         try:
             for digest in fragment.own_chunks:
                 with self._noting_errors((MissingChunks, Corrupt, OSError)):

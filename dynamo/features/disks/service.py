@@ -56,7 +56,8 @@ from dynamo.kernel.wire.protocol import DISK_SIZES
 from dynamo.text.phrases import format_names, format_size
 
 # How often a request checks whether the supervisor has picked up its change.
-POLL_S, POLLS_MAX = 0.1, 40
+POLL_S = 0.1
+POLLS_MAX = 40
 
 
 class DiskChange(msgspec.Struct, forbid_unknown_fields=True):
@@ -152,7 +153,8 @@ class DiskService:
 
     async def change(self, asked: DiskChange) -> DiskPlan:
         """Plan a change, and make it unless it is a dry run. Raise `Refused` or `BadRequest`."""
-        view, in_thread = self.kernel.cluster.view, self.kernel.env.in_thread
+        view = self.kernel.cluster.view
+        in_thread = self.kernel.env.in_thread
         self._check(asked)
         await view.refresh()
         coded = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
@@ -179,7 +181,8 @@ class DiskService:
 
     async def wait_until_published(self) -> None:
         """Wait a few seconds at most until this node's status shows the stored list of disks."""
-        env, view = self.kernel.env, self.kernel.cluster.view
+        env = self.kernel.env
+        view = self.kernel.cluster.view
         for _ in range(POLLS_MAX):
             with suppress(OSError):
                 stored = await env.in_thread(partial(self.folders.read_list, self.data_dir))
@@ -233,7 +236,8 @@ class DiskService:
                 )
 
     def _probe(self, folder: str) -> Deferred[DiskProbe]:
-        reactor, seen = self.kernel.env.reactor, Deferred[DiskProbe]()
+        reactor = self.kernel.env.reactor
+        seen = Deferred[DiskProbe]()
         self.folders.probe_in_thread(folder, partial(reactor.callFromThread, seen.callback))
         return seen.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
 
@@ -252,11 +256,17 @@ class _PendingChange:
         load: Mapping[str, float],
     ) -> None:
         view = kernel.cluster.view
-        self._data_dir, self._asked, self._stored, self._seen = data_dir, asked, stored, seen
-        self._node, self._layout, self._ring = asked.node, view.layout, view.ring
+        self._data_dir = data_dir
+        self._asked = asked
+        self._stored = stored
+        self._seen = seen
+        self._node = asked.node
+        self._layout = view.layout
+        self._ring = view.ring
         self._faults = {disk.index: disk.fault for disk in kernel.env.disks.listed}
         self._up = {m.name: m for m in view.members() if m.liveness in HERE}
-        self._coded, self._load = coded, load
+        self._coded = coded
+        self._load = load
         self._uses = {name: self._use_of(m) for name, m in self._up.items() if m.disk is not None}
         self._in_ring = [index_of(name) for name in view.layout.members_of(self._node)]
         self._listed = self._list_processes() if stored is None else stored
@@ -301,7 +311,8 @@ class _PendingChange:
         return old
 
     def _add(self, folder: str) -> ListedDisk:
-        seen, old = self._seen[folder], self._old
+        seen = self._seen[folder]
+        old = self._old
         self._listed = listed = follow_labels(self._listed, self._node, {folder: seen})
         known = next((disk for disk in listed.disks if self._is_in(disk, folder)), None)
         if known is not None and old is not None:
@@ -332,7 +343,9 @@ class _PendingChange:
         return disk.folder == folder
 
     def _make_disk(self, folder: str) -> ListedDisk:
-        seen, node, listed = self._seen[folder], self._node, self._listed
+        seen = self._seen[folder]
+        node = self._node
+        listed = self._listed
         place = None if self._old is None else self._old.place
         if folder == str(self._data_dir):
             return new_disk(listed, folder, "", (), place)
@@ -359,7 +372,10 @@ class _PendingChange:
     def make_plan(self, loss: str) -> DiskPlan:
         """Estimate the change's effect. Raise `Refused` if the data would not fit, unless
         forced."""
-        ring, members, old, new = self._ring, self._layout.next_members, self._old, self._new
+        ring = self._ring
+        members = self._layout.next_members
+        old = self._old
+        new = self._new
         if not (own := on_host(members, self._node)):
             raise Refused("change_under_way", f"{self._node} is not in the ring, or is leaving it.")
         first = RingMember(
@@ -373,7 +389,8 @@ class _PendingChange:
             ring if each == ring.members else Ring(each, ring.partitions, ring.copies)
             for each in (members, with_member(members, *wanted))
         )
-        whole, coded = self._find_complete(), self._coded
+        whole = self._find_complete()
+        coded = self._coded
         plain = plan.estimate_files(ring, whole)
         used = plain + coded.size
         room_before, capacity = (

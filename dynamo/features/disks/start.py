@@ -77,8 +77,10 @@ def new_id() -> str:
 
 class _Start:
     def __init__(self, config: Config, stored: DiskList | None) -> None:
-        self._config, self._stored = config, stored
-        self._node, self._data_dir = config.node.name, config.node.data_dir
+        self._config = config
+        self._stored = stored
+        self._node = config.node.name
+        self._data_dir = config.node.data_dir
         self._named = [str(folder) for folder in config.node.disks]
         self._processes = list_processes(self._data_dir, (0, *find_used(self._data_dir)))
         disks = (*(stored.disks if stored else ()), *self._processes.disks)
@@ -92,7 +94,8 @@ class _Start:
             listed = listed.put(*recall_disks(self._node, self._seen).values())
         listed = follow_labels(listed, self._node, self._seen)
         is_new = self._stored is None and not listed.disks
-        is_first, warnings = is_new and not self._has_store, []
+        is_first = is_new and not self._has_store
+        warnings = []
         if is_new and self._has_store:
             listed = self._processes  # Their directories hold the existing data.
             if len(listed.disks) < self._config.node.processes:

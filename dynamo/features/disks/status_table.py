@@ -26,7 +26,8 @@ def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
 
 
 def _row(node: str, disk: Json) -> tuple[str, ...]:
-    state, free = _WORDS.get(disk["state"]) or str(disk["state"]), disk["free"]
+    state = _WORDS.get(disk["state"]) or str(disk["state"])
+    free = disk["free"]
     if disk["fault"]:
         fault = disk["fault"].partition(":")[0].partition(",")[0]
         state = f"{fault}, {state}" if disk["state"] == "leaving" else fault

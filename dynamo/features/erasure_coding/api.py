@@ -73,7 +73,8 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
 
     def apply_to(self, properties: BucketProperties, default_copies: int) -> Setting:
         """Return the new setting. Raises `BadRequest`."""
-        old, copies = setting_of(properties), properties.n or default_copies
+        old = setting_of(properties)
+        copies = properties.n or default_copies
         after_s = old.after_s if self.after_s is UNSET else self.after_s
         new = read_code(old.code if self.code is UNSET else self.code, after_s)
         if new.k == 1 and self.after_s is not UNSET:
@@ -231,7 +232,8 @@ class ErasureCodingApi:
     )
     async def set_code(self, request: Request, bucket: str) -> Answer:
         """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
-        name, protocol = decode_bucket(bucket), self.plans.view.protocol
+        name = decode_bucket(bucket)
+        protocol = self.plans.view.protocol
         change = await read_json(request, _CodeChange, code="bad_code", what="code")
         found = await self.coordinator.find_bucket(name)
         copies = self.plans.records.buckets.default_copies
@@ -257,7 +259,8 @@ class ErasureCodingApi:
     @describe("Cluster", needs="read", query=_OF_VERSION, answers={200: _Fragments})
     async def list_fragments(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the fragments of a file, and the members that have them."""
-        coordinator, path = self.coordinator, decode_key(key)
+        coordinator = self.coordinator
+        path = decode_key(key)
         version_id = read_query(request, _OF_VERSION).get("version_id", "")
         if version_id and not is_id(version_id):
             raise BadRequest("bad_parameter", "version_id must be the id of a version.")
@@ -313,7 +316,8 @@ def _require_fitting(setting: Setting, copies: int) -> None:
 
 
 def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
-    setting, copies = plan.setting, min(plan.copies, len(plan.ring.hosts))
+    setting = plan.setting
+    copies = min(plan.copies, len(plan.ring.hosts))
     code = _Code(
         bucket=plan.bucket.name,
         code=setting.code,
@@ -327,10 +331,13 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
         says=describe_code(plan),
     )
     if total is not None:
-        code.exact, code.busy, code.waits_for = total.is_exact, total.is_busy, total.why
+        code.exact = total.is_exact
+        code.busy = total.is_busy
+        code.waits_for = total.why
         code.checking = total.is_checking
     if total is not None and plan.k > 1:
-        code.coded_bytes, code.waiting_bytes = total.coded, total.waiting
+        code.coded_bytes = total.coded
+        code.waiting_bytes = total.waiting
         code.saved_bytes = total.saved
         code.saved_exact = total.is_exact and total.is_measured
     return code

@@ -61,8 +61,10 @@ class ChunkLookup:
         for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key, corrupt):
             if op.digest not in fragment.chunks:
                 continue
-            at, k = fragment.chunks.index(op.digest), fragment.k
-            first, stop = max(at - K_MAX, 0) // k, (at + WINDOW) // k + 1
+            at = fragment.chunks.index(op.digest)
+            k = fragment.k
+            first = max(at - K_MAX, 0) // k
+            stop = (at + WINDOW) // k + 1
             own = fragment.own_chunks[first:stop]
             fragments[k, fragment.index] = None
             cuts += [fragment.cut] if fragment.cut else []

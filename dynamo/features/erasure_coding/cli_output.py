@@ -96,7 +96,8 @@ def ask_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
 
 def code_name(code: Json) -> str:
     """Format the configured scheme, and the effective one if it differs."""
-    asked, in_use = str(code["code"]), code["in_use"]
+    asked = str(code["code"])
+    in_use = code["in_use"]
     return asked if asked == in_use else f"{asked}, for now {in_use}"
 
 
@@ -165,7 +166,8 @@ def print_fragments(versions: Sequence[Json]) -> None:
 
 
 def _name(fragment: Json) -> str:
-    k, index = fragment["k"], fragment["index"]
+    k = fragment["k"]
+    index = fragment["index"]
     if k == 1:
         return "replica"
     return f"data {index + 1} of {k}" if index < k else f"parity {'PQ'[index - k]}"

@@ -55,7 +55,8 @@ class Conversion(ScanningTask):
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Update the totals for a committed record, and schedule its versions for encoding."""
-        scan, after = self.scans.get(plan.bucket_id), large_versions(key, new)
+        scan = self.scans.get(plan.bucket_id)
+        after = large_versions(key, new)
         if scan is None:
             return
         totals = [self.totals.get(plan.bucket_id)]
@@ -80,7 +81,8 @@ class Conversion(ScanningTask):
         return {} if self._is_freeing else super().save_scans()
 
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
-        records, plan = self.plans.records, scan.plan
+        records = self.plans.records
+        plan = scan.plan
         await records.load_range(plan.bucket_id, start, PAGE_ROWS)
         # Reading in a commit job orders the page with the changes that `record_changed` counts.
         found, following = await records.submit(
@@ -94,7 +96,8 @@ class Conversion(ScanningTask):
         return following
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        plans, protocol = self.plans, self.plans.view.protocol
+        plans = self.plans
+        protocol = self.plans.view.protocol
         keys = [key for key in keys if plan.k > 1 and plans.view.name in plans.owners(plan, key)]
         if keys and not protocol.all_support(CODED_FILES):
             old = format_names(hosts_of(protocol.members_before(CODED_FILES)))
@@ -109,7 +112,8 @@ class Conversion(ScanningTask):
             lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
         )
         verdicts |= {key: Verdict("later") for key in keys if key not in read}
-        now_ms, due = self.agreed_clock.wall_ms(), []
+        now_ms = self.agreed_clock.wall_ms()
+        due = []
         for key, versions in read.items():
             due += [(key, v) for v in versions if not v.coded and _due_ms(plan, v) <= now_ms]
             self._schedule(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])

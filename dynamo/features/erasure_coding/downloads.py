@@ -35,12 +35,15 @@ class CodedDownloads:
         plans = self.readers.plans
         if not (version.coded or record_id[0] in plans.watched):
             return copies, ()
-        reader, plan = FragmentReader(self.readers, record_id, self.recent), plans.of(record_id[0])
+        reader = FragmentReader(self.readers, record_id, self.recent)
+        plan = plans.of(record_id[0])
         if not version.coded or plan is None:
             return _Replicas(copies, reader, None), ()
-        holders, is_in_place = list(plan.holders(record_id[1])), self.is_in_place(plan)
+        holders = list(plan.holders(record_id[1]))
+        is_in_place = self.is_in_place(plan)
         keepers = holders if is_in_place else plans.near(*record_id)
-        count, cuts = -(-version.size // version.chunk_size), None
+        count = -(-version.size // version.chunk_size)
+        cuts = None
         if count <= STRIPES_MAX * K_MAX:
             up = self.readers.selector.rank([*filter(plans.view.is_healthy, holders)])
             cuts = _CutSearch(reader, up[0] if up and is_in_place else None)
@@ -127,8 +130,10 @@ class _Fragments(_Replicas):
         return await self._ask_holder(span)
 
     async def _ask_holder(self, span: ChunkSpan) -> bytes | None:
-        shared, name = self.reader.shared, self.holders[span.number % len(self.holders)]
-        view, stop = shared.plans.view, span.stop
+        shared = self.reader.shared
+        name = self.holders[span.number % len(self.holders)]
+        view = shared.plans.view
+        stop = span.stop
         if not view.is_healthy(name):
             return None
         read = view.replica(name).read_chunk

@@ -33,7 +33,8 @@ class Forecasts(CodeForecasts):
         verified = {
             i: g.spare if g.state == "unavailable" else max(g.spare, 0) for i, g in grades.items()
         }
-        sizes, owned = {}, Counter[str]()
+        sizes = {}
+        owned = Counter[str]()
         for plan in plans:
             total = totals[plan.bucket_id]
             if total.coded or not total.is_exact:  # An unresponsive member may own some.

@@ -178,9 +178,11 @@ class Builder:
 
     def drop_unwanted(self) -> None:
         """Abort idle builds, and those whose fragment now belongs on another member."""
-        oldest, plans = self.readers.clock.seconds() - IDLE_S, self.readers.plans
+        oldest = self.readers.clock.seconds() - IDLE_S
+        plans = self.readers.plans
         for build in list(self.builds.values()):
-            plan, each = plans.of(build.plan.bucket_id), build.fragment
+            plan = plans.of(build.plan.bucket_id)
+            each = build.fragment
             is_own = plan is not None and plan.is_own(plans.view.name, each.key, each.k, each.index)
             if not build.turn.locked and (build.asked_at < oldest or not is_own):
                 self._end(build)
@@ -207,7 +209,8 @@ class Builder:
 
     async def _store(self, build: Build) -> None:
         """Commit the row of a fragment whose chunks are all on this disk."""
-        plan, plans = build.plan, self.readers.plans
+        plan = build.plan
+        plans = self.readers.plans
         fragment = replace(build.fragment, cut=build.made[-1].cut)
         if fragment.index >= fragment.k:
             sizes = tuple([size for each in build.made for size in each.sizes])
@@ -228,7 +231,9 @@ class Builder:
             )
         self.built += 1
         self.records.free(self.records.uses.end_upload(build.written, build.upload))
-        build.written, build.is_stored, self.is_full = [], True, False
+        build.written = []
+        build.is_stored = True
+        self.is_full = False
         self._end(build)
         for watcher in self.watchers:
             watcher(build)

@@ -192,7 +192,8 @@ class FragmentCollector(Task):
         if purged and all(len(yes) == len(purged.agreed) for yes in purged.answers):
             gone = zip(purged.agreed, *purged.answers, strict=True)
             freed = [batch[at] for at, *yes in gone if all(yes)]
-            settled, self.freed = settled + freed, self.freed + len(freed)
+            settled = settled + freed
+            self.freed = self.freed + len(freed)
         for content in settled:
             if self.candidates[content] == taken[content]:
                 del self.candidates[content]
@@ -220,7 +221,8 @@ class FragmentCollector(Task):
                 self.superseded.pop(content, None)
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
-            gone, chunks = [], 0
+            gone = []
+            chunks = 0
             for content, is_ready in zip(op.contents, ready, strict=True):
                 gone.append(is_ready and chunks <= CHUNKS_AT_ONCE)
                 if gone[-1]:
@@ -242,7 +244,9 @@ class FragmentCollector(Task):
 
     async def _free_buckets(self) -> bool:
         """Delete some fragments of a deleted bucket. Return True if there may be more."""
-        plans, records, waiting = self.plans, self.plans.records, []
+        plans = self.plans
+        records = self.plans.records
+        waiting = []
         for bucket_id in [each for each in plans.watched if each in records.buckets.gone]:
             if not any(fragment_rows.rows_under(records.engine.view(), bucket_id)):
                 plans.forget(bucket_id)
@@ -254,7 +258,8 @@ class FragmentCollector(Task):
                 waiting.append(bucket_id)
         if not waiting or plans.down(names := plans.all_members()):
             return False
-        op, layout = BucketsFreed(tuple(waiting[:BATCH])), plans.view.layout
+        op = BucketsFreed(tuple(waiting[:BATCH]))
+        layout = plans.view.layout
         replies = await all_results(plans.view.replica(name).call(op) for name in names)
         answers = [reply.yes for reply in replies]
         freed = {i for i, *yes in zip(op.bucket_ids, *answers, strict=False) if all(yes)}
@@ -283,9 +288,11 @@ def _is_empty(view: View, bucket_id: bytes) -> bool:
 
 def _delete_some(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
     """Delete a batch of fragments under a row prefix, and return their number of chunks."""
-    chunks, content = 0, None
+    chunks = 0
+    content = None
     for row in list(islice(fragment_rows.rows_under(txn, prefix), 2 * BATCH)):
         if chunks > CHUNKS_AT_ONCE and row[:-2] != content:
             break
-        chunks, content = chunks + fragment_rows.delete_fragment(txn, effects, row), row[:-2]
+        chunks = chunks + fragment_rows.delete_fragment(txn, effects, row)
+        content = row[:-2]
     return chunks

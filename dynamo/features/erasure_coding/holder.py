@@ -103,7 +103,8 @@ class Holder:
 
     async def keep(self, op: KeepFragments) -> KeepReply:
         """Build missing fragments for one time slice, and confirm those that are stored."""
-        plan, records = self._require_terms(op), self.plans.records
+        plan = self._require_terms(op)
+        records = self.plans.records
         states = [self._file_state(plan, file) for file in op.files]
         verifications = {each: self._find_verification(each) for each in states if op.frees}
         if op.frees:  # This rewrites the rows that are intact only in the page cache.
@@ -129,7 +130,8 @@ class Holder:
     async def build_in_turn(self, turn: BuildInTurn) -> KeepReply:
         """Take one step of a conversion that may use the last free space."""
         op = KeepFragments(turn.bucket_id, turn.terms, (turn.file,))
-        plan, builds = self._require_terms(op), self.builder.builds
+        plan = self._require_terms(op)
+        builds = self.builder.builds
         each = self._file_state(plan, turn.file)
         if not turn.file.chunks:
             raise BadRequest("bad_fragment", "The list of the file's chunks is missing.")
@@ -154,7 +156,9 @@ class Holder:
 
         A lost fragment is always rebuilt, and so is any fragment of a file without redundancy.
         """
-        view, records, builds = self.plans.view, self.plans.records, self.builder.builds
+        view = self.plans.view
+        records = self.plans.records
+        builds = self.builder.builds
         new = [q for q in states if q.file.chunks and q.row not in builds]
         if not new:
             return
@@ -185,7 +189,8 @@ class Holder:
         await all_results(map(admit, new))
 
     def _require_terms(self, op: KeepFragments) -> CodePlan:
-        plan, view = self.plans.of(op.bucket_id), self.plans.view
+        plan = self.plans.of(op.bucket_id)
+        view = self.plans.view
         if plan is None or plan.terms != op.terms or not view.joined:
             raise NotReady(f"{view.name} has a different ring or erasure coding scheme.")
         return plan
@@ -208,7 +213,8 @@ class Holder:
             each.is_stored = fragment is not None
             each.chunks = fragment.own_chunks if fragment else ()
             if each.checks_files and records.missing_chunks(each.chunks):
-                each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
+                each.answer = "no"
+                each.why = f"{self.plans.view.name} has lost a chunk."
 
     async def _spare(self, op: KeepFragments, state: _FileState) -> None:
         """Defer building a second fragment of a file, unless the file has no redundancy left."""
@@ -220,10 +226,12 @@ class Holder:
 
     def _find_verification(self, state: _FileState) -> _Verification:
         """Return the verification that a request continues, or a new one."""
-        now, found = self.builder.readers.clock.seconds(), self._verifications.get(state.row)
+        now = self.builder.readers.clock.seconds()
+        found = self._verifications.get(state.row)
         if found is None or state.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
             found = _Verification(now)
-        self._verifications[state.row], found.asked_at = found, now
+        self._verifications[state.row] = found
+        found.asked_at = now
         state.checks_files = not found.chunks
         return found
 
@@ -233,7 +241,8 @@ class Holder:
 
     async def _read_back(self, state: _FileState, verified: _Verification, until: float) -> None:
         """Verify a stored fragment's chunks until the deadline. Defer the answer if unfinished."""
-        view, clock = self.plans.view, self.builder.readers.clock
+        view = self.plans.view
+        clock = self.builder.readers.clock
         while state.answer != "no" and (done := verified.chunks) < len(state.chunks):
             if clock.seconds() >= until:
                 state.is_stored = False
@@ -258,7 +267,8 @@ class Holder:
 
     def _find_build(self, plan: CodePlan, state: _FileState) -> Build | None:
         """Find or start the build of a missing fragment. On failure, set the file's answer."""
-        file, build = state.file, self.builder.builds.get(state.row)
+        file = state.file
+        build = self.builder.builds.get(state.row)
         if build is not None:
             return build
         if not file.chunks:

@@ -23,7 +23,8 @@ async def convert(
     client: HolderClient, plan: CodePlan, files: Sequence[CodedFile]
 ) -> list[Verdict]:
     """Have the holders build these files' fragments. After `kept`, the old data may be freed."""
-    view, verdicts = client.plans.view, await client.ask(plan, files, frees=True)
+    view = client.plans.view
+    verdicts = await client.ask(plan, files, frees=True)
     if not (client.full and view.protocol.all_support(FULL_CLUSTERS)):
         return verdicts
     has_worked = False

@@ -16,7 +16,8 @@ from dynamo.features.erasure_coding.rules.scheme import M_MAX
 
 def compute(known: Mapping[int, bytes], wanted: int) -> bytes:
     """Return the chunk `wanted` of a stripe, as `compute_plainly` does."""
-    k, size = len(known), max(map(len, known.values()))
+    k = len(known)
+    size = max(map(len, known.values()))
     driver = driver_for(k)
     if driver is None:
         return compute_plainly(known, wanted)

@@ -62,10 +62,12 @@ class Plans(CodedBuckets):
 
     def of(self, bucket_id: bytes) -> CodePlan | None:
         """Return the plan of a bucket, or None if this node knows no such bucket."""
-        bucket, view = self.records.buckets.by_id.get(bucket_id), self.view
+        bucket = self.records.buckets.by_id.get(bucket_id)
+        view = self.view
         if bucket is None or not view.ring.members:
             return None
-        known, made = (view.layout.order, view.ring.version), self._made.get(bucket_id)
+        known = (view.layout.order, view.ring.version)
+        made = self._made.get(bucket_id)
         if made is None or made[0] != known or made[1].bucket is not bucket:
             made = self._made[bucket_id] = known, self.make(bucket)
         return made[1]
@@ -76,7 +78,8 @@ class Plans(CodedBuckets):
 
     def make(self, bucket: Bucket) -> CodePlan:
         """Return the plan that a bucket in this state would have."""
-        view, copies = self.view, self.records.buckets.default_copies
+        view = self.view
+        copies = self.records.buckets.default_copies
         ring = ring_for_fragments(view.layout, view.ring, view.second_ring)
         return CodePlan.make(bucket, copies, view.layout.version, ring)
 
@@ -106,7 +109,8 @@ class Plans(CodedBuckets):
 
     def near(self, bucket_id: bytes, key: bytes) -> list[str]:
         """Return the members most likely to store fragments or replicas of a key."""
-        plan, found = self.of(bucket_id), list[str]()
+        plan = self.of(bucket_id)
+        found = list[str]()
         count = 0 if plan is None else max(plan.terms.holders, plan.copies) + NEAR_HOSTS
         for ring in filter(None, (self.view.ring, self.view.second_ring)):
             for name in ring.owners(ring.partition(bucket_id, key), count):

@@ -69,7 +69,8 @@ class RecentChunks:
             if not self._chunks:
                 return
             self._drop_oldest()
-        self._chunks[digest], self._size = (data, memory), self._size + len(data)
+        self._chunks[digest] = (data, memory)
+        self._size = self._size + len(data)
         if self._timer is None:
             self._timer = self.clock.callLater(RECENT_S, self._clear)
 
@@ -217,7 +218,8 @@ class FragmentReader:
     async def _try_all_members(self, digest: bytes, have: dict[bytes, bytes]) -> None:
         """Fetch a chunk as a last resort, querying all members with the full timeout. Raises
         `MissingChunks` or `FileLost`."""
-        plans, timeout = self.shared.plans, self.shared.timeout
+        plans = self.shared.plans
+        timeout = self.shared.timeout
         self._unresponsive.clear()
         all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
@@ -230,14 +232,16 @@ class FragmentReader:
 
     async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
         """Send `FindChunks` to members and record the results. Return their layout versions."""
-        view, poll = self.shared.plans.view, Poll[str, FoundReply](self.shared.clock)
+        view = self.shared.plans.view
+        poll = Poll[str, FoundReply](self.shared.clock)
         for name in sorted(names):
             poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
         await poll.wait(seconds, lambda: not any(map(view.is_healthy, poll.open)))
         found = dict(poll.answers)
         self._unresponsive |= names - found.keys()
         if len(self._holders) + len(self._stripes) > 8 * WINDOW:
-            self._holders, self._stripes = {}, {}
+            self._holders = {}
+            self._stripes = {}
         for name, reply in found.items():
             self.cuts |= dict.fromkeys(reply.cuts)
             for held in (*reply.chunks, *(stripe.parity for stripe in reply.stripes)):
@@ -281,7 +285,8 @@ class FragmentReader:
         if self.recent is not None and (data := self.recent.get(digest)) is not None:
             have[digest] = data
             return
-        view, holders = self.shared.plans.view, self._holders.get(digest, {})
+        view = self.shared.plans.view
+        holders = self._holders.get(digest, {})
         names = self.holders_of(digest)
         asked = HedgedRequest(
             lambda n: view.replica(n).read_chunk(digest, 0, CACHED_END),
@@ -308,7 +313,8 @@ class FragmentReader:
         for stripe in self._stripes.get(digest, ()):
             parities.setdefault((stripe.k, stripe.chunks), {})[stripe.index] = stripe
         for (k, chunks), stripes in parities.items():
-            at, got = chunks.index(digest), dict(have)
+            at = chunks.index(digest)
+            got = dict(have)
             others = {i: name for i, name in enumerate(chunks) if name != digest}
             others |= {index: stripes[index].parity for index in sorted(stripes)}
             sizes = next(iter(stripes.values())).sizes
@@ -330,7 +336,8 @@ class FragmentReader:
         known: dict[int, bytes] = {}
         left = [i for i, d in names.items() if d in got or self._is_reachable(d)]
         while len(known) < count <= len(known) + len(left):
-            some, left = left[: count - len(known)], left[count - len(known) :]
+            some = left[: count - len(known)]
+            left = left[count - len(known) :]
             await all_results(self._read(names[index], got, seconds) for index in some)
             known |= {index: got[names[index]] for index in some if names[index] in got}
         return known

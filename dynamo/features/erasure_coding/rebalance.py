@@ -133,7 +133,8 @@ class FragmentRebalance(ScanningTask):
 
     async def members_changed(self) -> None:
         await super().members_changed()
-        records, contents = self.plans.records, list(self.reminders)
+        records = self.plans.records
+        contents = list(self.reminders)
         rows = await records.preloader.call(
             lambda: [find_rows(records.engine.view(), each) for each in contents]
         )
@@ -159,7 +160,8 @@ class FragmentRebalance(ScanningTask):
         return await super().step() or is_measuring
 
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
-        records, bucket_id = self.plans.records, scan.plan.bucket_id
+        records = self.plans.records
+        bucket_id = scan.plan.bucket_id
 
         def read() -> list[bytes]:
             rows = fragment_rows.rows_under(records.engine.view(), bucket_id, start)
@@ -212,7 +214,9 @@ class FragmentRebalance(ScanningTask):
         self, rows: list[bytes], suspects: set[bytes], lost: set[bytes]
     ) -> tuple[list[_LocalFragment], list[bytes]]:
         """Read a batch of fragments. Return them and the unread row keys. Thread-safe."""
-        records, found, chunks = self.plans.records, [], 0
+        records = self.plans.records
+        found = []
+        chunks = 0
         view = records.engine.view()
         for at, row in enumerate(rows):
             fragment = fragment_rows.read_intact_row(view, row)
@@ -233,7 +237,9 @@ class FragmentRebalance(ScanningTask):
         self, plan: CodePlan, surplus: dict[bytes, Fragment]
     ) -> dict[bytes, Verdict]:
         """Have the planned holders build their fragments, then delete the `surplus` rows."""
-        plans, verdicts, files = self.plans, {}, {}
+        plans = self.plans
+        verdicts = {}
+        files = {}
         for row, fragment in surplus.items():
             if away := plans.down(plan.holders(fragment.key)):
                 verdicts[row] = wait_for(away)
@@ -280,7 +286,8 @@ class FragmentRebalance(ScanningTask):
 
         The key of a corrupt row is unknown. Members that are down notice the new store epoch.
         """
-        view, op = self.plans.view, FragmentsLost(plan.bucket_id)
+        view = self.plans.view
+        op = FragmentsLost(plan.bucket_id)
         names = filter(view.is_healthy, self.plans.all_members())
         try:
             await all_results(view.replica(name).call(op) for name in names)
@@ -292,9 +299,12 @@ class FragmentRebalance(ScanningTask):
 
     async def _reconstruct(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
         """Reconstruct a batch of a fragment's lost chunks, skipping unrecoverable ones."""
-        records, own = self.plans.records, fragment.own_chunks
+        records = self.plans.records
+        own = fragment.own_chunks
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
-        written, lost, why = list[bytes](), 0, ""
+        written = list[bytes]()
+        lost = 0
+        why = ""
         try:
             for number in lacking:
                 if REPAIRED_AT_ONCE in (len(written), lost):
@@ -322,7 +332,8 @@ class FragmentRebalance(ScanningTask):
 
     async def _report(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
         """Report fragments to their purge leaders. Return verdicts for failed reports."""
-        plans, verdicts = self.plans, {}
+        plans = self.plans
+        verdicts = {}
         if (away := plans.down(plans.all_members())) and plan.bucket_id in self.scans:
             self.scans[plan.bucket_id].awaited.update(away)
             for row in rows:

@@ -43,7 +43,8 @@ class FragmentRepair(ScanningTask):
 
     def is_checking(self, plan: CodePlan) -> bool:
         """Return True until all recoverable fragments are confirmed on the running holders."""
-        scan, bucket_id = self.scans.get(plan.bucket_id), plan.bucket_id
+        scan = self.scans.get(plan.bucket_id)
+        bucket_id = plan.bucket_id
         if scan is None or scan.plan.terms != plan.terms or not self.epochs.are_current():
             return True
         is_due = scan.cursor is not None or scan.has_overflowed or scan.due <= self.clock.seconds()
@@ -58,7 +59,8 @@ class FragmentRepair(ScanningTask):
         return self.is_busy()
 
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
-        records, bucket_id = self.plans.records, scan.plan.bucket_id
+        records = self.plans.records
+        bucket_id = scan.plan.bucket_id
         found, following = await records.preloader.call(
             lambda: read_page(records.engine.view(), bucket_id, start)
         )
@@ -68,7 +70,8 @@ class FragmentRepair(ScanningTask):
         return following
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        plans, records = self.plans, self.plans.records
+        plans = self.plans
+        records = self.plans.records
         keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
         read = await records.preloader.call(
             lambda: read_versions(records.engine.view(), plan.bucket_id, keys)

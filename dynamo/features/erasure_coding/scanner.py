@@ -34,22 +34,27 @@ OVERFLOW_S = 60.0
 """The minimum delay before a scan recovers work that overflowed the queue, in seconds."""
 
 # An idle task's polling interval in seconds, with and without erasure-coded buckets.
-POLL_S, REST_S = 1.0, 3600.0
+POLL_S = 1.0
+REST_S = 3600.0
 
 RESTARTS_S = 5.0
 """Seconds between checks for restarts that were too quick for failure detection."""
 
 # Retry backoff in seconds: initial, maximum, and maximum for lost files.
-RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
+RETRY_S = 1.0
+RETRY_MAX_S = 30.0
+LOST_S = 600.0
 
 # The limit on failed items in the queue, and the delay before a scan retries the excess.
-RETRIES_MAX, RETRY_SCAN_S = 1000, 300.0
+RETRIES_MAX = 1000
+RETRY_SCAN_S = 300.0
 
 DEFERRED_MAX = 10_000
 """The limit on deferred items per bucket. Beyond it, a scan finds them again."""
 
 QUEUE_MAX = 50_000
-PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
+PAGE_ROWS = 1000
+PAGE_BYTES = 1024 * 1024
 
 Page = tuple[list[tuple[bytes, list[Version]]], bytes | None]
 """Keys with their large versions, and the first key of the next page or None."""
@@ -116,7 +121,8 @@ class ScanningTask(Task):
     _checked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.client, self.idle_s = HolderClient(self.plans), POLL_S
+        self.client = HolderClient(self.plans)
+        self.idle_s = POLL_S
         self.plans.watchers.append(self.wake)
 
     @abstractmethod
@@ -134,7 +140,10 @@ class ScanningTask(Task):
 
     def begin_scan(self, scan: BucketScan) -> None:
         scan.cursor, scan.due = b"", self.clock.seconds() + SCAN_INTERVAL_S
-        scan.has_overflowed, scan.why, scan.awaited, scan.deferred = False, "", set(), {}
+        scan.has_overflowed = False
+        scan.why = ""
+        scan.awaited = set()
+        scan.deferred = {}
         self._scanning[scan.plan.bucket_id] = scan
 
     def rescan(self, bucket_id: bytes) -> None:
@@ -161,7 +170,8 @@ class ScanningTask(Task):
 
     def save_scans(self) -> dict[bytes, SavedScan]:
         """Return the state of each completely scanned bucket, for a checkpoint."""
-        now, saved = self.clock.seconds(), {}
+        now = self.clock.seconds()
+        saved = {}
         for bucket_id, scan in self.scans.items():
             if scan.cursor is None and len(scan.deferred) < DEFERRED_MAX:
                 items = dict.fromkeys([*scan.deferred, *self._in_progress.get(bucket_id, ())], 0.0)
@@ -211,16 +221,19 @@ class ScanningTask(Task):
 
     def add(self, item: Item, due: float = 0.0) -> None:
         """Queue an item. If the queue is full, schedule a scan to find it again."""
-        now, scan = self.clock.seconds(), self.scans.get(item[0])
+        now = self.clock.seconds()
+        scan = self.scans.get(item[0])
         limit = QUEUE_MAX if due <= now else QUEUE_MAX * 4 // 5
         if len(self.queue.due) < limit or item in self.queue.due:
             self.queue.add(item, max(due, now))
         elif scan is not None:
-            scan.due, scan.has_overflowed = min(scan.due, max(due, now + OVERFLOW_S)), True
+            scan.due = min(scan.due, max(due, now + OVERFLOW_S))
+            scan.has_overflowed = True
 
     def is_finished(self, plan: CodePlan) -> bool:
         """Return True if the bucket was scanned under this plan and has no work left."""
-        scan, bucket_id = self.scans.get(plan.bucket_id), plan.bucket_id
+        scan = self.scans.get(plan.bucket_id)
+        bucket_id = plan.bucket_id
         if scan is None or scan.plan.terms != plan.terms or scan.cursor is not None:
             return False
         is_left = bucket_id in self._in_progress or bucket_id in self.queue.counts
@@ -250,7 +263,8 @@ class ScanningTask(Task):
 
     def _check_placement(self) -> None:
         """Start a scan of each bucket whose placement parameters have changed."""
-        view, plans = self.plans.view, self.plans
+        view = self.plans.view
+        plans = self.plans
         if self._known != (known := (plans.revision, view.layout.order, view.ring.version)):
             self._known, before, self.scans = known, self.scans, {}
             for plan in filter(None, map(plans.of, plans.watched)):
@@ -261,7 +275,8 @@ class ScanningTask(Task):
             self._scanning = {i: scan for i, scan in self._scanning.items() if i in self.scans}
 
     async def _check_members(self) -> None:
-        view, now = self.plans.view, self.clock.seconds()
+        view = self.plans.view
+        now = self.clock.seconds()
         if now < self._checked[0] + RESTARTS_S and view.revision == self._checked[1]:
             return
         self._checked = now, view.revision
@@ -279,7 +294,9 @@ class ScanningTask(Task):
             return
         for key in scan.deferred:
             self.add((scan.plan.bucket_id, key))
-        scan.why, scan.awaited, scan.deferred = "", set(), {}
+        scan.why = ""
+        scan.awaited = set()
+        scan.deferred = {}
 
     async def _process(self, taken: dict[bytes, list[bytes]]) -> None:
         self._in_progress = taken

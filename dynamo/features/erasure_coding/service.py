@@ -36,10 +36,8 @@ from dynamo.kernel.wire.message import AnyRequest
 
 def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
     """Build the read path, which the coordinator needs before the rest of the feature exists."""
-    plans, timeout = (
-        Plans(replicas.view, replicas.replication.records),
-        replicas.buckets.defaults.timeout,
-    )
+    plans = Plans(replicas.view, replicas.replication.records)
+    timeout = replicas.buckets.defaults.timeout
     readers = Readers(plans, env.reactor, env.in_thread, timeout)
     return CodedDownloads(readers)
 
@@ -48,11 +46,15 @@ class ErasureCoding:
     """A member's erasure coding components. As a `CommitHook`, it passes changes to the tasks."""
 
     def __init__(self, kernel: Kernel) -> None:
-        downloads, background = kernel.coordinator.extensions.coded, kernel.background
+        downloads = kernel.coordinator.extensions.coded
+        background = kernel.background
         assert isinstance(downloads, CodedDownloads)
-        readers, replica = downloads.readers, kernel.replica
-        self.plans, clock = readers.plans, readers.clock
-        plans, records = self.plans, kernel.storage.records
+        readers = downloads.readers
+        replica = kernel.replica
+        self.plans = readers.plans
+        clock = readers.clock
+        plans = self.plans
+        records = kernel.storage.records
         self.builder = Builder(readers, Stripes(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
         capacity = ConversionCapacity(plans, self.builder, kernel.coordinator.bodies)

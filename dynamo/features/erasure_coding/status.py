@@ -49,11 +49,10 @@ class CodeStatus:
         return CodingReply(tuple(map(self._describe, plans)), lacks)
 
     def _describe(self, plan: CodePlan) -> BucketCoding:
-        bucket_id, scan = plan.bucket_id, self.coding.scans.get(plan.bucket_id)
-        total, tasks = (
-            self.coding.totals.get(bucket_id),
-            (self.rebuilding, self.rebalance, self.coding),
-        )
+        bucket_id = plan.bucket_id
+        scan = self.coding.scans.get(plan.bucket_id)
+        total = self.coding.totals.get(bucket_id)
+        tasks = (self.rebuilding, self.rebalance, self.coding)
         sizes = [max((total or Counter())[name], 0) for name in ("coded", "stored", "waiting")]
         why = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
         is_counted = total is not None and scan is not None and scan.cursor is None
@@ -80,7 +79,8 @@ class CodeStatus:
         if why := self.freeing.why_waiting():
             yield problems.freeing_waits(host_of(view.name), why)
         for plan in filter(None, map(self.plans.of, self.coding.totals)):
-            name, total = plan.bucket.name, self.coding.totals[plan.bucket_id]
+            name = plan.bucket.name
+            total = self.coding.totals[plan.bucket_id]
             if total["waiting"] > 0 and (why := self.coding.why_waiting(plan.bucket_id)):
                 yield problems.coding_waits(name, total["waiting"], why)
             if self.rebalance.client.full and (why := self.rebalance.why_waiting(plan.bucket_id)):

@@ -36,9 +36,11 @@ class StoreEpochs:
 
     async def refresh(self) -> None:
         """Query the members that have not responded since the last membership change."""
-        protocol, found = self.locator.view.protocol, {}
+        protocol = self.locator.view.protocol
+        found = {}
         if (members := self.list_running()) != self._members:
-            self._members, self._unconfirmed = members, {name for name, _ in members}
+            self._members = members
+            self._unconfirmed = {name for name, _ in members}
         for name, incarnation in members:
             if protocol.version_of(name) < REDUNDANCY_REPORTS:
                 found[name] = str(incarnation)  # Without epochs, any restart may have lost data.

@@ -53,7 +53,8 @@ class Stripes:
 
     async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> StripeChunk:
         """Return a fragment's verified chunk of stripe `number`. Raises `MissingChunks`."""
-        k, index = fragment.k, fragment.index
+        k = fragment.k
+        index = fragment.index
         digests = fragment.chunks[number * k : (number + 1) * k]
         may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
         needed = digests if may_be_cut or index >= k else digests[index : index + 1]
@@ -79,7 +80,8 @@ class Stripes:
         if index < k and reader.holders_of(chunks[index]):
             data = await reader.read(chunks[index])
             return StripeChunk(chunks[index], data) if data else None
-        view, clock = self.readers.plans.view, self.readers.clock
+        view = self.readers.plans.view
+        clock = self.readers.clock
         if (found := _find_helper(reader, k, index, chunks)) is None:
             return None
         helper, op = found
@@ -94,7 +96,8 @@ class Stripes:
 
     async def compute_for_peer(self, op: ComputeChunk) -> ComputedReply:
         """Handle `ComputeChunk`. Raises `MissingChunks` if an input is unavailable."""
-        indexes, view = [source.index for source in op.sources], self.readers.plans.view
+        indexes = [source.index for source in op.sources]
+        view = self.readers.plans.view
         if not 0 < len(set(indexes)) == len(indexes) <= op.k <= K_MAX or not all(
             0 <= index < op.k + M_MAX for index in (op.index, *indexes)
         ):
@@ -138,14 +141,16 @@ def _find_helper(
 
     Return None if too few inputs are reachable.
     """
-    names, stripes = dict(enumerate(chunks)), reader.stripes_of(k, chunks)
+    names = dict(enumerate(chunks))
+    stripes = reader.stripes_of(k, chunks)
     sizes = dict(enumerate(stripes[0].sizes if stripes else ()))
     for stripe in stripes if index < k else ():
         names[stripe.index], sizes[stripe.index] = stripe.parity, max(stripe.sizes)
     held = [(i, found) for i in sorted(names) if (found := reader.holders_of(names[i]))]
     if len(held := held[: len(chunks)]) < len(chunks):
         return None
-    counts, me = Counter(name for _, found in held for name in found), reader.shared.plans.view.name
+    counts = Counter(name for _, found in held for name in found)
+    me = reader.shared.plans.view.name
     helper = max(counts, key=lambda n: (counts[n], n == me, digest_of(n.encode() + chunks[0])))
     sources = [
         Source(i, names[i], helper if helper in found else found[0], sizes.get(i, 0))
@@ -167,7 +172,9 @@ def _compute_for_peer(op: ComputeChunk, known: dict[int, bytes]) -> ComputedRepl
 def _make_here(
     fragment: Fragment, may_be_cut: bool, digests: Sequence[bytes], chunks: Sequence[bytes]
 ) -> StripeChunk:
-    k, index, cut = fragment.k, fragment.index, None
+    k = fragment.k
+    index = fragment.index
+    cut = None
     if may_be_cut and (found := cut_stripe(k, fragment.stripes, digests, chunks)):
         cut, chunks = found
         digests = cut.pieces

@@ -24,10 +24,12 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.runtime.locks import Lock
 
 # Limits per step: rows or files read, and chunks listed in those rows.
-READS_PER_STEP, CHUNKS_PER_STEP = 64, 10_000
+READS_PER_STEP = 64
+CHUNKS_PER_STEP = 10_000
 
 # How long a caller waits for a new result, in steps and in seconds.
-PROMPT_STEPS, PROMPT_S = 16, 0.5
+PROMPT_STEPS = 16
+PROMPT_S = 0.5
 
 REST_PER_STEP_S = 0.5
 """Seconds for which a result is reused, for each step that it took beyond `PROMPT_STEPS`."""
@@ -65,7 +67,8 @@ class _Measurement:
         if self._cursor is not None:
             self._cursor = self._read_rows(self._cursor)
             return None
-        held, sums = self._held, self._sums
+        held = self._held
+        sums = self._sums
         for digest in list(islice(held.values, READS_PER_STEP)):
             is_data = held.values.pop(digest)
             stored, content = (held.weight * n for n in self.records.chunks.measure(digest))
@@ -81,7 +84,8 @@ class _Measurement:
         return Measured(self.plan.terms, FragmentUsage(*sizes, is_exact, sums["referenced"], free))
 
     def _read_rows(self, start: bytes) -> bytes | None:
-        view, chunks = self.records.engine.view(), 0
+        view = self.records.engine.view()
+        chunks = 0
         rows = fragment_rows.rows_under(view, self.plan.bucket_id, start)
         for number, row in enumerate(list(islice(rows, READS_PER_STEP + 1))):
             if number == READS_PER_STEP or chunks > CHUNKS_PER_STEP:
@@ -125,7 +129,8 @@ class UsageMeter:
 
     async def refresh(self, plans: list[CodePlan]) -> None:
         """Measure those of the buckets whose results are out of date, and wait briefly for it."""
-        records, now = self.plans.records, self.clock.seconds()
+        records = self.plans.records
+        now = self.clock.seconds()
         for bucket_id in self._results.keys() - self.plans.watched.keys():
             del self._results[bucket_id], self._valid[bucket_id]
         free = await records.preloader.call(records.chunks.free_bytes)

@@ -83,8 +83,10 @@ class ChangesApi:
         if request.access.kind == "nobody":
             # Anonymous clients must not make nodes retain logs and tombstones.
             raise AccessDenied("access_denied", "Reading the change feed requires an access key.")
-        name, given = bucket_name(bucket), read_query(request, _PARAMETERS)
-        wait, prefix = given.get("wait", "0"), check_prefix(given.get("prefix", ""))
+        name = bucket_name(bucket)
+        given = read_query(request, _PARAMETERS)
+        wait = given.get("wait", "0")
+        prefix = check_prefix(given.get("prefix", ""))
         if SECONDS.fullmatch(wait) is None:
             raise BadRequest("bad_parameter", "wait must be a number of seconds, such as 30.")
         request.is_long_poll = float(wait) > 0
@@ -108,5 +110,6 @@ def _change_json(change: Change) -> _Change:
     content = _Change(change.key, change.event, version_id, timestamp(change.time_ms), change.order)
     content.author = change.author or UNSET
     if version is not None and change.event == "stored":
-        content.size, content.etag = version.size, version.etag
+        content.size = version.size
+        content.etag = version.etag
     return content

@@ -61,7 +61,8 @@ class FileLookup:
 
     async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
         """Return each file's state, omitting files for which no quorum is available."""
-        coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
+        coordinator = self.coordinator
+        bucket_id = self.bucket.bucket_id
         quorum = attrs.evolve(
             coordinator.replicas.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True
         )
@@ -155,7 +156,8 @@ class FileLookup:
             return None
         intact = {name: copy.records for name, copy in copies.items() if copy.records is not None}
         merged = merge_records([*intact.values()], latest=quorum.keeps_latest)
-        coordinator, by_key = self.coordinator, {n: r.by_key(file) for n, r in intact.items()}
+        coordinator = self.coordinator
+        by_key = {n: r.by_key(file) for n, r in intact.items()}
         try:
             for key, record in merged.by_key(file).items():
                 held = {name: records.get(key, EMPTY) for name, records in by_key.items()}

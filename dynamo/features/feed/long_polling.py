@@ -44,7 +44,8 @@ class Waiters:
     @contextmanager
     def watch(self, bucket_id: bytes) -> Iterator[Watch]:
         """Watch a bucket. Enter before querying the members, so that no wake-up is missed."""
-        watch, watches = Watch(self.clock, self.is_stopped), self._watches.setdefault(bucket_id, {})
+        watch = Watch(self.clock, self.is_stopped)
+        watches = self._watches.setdefault(bucket_id, {})
         watches[watch] = None
         try:
             yield watch

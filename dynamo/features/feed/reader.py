@@ -100,7 +100,8 @@ class FeedReader:
         prefix: str = "",
         with_minor: bool = False,
     ) -> ChangePage:
-        scope, began = Scope(prefix.encode(), with_minor), self._clock.seconds()
+        scope = Scope(prefix.encode(), with_minor)
+        began = self._clock.seconds()
         given = None if after is None or after == EVERYTHING else decode_position(after, scope)
         found = await self._subscribe(bucket)
         position = given or await self._begin(found, scope, with_all=after is not None)
@@ -127,7 +128,8 @@ class FeedReader:
     async def _subscribe(self, name: str) -> Bucket:
         """Return a bucket, after ensuring that its change logs are kept for another `keep_ms`."""
         coordinator = self.coordinator
-        bucket, now_ms = await coordinator.find_bucket(name), coordinator.wall_ms()
+        bucket = await coordinator.find_bucket(name)
+        now_ms = coordinator.wall_ms()
         until_ms = subscribed_until_ms(bucket.properties)
         if until_ms >= now_ms + self.keep_ms:
             return bucket
@@ -169,7 +171,8 @@ class FeedReader:
         self, position: Position, scope: Scope, limit: int, *, is_waiting: bool
     ) -> dict[str, MemberNews]:
         """Read all live members' logs. Raise `NotReady` if fewer than half the nodes respond."""
-        view, members = self.coordinator.view, self._members()
+        view = self.coordinator.view
+        members = self._members()
         # Only a few members log each file, so larger clusters need fewer entries from each.
         share = min(limit, max(LOOKUP_FILES_MAX, 4 * limit // len(members)))
         calls = {}
@@ -195,7 +198,8 @@ class FeedReader:
     ) -> _Outcome:
         if position.bucket_id != bucket.bucket_id:
             raise PositionExpired("This feed cursor belongs to a different or deleted bucket.")
-        coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
+        coordinator = self.coordinator
+        asked_ms = self.coordinator.wall_ms()
         news = await self._read_logs(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
         page = PageBuilder(position, news, set(members), limit, with_minor=scope.with_minor)
@@ -227,7 +231,8 @@ class FeedReader:
 
     async def _look_up_files(self, lookup: FileLookup) -> None:
         """Look up a page's files until the page is complete or its time budget is spent."""
-        page, until = lookup.page, self._clock.seconds() + WORK_S
+        page = lookup.page
+        until = self._clock.seconds() + WORK_S
         while (
             self._clock.seconds() < until
             and (files := page.next_files(LOOKUP_FILES_MAX)) is not None
@@ -237,7 +242,8 @@ class FeedReader:
 
     async def _read_ahead(self, held: FileLookup, before: _Outcome, limit: int) -> _Outcome:
         """Extend a page with the changes logged after an unreadable file that blocks the cursor."""
-        start, scope = held.page.read_ahead_position(before.position), held.scope
+        start = held.page.read_ahead_position(before.position)
+        scope = held.scope
         if not start.read:
             return before
         news = await self._read_logs(start, scope, limit, is_waiting=False)

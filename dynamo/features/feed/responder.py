@@ -66,7 +66,8 @@ class FeedResponder:
     async def _read(self, op: FeedRead) -> PeerReply:
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
-        records, limit = self.records, min(max(op.limit, 1), PAGE_MAX)
+        records = self.records
+        limit = min(max(op.limit, 1), PAGE_MAX)
         if op.passed is not None and records.preloader.is_needed:
             await records.load_range(op.bucket_id, max(op.passed, op.scope.prefix), limit)
         view = records.engine.view()
@@ -81,7 +82,8 @@ class FeedResponder:
         if op.waiter and not log.entries:
             self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
         now_ms = self.clock.wall_ms()
-        stamp, resolved_ms = self.hybrid.tick(now_ms), self._resolve(now_ms)
+        stamp = self.hybrid.tick(now_ms)
+        resolved_ms = self._resolve(now_ms)
         has_more = len(files) >= limit
         return FeedReadReply(
             MemberNews(log, stamp, now_ms, self._order, tuple(files), has_more, resolved_ms)
@@ -118,7 +120,8 @@ class FeedResponder:
 
     def _copies(self, op: FeedLook) -> PeerReply:
         """Return the requested replicas and their log status from one consistent view."""
-        view, bucket_id = self.records.engine.view(), op.bucket_id
+        view = self.records.engine.view()
+        bucket_id = op.bucket_id
         later = logs.read_log(view, bucket_id, op.after, op.scope, logs.SCANNED_MAX)
         changed = {file for _, file, _ in later.entries} if later and later.is_at_end else None
         copies: list[FileCopy] = []

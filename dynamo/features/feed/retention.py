@@ -45,7 +45,8 @@ class LogTrimming(Task):
         return bool(rows)
 
     def _unwanted(self, view: View) -> list[bytes]:
-        now_ms, rows = self.clock.wall_ms(), list[bytes]()
+        now_ms = self.clock.wall_ms()
+        rows = list[bytes]()
         for bucket_id in logs.logged_buckets(view):
             if self._has_ended(bucket_id, now_ms):
                 rows += logs.all_rows(view, bucket_id)

@@ -13,8 +13,11 @@ class FeedParts:
     """The change feed's components. `keep_seconds` is its retention."""
 
     def __init__(self, kernel: Kernel, keep_seconds: float) -> None:
-        storage, cluster, keep_ms = kernel.storage, kernel.cluster, round(keep_seconds * 1000)
-        clock, dependencies = cluster.agreed_clock, kernel.replica.read_dependencies
+        storage = kernel.storage
+        cluster = kernel.cluster
+        keep_ms = round(keep_seconds * 1000)
+        clock = cluster.agreed_clock
+        dependencies = kernel.replica.read_dependencies
         self.reader = FeedReader(kernel.coordinator, keep_ms, Waiters(kernel.env.reactor))
         self.responder = FeedResponder(
             cluster.view, storage.records, dependencies, storage.hybrid, clock

@@ -35,7 +35,8 @@ class CompatibleTokens(ContextTokens):
 
     def layout_keys(self) -> list[bytes]:
         """Return the token signing keys, with fallbacks for members that lack the random key."""
-        layout, protocol = self._view.layout, self._view.protocol
+        layout = self._view.layout
+        protocol = self._view.protocol
         if not layout.key or not protocol.has_had_first_release:
             return [layout.shared_key]
         births = [b"%d" % birth for birth in (layout.birth, *layout.former_births)]

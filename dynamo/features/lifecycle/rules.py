@@ -117,7 +117,8 @@ def expiry_of(
     rules: Sequence[LifecycleRule], key: str, version: Version, day_ms: int = DAY_MS
 ) -> tuple[int, str] | None:
     """Return the expiration time of a current version and the rule's id, or None."""
-    written_ms, found = wall_ms_of(version.stamp), []
+    written_ms = wall_ms_of(version.stamp)
+    found = []
     for rule in rules:
         if not rule.is_enabled or not rule.filter.matches(key, version):
             continue

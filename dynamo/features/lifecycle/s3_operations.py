@@ -128,7 +128,8 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
         for date in rule.findall("Transition/Date"):
             _read_date(date.text or "")
         raise not_implemented("There are no storage classes to move objects to.")
-    rule_id, status = child_text(rule, "ID") or new_id(), child_text(rule, "Status")
+    rule_id = child_text(rule, "ID") or new_id()
+    status = child_text(rule, "Status")
     if len(rule_id) > ID_MAX:
         raise invalid_argument(f"ID length should not exceed allowed limit of {ID_MAX}")
     if status not in ("Enabled", "Disabled"):
@@ -139,7 +140,8 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
     days, date_ms, removes_markers = _read_expiration(parts.get("Expiration"))
     noncurrent_days, noncurrent_kept = _read_noncurrent(parts.get("NoncurrentVersionExpiration"))
     is_count_only = noncurrent_kept is not None and noncurrent_days is None
-    abort, abort_days = parts.get("AbortIncompleteMultipartUpload"), None
+    abort = parts.get("AbortIncompleteMultipartUpload")
+    abort_days = None
     if abort is not None:
         abort_days = _read_days(abort, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")
     is_limited = chosen.tags or chosen.larger_than is not None or chosen.smaller_than is not None
@@ -164,7 +166,8 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
 
 
 def _read_filter(rule: ElementTree.Element) -> Filter:
-    prefix, chosen = child_text(rule, "Prefix"), rule.find("Filter")
+    prefix = child_text(rule, "Prefix")
+    chosen = rule.find("Filter")
     if (prefix is None) == (chosen is None):
         raise malformed_xml("A rule has either a Filter or a Prefix.")
     if chosen is None:
@@ -182,7 +185,8 @@ def _read_filter(rule: ElementTree.Element) -> Filter:
 def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]) -> Filter:
     tags = []
     for tag in parent.findall("Tag"):
-        name, value = child_text(tag, "Key"), child_text(tag, "Value")
+        name = child_text(tag, "Key")
+        value = child_text(tag, "Value")
         if not name or value is None:
             raise malformed_xml("A Tag needs a Key and a Value.")
         tags.append((name, value))

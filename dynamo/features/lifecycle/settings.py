@@ -91,7 +91,8 @@ def change_rules(
         before = _rule_of_old_versions(rules)
         rules = [rule for rule in rules if rule is not before]
         if old_versions is not None:
-            days, kept = old_versions.days, old_versions.kept
+            days = old_versions.days
+            kept = old_versions.kept
             base = before or _new_rule("old-versions", rules, "", removes_markers=True)
             rules.append(msgspec.structs.replace(base, noncurrent_days=days, noncurrent_kept=kept))
     if expiry is not UNSET:

@@ -193,7 +193,8 @@ class Lifecycle(Task):
 
     def _start_scan(self, bucket: Bucket) -> _BucketScan:
         """Start a scan of a bucket, or resume an unfinished one."""
-        cursor, digest = self._cursors.get(bucket.bucket_id), rules_digest(bucket)
+        cursor = self._cursors.get(bucket.bucket_id)
+        digest = rules_digest(bucket)
         now_ms = self.coordinator.wall_ms()
         if cursor is None or cursor.after is None or cursor.rules != digest:
             cursor = ScanCursor(digest, (now_ms // DAY_MS + 1) * DAY_MS, b"")
@@ -206,7 +207,8 @@ class Lifecycle(Task):
 
     async def _advance(self, scan: _BucketScan) -> None:
         """Apply the rules to the next page of records, and move the cursor."""
-        bucket, corrupt = scan.bucket, set[bytes]()
+        bucket = scan.bucket
+        corrupt = set[bytes]()
         page = await self.records.preloader.call(partial(self._read_page, scan, corrupt))
         is_last = len(page) < STEP_RECORDS
         is_short = is_last and not scan.after
@@ -335,7 +337,8 @@ class Lifecycle(Task):
     def _is_responsible(self, bucket: Bucket, key: str) -> bool:
         """Return True if this node is the first healthy owner of a key."""
         view = self.coordinator.view
-        ring, copies = view.ring, bucket.properties.n or self.coordinator.buckets.defaults.n
+        ring = view.ring
+        copies = bucket.properties.n or self.coordinator.buckets.defaults.n
         owners = ring.ranking(ring.partition(bucket.bucket_id, key.encode()))[:copies]
         return next(filter(view.is_healthy, owners), None) == view.name
 

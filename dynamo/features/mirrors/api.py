@@ -175,10 +175,12 @@ class MirrorsApi:
     )
     async def add_mirror(self, request: Request, bucket: str) -> Answer:
         """Create or update a mirror, and rescan all files."""
-        wanted, mirrors = await read_json(request, _NewMirror, BODY_BYTES_MAX), self.mirrors
+        wanted = await read_json(request, _NewMirror, BODY_BYTES_MAX)
+        mirrors = self.mirrors
         source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
         target_bucket = check_target_bucket(wanted.bucket or source.name)
-        name, remote = wanted.remote, mirrors.remotes.all().get(wanted.remote)
+        name = wanted.remote
+        remote = mirrors.remotes.all().get(wanted.remote)
         if remote is None or not remote.is_for(source, target_bucket):
             raise bad_mirror(
                 f"There is no remote {name!r} that this bucket may use. Specify an http:// or "
@@ -202,7 +204,8 @@ class MirrorsApi:
             return new if wanted.deletes is UNSET else new.with_deletes(_DELETES[wanted.deletes])
 
         fields = await self._change(source, route, edit)
-        loses, limits = bool(versioning_of(source.properties)) and not capabilities.has_versions, []
+        loses = bool(versioning_of(source.properties)) and not capabilities.has_versions
+        limits = []
         if capabilities.greeting is None:
             target = mirrors.open_bucket(remote, target_bucket, wanted.prefix)
             limits = await list_limits(target, source, has_versions=capabilities.has_versions)
@@ -220,7 +223,8 @@ class MirrorsApi:
         """Remove a mirror. Files on the target are kept."""
         read_query(request, NO_PARAMETERS)
         source, ended = await self._find(bucket, mirror_id)
-        coordinator, remotes = self.mirrors.coordinator, self.mirrors.remotes
+        coordinator = self.mirrors.coordinator
+        remotes = self.mirrors.remotes
 
         def edit(properties: BucketProperties) -> dict[str, str]:
             others = [mirror for mirror in mirrors_of(properties) if mirror.id != ended.id]
@@ -326,10 +330,8 @@ class MirrorsApi:
         coordinator = self.mirrors.coordinator
 
         def edit_all(properties: BucketProperties) -> dict[str, str]:
-            known, now_ms = (
-                {m.route: m for m in mirrors_of(properties)},
-                coordinator.wall_ms(),
-            )
+            known = {m.route: m for m in mirrors_of(properties)}
+            now_ms = coordinator.wall_ms()
             known[route] = edit(known.get(route), now_ms)
             return replace_mirrors(properties, list(known.values()), now_ms)
 

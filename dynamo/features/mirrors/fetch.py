@@ -48,7 +48,8 @@ class Fetcher:
     async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
         """Import these versions of a file. Raise `DynamoError` if any fails."""
         has_versions = bool(versioning_of(self.source.bucket.properties))
-        planned, stamp = [], 0
+        planned = []
+        stamp = 0
         for copy in copies:
             # Ignore the clock offset, so that every retry picks the same timestamp.
             stamp = copy.stamp or max(stamp + 1, copy.arrived_ms << LOGICAL_BITS)
@@ -98,7 +99,8 @@ class Fetcher:
 
     async def _store(self, held: Original, upload: Upload, stamp: int, etag: str | None) -> None:
         assert held.found is not None
-        coordinator, bucket = self.source.coordinator, self.source.bucket
+        coordinator = self.source.coordinator
+        bucket = self.source.bucket
         # Preserve any client write made since the read.
         context = None if bucket.properties.conflicts == "latest" else held.found.record.context
         key = record_key(held.key, held.id)
@@ -117,7 +119,8 @@ def _is_taken(held: Original, stamp: int) -> bool:
 
 def _meta_in(head: TargetResponse) -> dict[str, str]:
     """Return the headers of a copy in the form of `Version.meta`."""
-    meta, start = {}, META.decode()
+    meta = {}
+    start = META.decode()
     for name, text in decoded_headers(head).items():
         if name.startswith(start):
             meta[name.removeprefix(start)] = text

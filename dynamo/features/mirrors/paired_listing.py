@@ -82,8 +82,10 @@ class PairedPage(NamedTuple):
 
 
 async def read_page(replicator: Replicator, after: str) -> PairedPage:
-    capabilities, prefix = await replicator.find_capabilities(), replicator.mirror.prefix
-    with_versions, target = replicator.copies_versions(capabilities), replicator.target
+    capabilities = await replicator.find_capabilities()
+    prefix = replicator.mirror.prefix
+    with_versions = replicator.copies_versions(capabilities)
+    target = replicator.target
     copies, has_more = await target.list_page(prefix, (after, ""), with_versions=with_versions)
     while has_more and with_versions and copies[0].key == copies[-1].key:
         cursor = copies[-1].key, copies[-1].id

@@ -40,7 +40,8 @@ def describe_listed(listed: Listed, label: tuple[str, str], sender: str) -> Copy
 
 
 def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
-    text, is_ours = label[0], not sender or label[1] in ("", sender)
+    text = label[0]
+    is_ours = not sender or label[1] in ("", sender)
     if found := _NULL_LABEL.fullmatch(text):
         return copy._replace(stamp=int(found[1], 16), is_ours=is_ours)
     if is_id(text) and text != NULL:
@@ -75,7 +76,8 @@ async def read_copy(
     target: RemoteBucket, key: str, target_version: str, head: TargetResponse
 ) -> AsyncGenerator[bytes, None]:
     """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
-    query, size = {"versionId": target_version} if target_version else {}, size_in(head)
+    query = {"versionId": target_version} if target_version else {}
+    size = size_in(head)
     for start in range(0, size, PIECE_BYTES):
         stop = min(start + PIECE_BYTES, size)
         headers = {b"range": b"bytes=%d-%d" % (start, stop - 1)} if size > PIECE_BYTES else {}
@@ -105,7 +107,8 @@ class ContentCheck:
         loaded = await self.source.load(original)
         if loaded.version.deleted or loaded.version.place != original.version.place:
             raise DeliveryFailed("The file changed during the comparison.")
-        head, size = await self.target.head(original.key, target_version), loaded.version.size
+        head = await self.target.head(original.key, target_version)
+        size = loaded.version.size
         if size_in(head) != size:
             return "The size differs."
         async with (

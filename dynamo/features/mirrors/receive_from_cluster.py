@@ -127,7 +127,8 @@ class OfferReceiver:
         found = await self.coordinator.get(
             self.bucket.name, offer.key, options=STRICT, version_id=offer.version_id
         )
-        held, site = next(iter(found.record.newest().versions), None), self.request.site
+        held = next(iter(found.record.newest().versions), None)
+        site = self.request.site
         self._authorize(offer, list_actions(offer), held)
         step = judge(held, offer, site)
         state = Reply("has") if held is None else describe_held(held, offer, site)
@@ -175,7 +176,8 @@ class OfferReceiver:
         """Reject an offer that would delete a locked version or shorten its retention."""
         now_ms = self.coordinator.wall_ms()
         if is_kept:
-            old, new = retention_of(held), retention_of(held.change(b"", offer.notes))
+            old = retention_of(held)
+            new = retention_of(held.change(b"", offer.notes))
             if not can_change(old, new, now_ms, bypass=False):
                 raise bad_offer("The retention of the copy cannot be shortened.")
         elif why := why_locked(held, now_ms, bypass=False):
@@ -188,7 +190,8 @@ class OfferReceiver:
         await self._write(offer, body, lambda draft: held.change(draft.write, notes))
 
     async def _replace(self, held: Version | None, offer: Offer, body: _Content) -> None:
-        stamp, meta = stamp_for(held, offer), dict(offer.meta)
+        stamp = stamp_for(held, offer)
+        meta = dict(offer.meta)
         meta.pop(RESTORED, None)  # The content is stored again, so it counts towards the quota.
         sender = decode_author(self.access.author()) or Author(MIRROR)
         meta[AUTHOR_META] = encode_author(
@@ -231,7 +234,8 @@ class OfferReceiver:
             await target.commit(finish(draft))
 
     async def _require_quota(self, offer: Offer) -> None:
-        limit, more = self.bucket.properties.max_bytes, len(offer.body or b"")
+        limit = self.bucket.properties.max_bytes
+        more = len(offer.body or b"")
         if (
             limit is not None
             and more

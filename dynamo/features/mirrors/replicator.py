@@ -180,7 +180,8 @@ class Replicator:
 
     async def make_guard(self, findings: AuditFindings) -> OverwriteGuard:
         """Build the policy for overwriting target copies, without the per-rule delete settings."""
-        capabilities, now_ms = await self.find_capabilities(), self.coordinator.wall_ms()
+        capabilities = await self.find_capabilities()
+        now_ms = self.coordinator.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
         # In a mixed-release cluster, target copies do not identify their source bucket.
         is_sure = has_tombstones and findings.foreign_after_ms is not None
@@ -216,7 +217,8 @@ class Replicator:
         contents: ContentCheck | None,
         on_uploaded: Callable[[str], Awaitable[None]] | None,
     ) -> dict[str, Mismatch]:
-        capabilities, rules = await self.find_capabilities(), mirrors_of(self.bucket.properties)
+        capabilities = await self.find_capabilities()
+        rules = mirrors_of(self.bucket.properties)
         by_rule: dict[MirrorRule, list[WantedFile]] = {}
         for wanted in files:
             by_rule.setdefault(choose_rule(self.mirror, rules, wanted.key), []).append(wanted)
@@ -283,7 +285,8 @@ class Replicator:
         now = self.target.clock.seconds()
         is_old = is_fresh or now >= self._recheck_at
         if self._capabilities is None or is_old or bucket != self.bucket:
-            self._recheck_at, self.bucket = 0.0, bucket
+            self._recheck_at = 0.0
+            self.bucket = bucket
             same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
             self.mirror = next(same, self.mirror)
             try:

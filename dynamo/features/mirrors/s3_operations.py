@@ -75,7 +75,8 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     """Replace a bucket's mirrors with one mirror per replication rule."""
     call.access.require("configure", call.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), _ROOT, call)
-    remotes, role = read_remotes(store.coordinator.buckets.table), child_text(root, "Role") or ""
+    remotes = read_remotes(store.coordinator.buckets.table)
+    role = child_text(root, "Role") or ""
     mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
     if not mirrors:
         raise malformed_xml("Send at least one Rule.")
@@ -104,7 +105,8 @@ def _read_rule(
     if not _is_enabled(rule.find("ExistingObjectReplication")):
         why = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
         raise not_implemented(why)
-    priority, rule_id = child_text(rule, "Priority"), child_text(rule, "ID") or ""
+    priority = child_text(rule, "Priority")
+    rule_id = child_text(rule, "ID") or ""
     if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
         raise invalid_argument("The ID is too long, or the Priority is not a number.")
     remote, dest, arn = _read_destination(rule.find("Destination"), bucket, remotes)
@@ -162,10 +164,8 @@ def _read_destination(
     found = _ARN.fullmatch(arn)
     if found is None:
         raise invalid_argument("Specify the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
-    dest, named = (
-        check_target_bucket(found[2]),
-        found[1] or child_text(destination, "Account"),
-    )
+    dest = check_target_bucket(found[2])
+    named = found[1] or child_text(destination, "Account")
     usable = [name for name, remote in remotes.items() if remote.is_for(bucket, dest)]
     if named in usable:
         return str(named), dest, arn if found[1] else ""

@@ -98,7 +98,8 @@ class MirrorSender:
         await self._opening.run(self._open)
 
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
-        findings, replace = self._findings, msgspec.structs.replace
+        findings = self._findings
+        replace = msgspec.structs.replace
         status = replace(
             status,
             mirror=self.replicator.mirror.id,
@@ -145,33 +146,39 @@ class MirrorSender:
             self._is_open = True
 
     def _begin(self, capabilities: Capabilities, announced_ms: int) -> None:
-        findings, mirror = self._findings, self.replicator.mirror
+        findings = self._findings
+        mirror = self.replicator.mirror
         is_new = not announced_ms and bool(mirror.deletes_since_ms)
         if is_new and capabilities.greeting is not None and capabilities.greeting.has_mirrors:
             # Target writes made after the mirror was added do not count as conflicts.
             added = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
-            findings.spots, announced_ms = add_spot(findings.spots, added), 1
+            findings.spots = add_spot(findings.spots, added)
+            announced_ms = 1
         if findings.foreign_after_ms is not None or is_new:
             findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, capabilities.now_ms))
         self._begin_round()
         if findings.resumed_ms != mirror.resumed_ms:
-            findings.resumed_ms, self._urgent_pages = mirror.resumed_ms, inf
+            findings.resumed_ms = mirror.resumed_ms
+            self._urgent_pages = inf
             findings.missed_ms = 0
             if mirror.verified_ms == mirror.resumed_ms:
                 findings.omissions = ()
                 self.replicator.omissions.clear()
             if mirror.decided_ms == mirror.resumed_ms:
-                findings.held, findings.has_more_held = {}, False
+                findings.held = {}
+                findings.has_more_held = False
 
     def _record_protocol(self, capabilities: Capabilities) -> bool:
         """Record the replication protocol in use and its start time. Return True if it changed."""
-        findings, makes_offers = self._findings, capabilities.greeting is not None
+        findings = self._findings
+        makes_offers = capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
         if is_known or not self.replicator.coordinator.view.protocol.all_support(
             DEDUPLICATED_RETRIES
         ):
             return False
-        findings.foreign_after_ms, findings.makes_offers = capabilities.now_ms, makes_offers
+        findings.foreign_after_ms = capabilities.now_ms
+        findings.makes_offers = makes_offers
         return True
 
     async def _save(self) -> None:
@@ -199,7 +206,8 @@ class MirrorSender:
 
     async def _copy(self, files: Sequence[WantedFile], task: SyncTask) -> dict[str, Mismatch]:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
-        replicator, findings = self.replicator, self._findings
+        replicator = self.replicator
+        findings = self._findings
         guard = await replicator.make_guard(findings)
         found = await replicator.copy(files, task, guard, on_uploaded=self._read_back)
         decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
@@ -207,7 +215,8 @@ class MirrorSender:
         for wanted, left in zip(decided, await results_in_batches(decisions, AT_ONCE), strict=True):
             found[wanted.key] = left or Mismatch("different", is_repaired=True)
         findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))
-        was_stopped, had_held = findings.is_stopped, bool(findings.held)
+        was_stopped = findings.is_stopped
+        had_held = bool(findings.held)
         for wanted in files:
             mismatch = found.get(wanted.key)
             if mismatch is not None and mismatch.is_held:
@@ -226,7 +235,8 @@ class MirrorSender:
         if is_counting:
             self._urgent_pages = self._urgent_pages if was_stopped else inf
         elif findings.is_stopped != was_stopped or (had_held and not findings.held):
-            self._wants_round, self.audit_at = True, -inf
+            self._wants_round = True
+            self.audit_at = -inf
         elif findings.held and not had_held:
             self.audit_at = -inf  # The audit step saves the findings.
         return found
@@ -269,17 +279,22 @@ class MirrorSender:
 
     def hurry(self) -> None:
         if self._fast_round_ms is None:
-            self._wants_round, self.audit_at = True, -inf
+            self._wants_round = True
+            self.audit_at = -inf
 
     def _begin_round(self) -> None:
-        self._findings.cursor, self._is_clean, self._wants_round = "", True, False
+        self._findings.cursor = ""
+        self._is_clean = True
+        self._wants_round = False
         self._fast_round_ms = self.replicator.coordinator.wall_ms()
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
         """Compare the next page of both listings, and return the files to replicate."""
         await self.check()
-        replicator, findings = self.replicator, self._findings
-        now_ms, self.audit_at = replicator.coordinator.wall_ms(), inf
+        replicator = self.replicator
+        findings = self._findings
+        now_ms = replicator.coordinator.wall_ms()
+        self.audit_at = inf
         if self._wants_round:
             self._begin_round()
             self._urgent_pages = inf
@@ -310,7 +325,8 @@ class MirrorSender:
         self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
     ) -> list[WantedFile]:
         """Return the files on a listing page that need a full comparison."""
-        held, after = self._findings.held, self._findings.cursor
+        held = self._findings.held
+        after = self._findings.cursor
         files = [
             pair.wanted(key, is_missed=True)
             for key, pair in page.files.items()
@@ -333,12 +349,14 @@ class MirrorSender:
         return bool(old)
 
     def _plan_next(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
-        findings, now = self._findings, self.replicator.target.clock.seconds()
+        findings = self._findings
+        now = self.replicator.target.clock.seconds()
         self._urgent_pages = max(0, self._urgent_pages - 1)
         if has_missed and self._fast_round_ms is not None:
             self._urgent_pages = inf
         elif has_missed and now >= self._next_fast_round_at:
-            self._wants_round, self._next_fast_round_at = True, now + FAST_ROUND_INTERVAL_S
+            self._wants_round = True
+            self._next_fast_round_at = now + FAST_ROUND_INTERVAL_S
         if page.next is None:
             since_ms = findings.foreign_after_ms
             if self._fast_round_ms is not None and self._is_clean and since_ms is not None:
@@ -346,7 +364,8 @@ class MirrorSender:
                 began_ms = self._fast_round_ms + guard.offset_ms
                 began_ms -= 0 if findings.makes_offers else TIME_MARGIN_MS
                 findings.foreign_after_ms = max(since_ms, began_ms)
-            self._fast_round_ms, self._urgent_pages = None, 0
+            self._fast_round_ms = None
+            self._urgent_pages = 0
         pause_s = PAUSE_S if self._fast_round_ms is None else FAST_PAUSE_S
         is_urgent = (
             self._urgent_pages or self._wants_round or (has_missed and page.next is not None)

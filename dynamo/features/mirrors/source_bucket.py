@@ -98,7 +98,8 @@ class SourceBucket:
                     raise DeliveryFailed(f"The file has more than {VERSIONS_MAX} versions.")
             return found
 
-        in_flight, bucket_id = self.coordinator.replicas.in_flight, self.bucket.bucket_id
+        in_flight = self.coordinator.replicas.in_flight
+        bucket_id = self.bucket.bucket_id
         since = in_flight.enter()
         try:
             found = await self.coordinator.replicas.scan_file(
@@ -120,7 +121,8 @@ class SourceBucket:
         )
         if found.bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")
-        record, reported = found.record, wanted.reported
+        record = found.record
+        reported = wanted.reported
         is_known = reported is None or record.context.get(reported.actor, 0) >= reported.counter
         if not is_known and record.newest_stamp() < _stamp(reported):
             self._wait_for_owners(wanted)
@@ -134,7 +136,8 @@ class SourceBucket:
             await self.stored.announce(stamp)
 
     def _describe(self, wanted: WantedFile, version_id: str, record: Record) -> Original:
-        version, keeps_latest = _state_of(record), self.bucket.properties.conflicts == "latest"
+        version = _state_of(record)
+        keeps_latest = self.bucket.properties.conflicts == "latest"
         if record.versions:
             live = {(each.actor, each.counter) for each in record.versions}
             has_replaced = any(dot not in live for dot in record.context.items())

@@ -148,7 +148,8 @@ class ClusterSync:
         return [state for state in states if self._is_offered(wanted, state)]
 
     def _is_offered(self, wanted: WantedFile, state: Original) -> bool:
-        version, deletes = state.version, self.guard.deletes
+        version = state.version
+        deletes = self.guard.deletes
         if is_delete_marker(version):
             # A delete marker with version id `null` would overwrite data.
             return deletes == "all" or (deletes == "markers" and state.id != NULL)
@@ -222,7 +223,8 @@ class ClusterSync:
 
     async def _verify_copy(self, state: Original, reply: Reply) -> _Resend | None:
         """Compare the tags, locks and optionally content of a version that both sides have."""
-        version, reason = state.version, ""
+        version = state.version
+        reason = ""
         if reply.has_other_notes:
             reason = "The tags or object locks differ."
         elif self.contents is not None and reply.has_file and not is_delete_marker(version):
@@ -301,10 +303,12 @@ class ClusterSync:
 
     async def _full_offer(self, resend: _Resend) -> tuple[Original, Offer] | None:
         """Load a version and build its offer with content. Return None if no longer needed."""
-        source, state = self.source, await self.source.load(resend.state)
+        source = self.source
+        state = await self.source.load(resend.state)
         if not self._is_offered(resend.wanted, state):
             return None
-        version, offer = state.version, self._metadata_offer(state)
+        version = state.version
+        offer = self._metadata_offer(state)
         # The permission to overwrite applies only if the source version is unchanged.
         if (version.place, version.deleted) == (
             resend.state.version.place,
@@ -329,9 +333,11 @@ class ClusterSync:
 
     async def _upload(self, state: Original, offer: Offer, reply: Reply) -> Reply:
         """Upload the missing parts, repeat the offer, and return the target's reply."""
-        step, memory = piece_bytes(offer.size), self.source.coordinator.bodies.budget
+        step = piece_bytes(offer.size)
+        memory = self.source.coordinator.bodies.budget
         for number in sorted(set(reply.lacking) & set(range(1, offer.pieces + 1))):
-            start, stop = (number - 1) * step, min(number * step, offer.size)
+            start = (number - 1) * step
+            stop = min(number * step, offer.size)
             pieces = partial(self.source.stream, state, start, stop, as_stored=True)
             async with read_payload(pieces, stop - start, memory) as body:
                 await self.target.put_part(offer.key, reply.upload_id, number, body)

@@ -152,7 +152,8 @@ class S3Sync:
         """Synchronize a file's current version. `attempt` counts earlier attempts."""
         key = wanted.key
         head = await self._target.head(key)
-        has_copy, is_folder = head.status != 404, key.endswith("/")
+        has_copy = head.status != 404
+        is_folder = key.endswith("/")
         if has_copy and is_folder:
             # Some providers answer HEAD for any non-empty prefix, and then fail preconditions.
             listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
@@ -236,7 +237,8 @@ class S3Sync:
 
     async def _sync_versions(self, wanted: WantedFile, attempt: int) -> Outcome:
         """Synchronize a file's version history. `attempt` counts earlier attempts."""
-        key, listing = wanted.key, await self._list_versions(wanted.key)
+        key = wanted.key
+        listing = await self._list_versions(wanted.key)
         if await self._shows_no_history(wanted, listing):
             return await self._sync_current(wanted, attempt)  # Avoids duplicate versions on retry.
         copies = [await self._describe(each) for each in listing]
@@ -295,7 +297,9 @@ class S3Sync:
             at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive
         )
         last_alive = max(positions, default=-1)
-        guard, labels, left = self.guard, list[str](), None
+        guard = self.guard
+        labels = list[str]()
+        left = None
         for at, (label, copy) in enumerate(copies):
             if label == MARKER or label in alive:
                 labels.append(label)
@@ -397,7 +401,8 @@ class S3Sync:
         is_first = bool(query) and (note is None or not note.stamp)
         if self.task == "audit" or (self.task == "follow" and is_first):
             return None
-        tags, writes = tags_of(original.version), not self._is_dry_run
+        tags = tags_of(original.version)
+        writes = not self._is_dry_run
         found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
         if found == "lacking" and self.task != "follow":
             return Mismatch(

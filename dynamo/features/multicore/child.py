@@ -123,7 +123,8 @@ class Child(ProcessProtocol):
         if childFD != supervisor_messages.REPORTS:
             self.relay.feed(self.index, data)
             return
-        has_changed, self.missed_heartbeats = self.is_still, 0
+        has_changed = self.is_still
+        self.missed_heartbeats = 0
         for report in map(supervisor_codec.decode, self._frames.feed(data)):
             has_changed |= not isinstance(report, supervisor_messages.Present)
             if isinstance(report, supervisor_messages.ProcessStatus):

@@ -38,7 +38,8 @@ class LogRelay:
     """Converts the workers' log lines to `twisted.logger` events, and publishes them."""
 
     def __init__(self, publish: Callable[[Any], object], wall_clock: Callable[[], float]) -> None:
-        self._publish, self._wall_clock = publish, wall_clock
+        self._publish = publish
+        self._wall_clock = wall_clock
         self._unfinished: dict[int, bytes] = {}
         self._recent = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
         """The process index and time of each recent message."""

@@ -93,7 +93,8 @@ class Member:
 
     def start(self) -> None:
         """Start the node without opening client ports. Exit the process on failure."""
-        reactor, node = self._reactor, self._node
+        reactor = self._reactor
+        node = self._node
         try:
             node.start(is_supervised=True)
         except DynamoError as error:
@@ -161,7 +162,8 @@ class Member:
     def _steer_requests(self) -> None:
         """Route requests away from processes with failing disks, which may stall."""
         if self._sender is not None:
-            host, disks = self._config.node.host, self._node.kernel.env.disks.listed
+            host = self._config.node.host
+            disks = self._node.kernel.env.disks.listed
             self._sender.failing = {member_name(host, disk.index) for disk in disks if disk.fault}
             self._sender.keeps_clients = self._node.client_ports.is_open
 
@@ -185,17 +187,22 @@ class Member:
         if why is None and self._receiver is None:
             self._start_forwarding()
         port = self._config.listen.cluster.port
-        layout, is_open = node.kernel.storage.layout_store.layout, node.client_ports.is_open
-        in_ring, disks = self._find_in_ring(layout), self._find_disks(layout)
+        layout = node.kernel.storage.layout_store.layout
+        is_open = node.client_ports.is_open
+        in_ring = self._find_in_ring(layout)
+        disks = self._find_disks(layout)
         self._link.report(supervisor_messages.ProcessStatus(why, is_open, port, in_ring, disks))
         self._pause_s = POLL_S if why is None else min(self._pause_s * 1.05, POLL_MAX_S)
         return None if why is None else self._pause_s
 
     def _start_forwarding(self) -> None:
         """Start forwarding requests to and from the other processes of this host."""
-        node, config, reactor = self._node, self._config, self._reactor
+        node = self._node
+        config = self._config
+        reactor = self._reactor
         by_address = dict(node.client_ports.sites)
-        sites, s3 = list(by_address.values()), config.listen.s3 and by_address[config.listen.s3]
+        sites = list(by_address.values())
+        s3 = config.listen.s3 and by_address[config.listen.s3]
         self._receiver = RequestReceiver(
             link_address(self._token, config.node.process), sites, reactor
         )
@@ -208,7 +215,8 @@ class Member:
             site.front = self._sender.serve
 
     def _find_in_ring(self, layout: Layout) -> frozenset[int]:
-        names, host = layout.names(), self._config.node.host
+        names = layout.names()
+        host = self._config.node.host
         return frozenset(index_of(name) for name in names if host_of(name) == host)
 
     def _find_disks(self, layout: Layout) -> tuple[HostDisk, ...]:
@@ -230,7 +238,8 @@ class Member:
 
     def leave(self) -> None:
         """Exit the process, because its member has left the ring."""
-        storage, view = self._node.kernel.storage, self._node.kernel.cluster.view
+        storage = self._node.kernel.storage
+        view = self._node.kernel.cluster.view
         layout = storage.layout_store.layout
         self._report_left(layout, storage.records, has_handed_over=view.has_handed_over)
         self._retire()

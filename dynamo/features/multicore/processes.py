@@ -39,7 +39,9 @@ class OwnProcesses(HostProcesses):
 
     def __init__(self, view: Membership, identity: NodeIdentity, clock: Any) -> None:
         super().__init__(view.name)
-        self._view, self._identity, self.clock = view, identity, clock
+        self._view = view
+        self._identity = identity
+        self.clock = clock
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
         return {HostQuestion: lambda request: Deferred.fromCoroutine(self._reply(request))}
@@ -84,7 +86,8 @@ class OwnProcesses(HostProcesses):
 
     def _others(self) -> dict[str, Replica]:
         """Return the other processes that are up."""
-        known, host = self._view.peers.by_name.items(), host_of(self.me)
+        known = self._view.peers.by_name.items()
+        host = host_of(self.me)
         return {n: k.replica for n, k in known if host_of(n) == host and k.health.is_asked}
 
     def _started(self, name: str) -> float:

@@ -65,9 +65,13 @@ class HostSupervisor(Service):
     def __init__(
         self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Run
     ) -> None:
-        self._host, self._node, self._roster = host, host.config.node, roster
+        self._host = host
+        self._node = host.config.node
+        self._roster = roster
         roster.on_change = self._reconcile
-        self._reactor, self._relay, self._in_thread = reactor, relay, in_thread
+        self._reactor = reactor
+        self._relay = relay
+        self._in_thread = in_thread
         self._children: dict[int, Child] = {}
         self._began: dict[int, float] = {}
         self._ends: dict[int, int] = {}
@@ -159,10 +163,8 @@ class HostSupervisor(Service):
         try:
             child.spawn(self._reactor, chain(*self._lanes.handles.values()))
         except OSError as error:
-            child.refusal, child.end = (
-                f"Spawning the process failed ({error.strerror}).",
-                "immediately",
-            )
+            child.refusal = f"Spawning the process failed ({error.strerror})."
+            child.end = "immediately"
         self._changed(child)
 
     def _changed(self, child: Child) -> None:
@@ -184,7 +186,9 @@ class HostSupervisor(Service):
             self._end_if_stopped()
             return
         self._roster.observe(self._children)
-        first, wanted, disks = self._children.get(0), self._roster.wanted(), self._roster.disks()
+        first = self._children.get(0)
+        wanted = self._roster.wanted()
+        disks = self._roster.disks()
         # Other workers must not touch the data directory until the primary has validated it.
         is_checked = self._has_started or (first is not None and first.status is not None)
         for child in children:
@@ -196,7 +200,8 @@ class HostSupervisor(Service):
             elif child.has_begun:
                 child.order(supervisor_messages.DiskNews(disks))
             elif is_checked or child is first:
-                own, is_private = self._roster.own_disk(index), logging.is_private()
+                own = self._roster.own_disk(index)
+                is_private = logging.is_private()
                 lanes = tuple(self._lanes.handles.items())
                 child.order(
                     supervisor_messages.Start(
@@ -220,7 +225,8 @@ class HostSupervisor(Service):
                 return
             self._is_startup_wait_over = True
         listening = [child for child in entries if child.has_lanes]
-        ready, spare = [child for child in entries if child.is_ready], self._roster.spare_entries()
+        ready = [child for child in entries if child.is_ready]
+        spare = self._roster.spare_entries()
         wanted = [c for c in ready if c.index not in spare] or ready or listening or entries[:1]
         for position, child in enumerate(wanted):
             lanes = range(position, self._lanes.count, len(wanted))
@@ -257,7 +263,8 @@ class HostSupervisor(Service):
             log.info("{sentence}", sentence=sentence)
 
     def _ended(self, child: Child) -> None:
-        index, process = child.index, self._roster.describe(child.index)
+        index = child.index
+        process = self._roster.describe(child.index)
         if index not in self._roster.wanted():
             return  # The disk was removed. Another may be mounted there, so delete nothing.
         self._held.add(index)
@@ -287,7 +294,8 @@ class HostSupervisor(Service):
 
     def _clear(self, index: int, has_handed_over: bool) -> None:
         """Empty a departed member's directory, and restart its process if it is still required."""
-        folder, is_needed = self._roster.directory(index), index in self._roster.required
+        folder = self._roster.directory(index)
+        is_needed = index in self._roster.required
 
         def cleared(kept: object) -> None:
             if kept is None:

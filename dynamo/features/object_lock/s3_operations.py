@@ -121,7 +121,8 @@ async def get_retention(store: S3Store, call: S3Call) -> Answer:
 async def put_retention(store: S3Store, call: S3Call) -> Answer:
     """Change an object's retention, if its current retention allows that."""
     root = parse(await read_document(store, call), "Retention", call)
-    mode, until = child_text(root, "Mode"), child_text(root, "RetainUntilDate")
+    mode = child_text(root, "Mode")
+    until = child_text(root, "RetainUntilDate")
     new = None
     if mode is not None or until is not None:
         new = Retention(_read_mode(mode), read_date(until or "", "MalformedXML"))
@@ -129,7 +130,8 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
         call.access.set_arguments(arguments)
     found, _ = await find_allowed(store, call)
     _require_lock(found.bucket)
-    now_ms, bypass = store.coordinator.wall_ms(), store.locks.may_bypass(call)
+    now_ms = store.coordinator.wall_ms()
+    bypass = store.locks.may_bypass(call)
     if new is not None:
         _require_future(new, now_ms)
 
@@ -179,7 +181,9 @@ class LockHeaders:
     def attributes_of_new_object(
         self, call: S3Call, properties: BucketProperties
     ) -> dict[str, str]:
-        mode, until, hold = call.header(_MODE), call.header(_UNTIL), call.header(_HOLD)
+        mode = call.header(_MODE)
+        until = call.header(_UNTIL)
+        hold = call.header(_HOLD)
         if not can_lock(properties):
             if mode is None and until is None and hold is None:
                 return {}
@@ -190,7 +194,8 @@ class LockHeaders:
             raise invalid_argument("Unknown wormMode directive.")
         if hold not in (None, "ON", "OFF"):
             raise invalid_argument("Legal Hold must be either of 'ON' or 'OFF'")
-        now_ms, notes = self.coordinator.wall_ms(), {}
+        now_ms = self.coordinator.wall_ms()
+        notes = {}
         default = default_retention(properties)
         if mode is not None:
             retention = Retention(_read_mode(mode), read_date(until or "", "InvalidArgument"))
@@ -205,7 +210,8 @@ class LockHeaders:
         return notes
 
     def headers_of(self, version: Version) -> Headers:
-        headers, hold = [], text_of(version.notes, LEGAL_HOLD)
+        headers = []
+        hold = text_of(version.notes, LEGAL_HOLD)
         retention = retention_of(version)
         if retention is not None:
             headers = [

@@ -96,7 +96,8 @@ class RestoreApi:
 
         A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
         """
-        name, wanted = bucket_name(bucket), await read_json(request, _Restore)
+        name = bucket_name(bucket)
+        wanted = await read_json(request, _Restore)
         _check(wanted)
         now = self.coordinator.wall_ms() / 1000
         moment = None if wanted.as_of is None else _read_past(wanted.as_of, now)
@@ -125,7 +126,8 @@ class RestoreApi:
             files = [await restorer.restore_file(key)]
         else:
             files, following = await restorer.restore_folder(key, wanted.start_after)
-        is_folder, as_of_ms = wanted.key is None, restorer.as_of_ms
+        is_folder = wanted.key is None
+        as_of_ms = restorer.as_of_ms
         whole_ms = int(keeping.whole_since_ms(key, keeping.now_ms, is_folder=is_folder))
         may_lack = is_folder and as_of_ms is not None and as_of_ms < whole_ms
         days = keeping.days(key, is_folder=is_folder)

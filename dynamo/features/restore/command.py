@@ -51,7 +51,8 @@ def command(
     A PATH that ends in / is a prefix. Without options, only deleted files are restored. A restore
     adds versions and never removes any.
     """
-    place, now = read_path(path), session.timing.wall()
+    place = read_path(path)
+    now = session.timing.wall()
     if version is not None and (as_of is not None or place.is_folder):
         raise Failure("--version is for one file, and cannot be combined with --as-of.", WRONG_USE)
     if flags["delete_newer"] and as_of is None:
@@ -73,7 +74,8 @@ def command(
 
 def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Run the restore, yielding each page of results."""
-    client, path = session.client(), f"/v1/buckets/{quoted(place.bucket)}/restore"
+    client = session.client()
+    path = f"/v1/buckets/{quoted(place.bucket)}/restore"
     for answer in paginate(lambda at: client.ask("POST", path, body=body | at, accept=(400, 404))):
         if b'"no_such_file"' in answer.body and answer.status == 404:
             advice = "To restore a folder, end its name with a slash."
@@ -114,7 +116,8 @@ class _Report:
         """Count and print one page of results."""
         self._last = part
         for file in part["files"]:
-            outcome, name = file["outcome"], StoredPath(self.place.bucket, file["key"])
+            outcome = file["outcome"]
+            name = StoredPath(self.place.bucket, file["key"])
             self.outcomes[outcome] += 1
             if self.body["dry_run"] and not self.is_quiet and outcome in _DOES:
                 click.echo(f"{_DOES[outcome]} {name}")
@@ -130,7 +133,8 @@ class _Report:
 
     def sum_up(self) -> Iterator[str]:
         """Yield the summary lines."""
-        outcomes, last = self.outcomes, self._last
+        outcomes = self.outcomes
+        last = self._last
         if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._warning_counts.values()):
             yield f"{unnamed:,} more lines were omitted. --dry-run --json shows all of them."
         done = [

@@ -82,7 +82,8 @@ class RestoredMetadata:
             self.notes[TAGS] = tags
 
     def _keep_locks(self, now_ms: int) -> None:
-        retention, default = retention_of(self.old), default_retention(self.bucket.properties)
+        retention = retention_of(self.old)
+        default = default_retention(self.bucket.properties)
         if default is not None:
             self.notes[RETENTION] = default.begin(now_ms).encode()
         is_running = retention is not None and retention.until_ms > now_ms
@@ -101,7 +102,8 @@ class RestoredMetadata:
             self.remarks.append(Remark("no_lock", why))
 
     def _keep_acl(self) -> None:
-        rules, text = rules_of(self.bucket), text_of(self.old.notes, ACL)
+        rules = rules_of(self.bucket)
+        text = text_of(self.old.notes, ACL)
         if not rules.has_acls:
             return
         owner = self.access.owner_of_upload(self.bucket.name, self.key, self._upload)
@@ -130,7 +132,8 @@ class RestoredMetadata:
         )
 
     def _can_copy(self, what: str) -> bool:
-        is_allowed, file = self.access.is_allowed, (self.bucket.name, self.key)
+        is_allowed = self.access.is_allowed
+        file = (self.bucket.name, self.key)
         can_read = is_allowed(f"GetObject{what}", *file, object_permissions(self.old), self.source)
         return can_read and is_allowed(
             f"PutObject{what}", *file, self._new_permissions(), self._upload

@@ -102,10 +102,13 @@ class FileHistory:
         has_content = self.content is not None
         sure: Finding = "kept" if has_content else "absent"
         unsure: Finding = "maybe_older" if has_content else "maybe_not_kept"
-        following, moment, key = self._next, self.as_of_ms, self.newest.key
+        following = self._next
+        moment = self.as_of_ms
+        key = self.newest.key
         if following is None:
             return sure
-        history, following_ms = read_history(following.version), written_ms(following)
+        history = read_history(following.version)
+        following_ms = written_ms(following)
         wanted_ms = 0 if self.wanted is None else written_ms(self.wanted)
         has_gap = history is not None and history.previous_ms > wanted_ms
         if moment is None:
@@ -128,12 +131,14 @@ class FileHistory:
     def is_as_wanted(self) -> bool:
         """True if the current version already matches the target, which makes restores
         idempotent."""
-        wanted, newest = self.content, self.newest
+        wanted = self.content
+        newest = self.newest
         if wanted is newest:
             return True
         if wanted is None or newest.is_delete_marker:
             return False
-        now, then = newest.version, wanted.version
+        now = newest.version
+        then = wanted.version
         if not (
             now.is_readable and then.is_readable and _visible_fields(now) == _visible_fields(then)
         ):

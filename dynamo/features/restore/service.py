@@ -132,7 +132,8 @@ class Restorer:
                     await self._execute(history, result)
                 except DynamoError as error:
                     result.outcome, result.code, result.detail = "failed", error.code, str(error)
-                    result.source, result.remarks = UNSET, []
+                    result.source = UNSET
+                    result.remarks = []
 
         await all_results(work() for _ in range(CONCURRENCY))
         return [result for _, result in planned], following
@@ -140,7 +141,9 @@ class Restorer:
     async def _plan_next(
         self, prefix: str, after: str
     ) -> tuple[list[tuple[FileHistory, RestoredFile]], str | None]:
-        planned, changed, size = list[tuple[FileHistory, RestoredFile]](), 0, 0
+        planned = list[tuple[FileHistory, RestoredFile]]()
+        changed = 0
+        size = 0
         every = read_histories(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
         async with aclosing(every):
             async for history in every:
@@ -170,10 +173,13 @@ class Restorer:
             )
 
     def _plan(self, history: FileHistory) -> RestoredFile:
-        finding, newest, content = history.find(self.keeping), history.newest, history.content
+        finding = history.find(self.keeping)
+        newest = history.newest
+        content = history.content
         result = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
         if finding in _GAPS and self.moment is None:
-            result.code, result.detail = "not_kept", _NO_CONTENT
+            result.code = "not_kept"
+            result.detail = _NO_CONTENT
         elif finding in _GAPS:
             result.outcome, result.code, result.detail = "failed", finding, _GAPS[finding]
             if content is not None:
@@ -184,7 +190,8 @@ class Restorer:
         else:
             result.remarks = [*self._remark_on_time(content, finding)]
             if not history.is_as_wanted:
-                result.outcome, result.source = "restored", content.id
+                result.outcome = "restored"
+                result.source = content.id
         return result
 
     def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
@@ -206,7 +213,9 @@ class Restorer:
     async def _execute(self, history: FileHistory, result: RestoredFile) -> None:
         if result.outcome not in ("restored", "deleted"):
             return
-        access, name, key = access_of(self.request), self.bucket.name, result.key
+        access = access_of(self.request)
+        name = self.bucket.name
+        key = result.key
         is_delete = result.outcome == "deleted"
         await require_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
         if self.is_dry_run:
@@ -219,12 +228,14 @@ class Restorer:
         if now.version_id != history.newest.id:
             if not _is_done(history, now):
                 raise NotReady("The file was skipped, because it changed during the restore.")
-            result.outcome, result.source = "unchanged", UNSET
+            result.outcome = "unchanged"
+            result.source = UNSET
         elif result.source is not UNSET:
             await self._copy_version(result, result.source)
         else:
             require_versioning(now.bucket)
-            client_left, guard = self.request.has_client_left, access.guard_of(name, key)
+            client_left = self.request.has_client_left
+            guard = access.guard_of(name, key)
             with self.request.deleting(name, key):
                 await self.coordinator.delete(
                     name,
@@ -236,7 +247,9 @@ class Restorer:
                 )
 
     async def _copy_version(self, result: RestoredFile, version_id: str) -> None:
-        access, name, key = access_of(self.request), self.bucket.name, result.key
+        access = access_of(self.request)
+        name = self.bucket.name
+        key = result.key
         found = await self.coordinator.get(name, key, options=STRICT, version_id=version_id)
         version = next(iter(found.record.siblings()), None)
         if version is None:
@@ -247,7 +260,8 @@ class Restorer:
         if not self.is_dry_run:
             await self._check_content(result, found, version)
             upload = upload_again(self.coordinator, found, version, notes)
-            client_left, guard = self.request.has_client_left, access.guard_of(name, key)
+            client_left = self.request.has_client_left
+            guard = access.guard_of(name, key)
             written = await self.coordinator.put(
                 name,
                 key,
@@ -275,7 +289,8 @@ class Restorer:
         self, bucket: Bucket, result: RestoredFile, old: Version, version_id: str
     ) -> dict[str, str]:
         """Authorize a restore, add warnings, and return the new version's mutable metadata."""
-        access, keeping = access_of(self.request), self.keeping
+        access = access_of(self.request)
+        keeping = self.keeping
         source = Arguments(version_id=version_id)
         access.require("GetObjectVersion", bucket.name, result.key, object_permissions(old), source)
         if is_delete_marker(old):

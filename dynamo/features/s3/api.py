@@ -78,8 +78,11 @@ class S3Api:
         minio: MinioRoutes | None = None,
         sts: StsHooks | None = None,
     ) -> None:
-        self._store, self._gate, self._host_names = store, gate, host_names
-        self._sites, self._minio = sites, minio
+        self._store = store
+        self._gate = gate
+        self._host_names = host_names
+        self._sites = sites
+        self._minio = minio
         self._sts = sts
         self._operations = OperationTable((*OPERATIONS, *more_operations))
 
@@ -88,7 +91,8 @@ class S3Api:
         if self._sites is not None and self._sites.is_visit(request):
             request.operation = "WebsiteVisit"
             return await self._sites.serve(request)
-        request_id, request.operation = self._store.new_id(), "Unknown"
+        request_id = self._store.new_id()
+        request.operation = "Unknown"
         node = self._store.coordinator.name
         request.more_headers = (
             (b"X-Amz-Request-Id", request_id.encode()),
@@ -142,7 +146,8 @@ class S3Api:
             await cors.apply_cors(self._store, call, is_open=self._gate is None)
         chosen = self._operations.sub_resources_of(call) if call.query else []
         operation = self._operations.find(call, chosen)
-        handler, action = operation.handler, operation.action
+        handler = operation.handler
+        action = operation.action
         request.operation = _name_variant(call, operation.name)
         if call.query.get("versionId"):
             action = OF_VERSIONS.get(action, action)

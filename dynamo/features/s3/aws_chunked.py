@@ -37,7 +37,8 @@ class FramedBody:
     ) -> None:
         self.length = length
         self.trailers: dict[str, str] = {}
-        self._source, self._signer = source, signer
+        self._source = source
+        self._signer = signer
         self._held = b""
         """Buffered input that has not been consumed yet."""
 
@@ -97,7 +98,9 @@ class FramedBody:
 
     async def _end(self) -> None:
         """Read and verify the trailers after the last frame."""
-        signed, signature, size = b"", b"", 0
+        signed = b""
+        signature = b""
+        size = 0
         while line := await self._line(may_end=True):
             size += len(line)
             if size > LINE_BYTES_MAX:
@@ -127,7 +130,8 @@ class FramedBody:
             if not more or len(self._held) > LINE_BYTES_MAX:
                 raise _malformed() if more else _incomplete()
             self._held += more
-        line, self._held = self._held[:end], self._held[end + 1 :]
+        line = self._held[:end]
+        self._held = self._held[end + 1 :]
         return line.removesuffix(b"\r")
 
 

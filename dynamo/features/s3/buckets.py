@@ -56,7 +56,8 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
         raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
     existing = await store.coordinator.list_buckets()
     access.require_listing()
-    prefix, token = call.query.get("prefix", ""), call.query.get("continuation-token")
+    prefix = call.query.get("prefix", "")
+    token = call.query.get("continuation-token")
     after = "" if token is None else decode_token(token)
     limit = call.number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
     if not 0 < limit <= BUCKETS_MAX:

@@ -48,7 +48,9 @@ class _Crc:
     """A cyclic redundancy check of `size` bytes."""
 
     def __init__(self, step: Callable[[bytes, int], int], size: int) -> None:
-        self._step, self._size, self._value = step, size, 0
+        self._step = step
+        self._size = size
+        self._value = 0
 
     def update(self, data: bytes) -> None:
         self._value = self._step(data, self._value)
@@ -61,7 +63,8 @@ class _XxHash:
     """Wraps an xxHash and caches the digest, because it can be finalized only once."""
 
     def __init__(self, running: aws.XXHash) -> None:
-        self._running, self._digest = running, b""
+        self._running = running
+        self._digest = b""
 
     def update(self, data: bytes) -> None:
         self._running.update(data)

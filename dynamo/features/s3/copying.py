@@ -52,7 +52,8 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     """Copy an object. Chunks are not transferred to nodes that already store them."""
     copies_tags = not _is_replaced(call, "x-amz-tagging-directive")
     found, version = await read_source(store, call, copies_tags=copies_tags)
-    replaces, key = _is_replaced(call, "x-amz-metadata-directive"), read_key(call)
+    replaces = _is_replaced(call, "x-amz-metadata-directive")
+    key = read_key(call)
     redirect = redirect_meta(call)  # The source's redirect is not copied, as on AWS.
     changes = (
         replaces
@@ -67,9 +68,11 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
             "An object can only be copied to itself with new metadata or another encryption."
         )
     if replaces:
-        kind, meta = call.header("content-type") or DEFAULT_TYPE, stored_meta(call.fields)
+        kind = call.header("content-type") or DEFAULT_TYPE
+        meta = stored_meta(call.fields)
     else:
-        kind, meta = version.content_type, shown_meta(version.meta)
+        kind = version.content_type
+        meta = shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
     meta |= redirect | storage_class_meta(call)
     meta |= store.events.meta_of_origin(call, version if is_onto_itself else None)
@@ -186,7 +189,8 @@ async def _copied_upload(
     """Build an upload from a version's content, encrypted with `key` unless that is None."""
     customer_key = check_customer_key(store, call, version, SOURCE)
     encryption = store.encryption
-    checksums, asked = checksums_of(version), call.header("x-amz-checksum-algorithm")
+    checksums = checksums_of(version)
+    asked = call.header("x-amz-checksum-algorithm")
     algorithm = next(iter(checksums), DEFAULT) if asked is None else read_algorithm(asked)
     # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
     is_encrypted_alike = key_kind(version) == kind_of(key)

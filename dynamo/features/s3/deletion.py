@@ -59,7 +59,8 @@ class Deleted:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or a version. Deleting a missing one succeeds."""
     call.access.require("write", call.bucket, call.key)
-    expected, bypass = expected_by_headers(call), store.locks.may_bypass(call)
+    expected = expected_by_headers(call)
+    bypass = store.locks.may_bypass(call)
     with call.request.deleting(call.bucket, call.key, call.version_id):
         done = await _Deletion(store, call, call.key, call.version_id, expected, bypass).run()
     headers = version_headers(done.marker_id or done.version_id)
@@ -87,7 +88,8 @@ class _Deletion:
         return await (self._delete_version() if self.version_id else self._delete_object())
 
     async def _delete_object(self) -> Deleted:
-        expected, guard = self.expected, self.call.access.guard_of(self.call.bucket, self.key)
+        expected = self.expected
+        guard = self.call.access.guard_of(self.call.bucket, self.key)
         condition = with_guard(None if expected is None else expected.judge, guard)
         try:
             written = await self._write(self.call.request.has_client_left, condition)
@@ -104,7 +106,9 @@ class _Deletion:
 
     async def _delete_version(self) -> Deleted:
         """Permanently delete a version. It is immutable, so a read can check preconditions."""
-        call, coordinator, expected = self.call, self.store.coordinator, self.expected
+        call = self.call
+        coordinator = self.store.coordinator
+        expected = self.expected
         if expected is not None and self._is_replaceable(call.known_bucket.properties):
             raise not_implemented(
                 "A conditional delete cannot target the null version, which writes can replace. "
@@ -209,10 +213,8 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
         if not child_text(each, "Key"):
             raise malformed_xml("Each Object needs a Key.")
     await store.coordinator.find_bucket(call.bucket)
-    is_quiet, bypass = (
-        (child_text(root, "Quiet") or "").lower() == "true",
-        store.locks.may_bypass(call),
-    )
+    is_quiet = (child_text(root, "Quiet") or "").lower() == "true"
+    bypass = store.locks.may_bypass(call)
     missed: list[Exception] = []
     elements = await results_in_batches(
         _delete_one(store, call, each, is_quiet, bypass, missed) for each in asked
@@ -231,8 +233,10 @@ async def _delete_one(
     missed: list[Exception],
 ) -> str:
     """Delete one object and return its result element. Add retryable errors to `missed`."""
-    key, named = child_text(asked, "Key") or "", child_text(asked, "VersionId")
-    version_id, elements = named or "", [element("Key", key)]
+    key = child_text(asked, "Key") or ""
+    named = child_text(asked, "VersionId")
+    version_id = named or ""
+    elements = [element("Key", key)]
     if named is not None:
         elements.append(element("VersionId", version_id))
     try:

@@ -100,7 +100,8 @@ def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
     """Parse digest headers. `has_checksum` is False if `x-amz-checksum-*` is not about the body."""
     if not has_checksum:
         return SentDigests(_claims(call))
-    checksums, announced = claimed_checksums(call.fields), _announced(call)
+    checksums = claimed_checksums(call.fields)
+    announced = _announced(call)
     named = call.header("x-amz-sdk-checksum-algorithm")
     if named is not None and read_algorithm(named) not in {*checksums, announced}:
         raise S3Error(

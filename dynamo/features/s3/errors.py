@@ -39,7 +39,9 @@ class S3Error(CallersFault):
         headers: Sequence[tuple[bytes, bytes]] = (),
     ) -> None:
         super().__init__(detail)
-        self.status, self.code, self.headers = status, code, headers
+        self.status = status
+        self.code = code
+        self.headers = headers
         self.http_status = status
 
 

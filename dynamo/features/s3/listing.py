@@ -35,9 +35,11 @@ operations = Operations()
 async def list_objects(store: S3Store, call: S3Call) -> Answer:
     """Handle ListObjects, or ListObjectsV2 if the request has `list-type=2`."""
     query = call.query
-    prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
+    prefix = query.get("prefix", "")
+    delimiter = query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
-    encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    encode = name_encoder(call)
+    limit = call.number("max-keys", KEYS_MAX, KEYS_MAX)
     is_v2 = query.get("list-type") == "2"
     start = _start_of_v2(call) if is_v2 else _start_of_v1(call)
     page = Page(objects=(), prefixes=(), next=None)
@@ -59,7 +61,8 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
     ]
     elements += _fields_of_v2(call, page, encode) if is_v2 else _fields_of_v1(call, page, encode)
     owner_of = owners_in(store, call.known_bucket)
-    shows_owner, shows_metadata = call.is_true("fetch-owner") or not is_v2, call.is_true("metadata")
+    shows_owner = call.is_true("fetch-owner") or not is_v2
+    shows_metadata = call.is_true("metadata")
     for listed in page.objects:
         optional = owner_of(listed.notes) if shows_owner else ""
         if shows_metadata:
@@ -71,7 +74,8 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
 
 def _start_of_v1(call: S3Call) -> str:
     """Return the V1 start key. A marker inside a common prefix skips that whole prefix."""
-    marker, delimiter = call.query.get("marker", ""), call.query.get("delimiter", "")
+    marker = call.query.get("marker", "")
+    delimiter = call.query.get("delimiter", "")
     prefix = call.query.get("prefix", "")
     if delimiter and marker.startswith(prefix):
         end = marker.find(delimiter, len(prefix))

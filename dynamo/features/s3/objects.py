@@ -111,7 +111,8 @@ async def _serve(
     store: S3Store, call: S3Call, found: ReadResult, version: Version
 ) -> Answer | None:
     reject_sse_on_read(call)
-    customer_key, part = check_customer_key(store, call, version), None
+    customer_key = check_customer_key(store, call, version)
+    part = None
     wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
     stored = meta_headers(version, META)

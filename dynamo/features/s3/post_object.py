@@ -211,7 +211,9 @@ class _Bounded:
     length = None
 
     def __init__(self, source: ByteSource, least: int, most: int | None) -> None:
-        self._source, self._least, self._most = source, least, most
+        self._source = source
+        self._least = least
+        self._most = most
         self._size = 0
 
     async def read(self, size: int) -> bytes:

@@ -9,7 +9,8 @@ from dynamo.features.s3.errors import S3Error, not_implemented
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 
 _META = SYSTEM_META_PREFIX + "storage-class"
-_STANDARD, _REDUCED = "STANDARD", "REDUCED_REDUNDANCY"
+_STANDARD = "STANDARD"
+_REDUCED = "REDUCED_REDUNDANCY"
 _ONLY_ON_AWS = (
     *("STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "EXPRESS_ONEZONE"),
     *("GLACIER", "GLACIER_IR", "DEEP_ARCHIVE", "OUTPOSTS", "SNOW"),

@@ -112,7 +112,8 @@ def read_tags(tag_set: ElementTree.Element, most: int) -> str:
     """Convert a TagSet of at most `most` tags into the stored format."""
     pairs = []
     for tag in tag_set:
-        name, value = child_text(tag, "Key"), child_text(tag, "Value")
+        name = child_text(tag, "Key")
+        value = child_text(tag, "Value")
         if name is None or value is None:
             raise malformed_xml("Each Tag needs a Key and a Value.")
         pairs.append((name, value))

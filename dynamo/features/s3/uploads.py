@@ -39,7 +39,8 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
 
     `algorithm` forces a checksum algorithm, as the parts of a multipart upload require.
     """
-    content, sent = _content(call, needs_length=True), read_digests(call)
+    content = _content(call, needs_length=True)
+    sent = read_digests(call)
     if not (algorithm or sent.checksums or sent.announced):
         algorithm = DEFAULT
     body = ObjectBody(content, sent, algorithm, store.in_thread)

@@ -94,14 +94,17 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
 async def list_versions(store: S3Store, call: S3Call) -> Answer:
     """List all versions of the objects in a bucket, the newest first for each object."""
     query = call.query
-    prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
+    prefix = query.get("prefix", "")
+    delimiter = query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
-    key, version_id = query.get("key-marker", ""), query.get("version-id-marker", "")
+    key = query.get("key-marker", "")
+    version_id = query.get("version-id-marker", "")
     if version_id:
         check_version_id(version_id)
         if not key:
             raise invalid_argument("A version-id marker cannot be specified without a key marker.")
-    encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    encode = name_encoder(call)
+    limit = call.number("max-keys", KEYS_MAX, KEYS_MAX)
     page = VersionPage(versions=(), prefixes=(), next=None)
     if limit:
         page = await list_file_versions(

@@ -92,9 +92,11 @@ class ScrubApi:
     )
     async def scrub_slice(self, request: Request) -> Answer:
         """Verify the next part of a member's disk, and queue any damage for repair."""
-        given, view = read_query(request, PARAMETERS), self.kernel.cluster.view
+        given = read_query(request, PARAMETERS)
+        view = self.kernel.cluster.view
         cursor = _decode(given["cursor"], ScrubCursor) if given.get("cursor") else ScrubCursor()
-        name, bucket_id = given.get("member", view.name), b""
+        name = given.get("member", view.name)
+        bucket_id = b""
         if "bucket" in given:
             bucket_id = (
                 await self.kernel.coordinator.find_bucket(check_bucket(given["bucket"]))

@@ -96,9 +96,12 @@ class _Scrub:
     """The progress and the findings of one run. Several threads call `verify`."""
 
     def __init__(self, session: Session, bar: Bar, bucket: str | None, members: int) -> None:
-        self._timing, self._bar, self._members = session.timing, bar, members
+        self._timing = session.timing
+        self._bar = bar
+        self._members = members
         self._scope = {} if bucket is None else {"bucket": bucket}
-        self._lock, self._told_at = Lock(), session.timing.now()
+        self._lock = Lock()
+        self._told_at = session.timing.now()
         self._rows = self._bytes = self._finished = 0
         self._files: dict[str, dict[str, Any]] = {}
         self._tables = Counter[tuple[str, str]]()
@@ -130,7 +133,8 @@ class _Scrub:
         if found["refilling"]:
             self._unverified[member] = "It does not have all its replicas yet. Run `dynamo wait`."
         for file in found["files"]:
-            file_id, fault = file.pop("id"), file.pop("fault")
+            file_id = file.pop("id")
+            fault = file.pop("fault")
             known = self._files.setdefault(file_id, {**file, "state": "degraded", "faults": {}})
             known["faults"][member] = fault
         self._show(
@@ -147,7 +151,8 @@ class _Scrub:
 
     def await_repairs(self, client: NodeClient) -> None:
         """Update the state of each damaged file, for as long as repairs make progress."""
-        pending, until = list(self._files), self._timing.now() + REPAIR_S
+        pending = list(self._files)
+        until = self._timing.now() + REPAIR_S
         while pending:
             self._show(f"Repairing {format_count(len(pending), 'file')}.")
             self._timing.sleep(POLL_S)

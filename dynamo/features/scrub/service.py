@@ -52,7 +52,8 @@ class _Slice:
         return self.kernel.env.reactor.seconds() >= self.until or len(self.files) >= FILES_MAX
 
     async def run(self, cursor: ScrubCursor) -> SliceReply:
-        view, stages = self.kernel.cluster.view, FILE_TABLES if self.bucket_id else STAGES
+        view = self.kernel.cluster.view
+        stages = FILE_TABLES if self.bucket_id else STAGES
         if not (0 <= cursor.stage < len(stages) and cursor.chunks >= 0):
             raise BadRequest("bad_parameter", "The cursor does not belong to this scrub.")
         if not view.joined:

@@ -92,7 +92,8 @@ class SecretApi:
         return await self._describe()
 
     async def _describe(self) -> Answer:
-        change, own = self.changes.latest, self.changes.own
+        change = self.changes.latest
+        own = self.changes.own
         if change is None:
             return json_answer(_SecretState(0, {}, (), [], None))
         without = self.changes.excluded_from(change)

@@ -50,7 +50,8 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
         )
     # A retry could start a second rotation.
     answer = client.ask("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
-    until, shown = session.timing.now() + timeout, 0
+    until = session.timing.now() + timeout
+    shown = 0
     while True:
         state = answer.json()
         for step in range(shown + 1, state["step"] + 1):

@@ -19,8 +19,11 @@ class OwnSecrets:
     """This member's current cluster secrets, which may differ from those it started with."""
 
     def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
-        self._kernel, self._preparation, self._sealing = kernel, preparation, sealing
-        self._cluster, stored = preparation.config.cluster, preparation.rotated
+        self._kernel = kernel
+        self._preparation = preparation
+        self._sealing = sealing
+        self._cluster = preparation.config.cluster
+        stored = preparation.rotated
         self.present = replace(stored, secrets=self._cluster.secrets)
         self.certificate_secrets = preparation.certificate_secrets
         self.on_change: Callable[[], object] = lambda: None
@@ -52,7 +55,8 @@ class OwnSecrets:
 
     def take(self, wanted: RotatedSecrets) -> None:
         """Store these secrets, and use them. Raise `ConfigError` if they cannot be stored."""
-        folder, name = self._preparation.folder, self._cluster.name
+        folder = self._preparation.folder
+        name = self._cluster.name
         for_clients = self.certificate_secrets and wanted.certificate_secrets(wanted.secrets)
         if folder is not None and self._preparation.config.node.process == 0:
             folder.write_rotated(wanted)

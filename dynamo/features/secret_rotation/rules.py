@@ -92,7 +92,8 @@ def follow(own: RotatedSecrets, change: SecretChange, new: str, for_clients: str
     kept, because an operator must have set them later.
     """
     known = {fingerprint(secret): secret for secret in own.secrets}
-    old, new = known.get(change.old), known.get(change.new, new)
+    old = known.get(change.old)
+    new = known.get(change.new, new)
     if old is None or not new or new in own.former:
         return RotatedSecrets(own.secrets, own.former, for_clients)
     secrets: tuple[str, ...] = (new,)

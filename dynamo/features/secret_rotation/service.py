@@ -58,8 +58,10 @@ class SecretChanges:
     """Runs secret rotations on one member."""
 
     def __init__(self, kernel: Kernel, own: OwnSecrets, sealing: SealingKeys) -> None:
-        self.own, self._sealing = own, sealing
-        self._buckets, self._view = kernel.coordinator.buckets, kernel.cluster.view
+        self.own = own
+        self._sealing = sealing
+        self._buckets = kernel.coordinator.buckets
+        self._view = kernel.cluster.view
         self._clock = kernel.env.reactor
         self._poller = Repeater(self._clock, self._poll)
         self._delivered = ""
@@ -98,8 +100,10 @@ class SecretChanges:
             self._require_down(host)
         hosts = self._hosts()
         await self._require_able(before, without)
-        old, new = self.own.present.secrets[0], new_secret(self._sealing.random_bytes)
-        sealed_old, sealed_new = await self._seal(old), await self._seal(new)
+        old = self.own.present.secrets[0]
+        new = new_secret(self._sealing.random_bytes)
+        sealed_old = await self._seal(old)
+        sealed_new = await self._seal(new)
         change = SecretChange(ACCEPT, fingerprint(old), fingerprint(new), sealed_new, sealed_old)
         if before is not None and before.sealed_for_clients:
             change = replace(
@@ -141,7 +145,8 @@ class SecretChanges:
 
     async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
         """Query the secrets of all members not in `without`. None means no reply."""
-        names, view = self._members(without), self._view
+        names = self._members(without)
+        view = self._view
         asked = filter(view.is_healthy, names)
         replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), REPLY_TIMEOUT_S)
         return {name: replies.get(name) for name in names}
@@ -233,7 +238,8 @@ class SecretChanges:
         return next((secret for secret in known if fingerprint(secret) == change.new), "")
 
     def _follow(self, change: SecretChange) -> None:
-        before, for_clients = self.own.present, self._unseal(change.sealed_for_clients)
+        before = self.own.present
+        for_clients = self._unseal(change.sealed_for_clients)
         wanted = follow(before, change, self._find_new(change), for_clients)
         wanted = replace(wanted, linked=tuple(map(self._unseal, change.sealed_linked)))
         if wanted != before:
@@ -290,7 +296,8 @@ class SecretChanges:
 
     def problems(self) -> Iterator[Problem]:
         """Report an unfinished rotation, or a retired secret in the configuration."""
-        node, change = host_of(self._view.name), self.latest
+        node = host_of(self._view.name)
+        change = self.latest
         if change is not None and (change.step != DROP or self.own.fault):
             yield Problem(
                 "secret_changes",

@@ -53,7 +53,8 @@ class FileTagsApi:
     )
     async def get_tags(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the tags of a file."""
-        name, path = decode_bucket(bucket), decode_key(key)
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         read_query(request, NO_PARAMETERS)
         options = msgspec.structs.replace(STRICT, brief=True)
         live = (await self.coordinator.get(name, path, options=options)).record.siblings()
@@ -75,7 +76,8 @@ class FileTagsApi:
     )
     async def put_tags(self, request: Request, bucket: str, key: str) -> Answer:
         """Replace the tags of a file, keeping its content and modification time."""
-        name, path = decode_bucket(bucket), decode_key(key)
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         wanted = await read_json(request, _FileTags, BODY_BYTES_MAX)
         text = encode_tags(wanted.tags.items())
 

@@ -57,7 +57,8 @@ class TraceApi:
 
         For the next 10 seconds the nodes also record fast requests, so poll to see every request.
         """
-        given, view = read_query(request, _PARAMETERS), self.coordinator.view
+        given = read_query(request, _PARAMETERS)
+        view = self.coordinator.view
         wanted = TraceFilter(read_file(given), given.get("key", ""), _seconds(given, "slower", 0.0))
         limit = max(REQUESTS_MAX // count_members(view), 1)
         question = TraceRead(wanted, _seconds(given, "past", PAST_S), limit)

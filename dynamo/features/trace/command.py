@@ -42,7 +42,9 @@ def command(
     press Ctrl-C. Time is attributed to the client, the coordinator's disk, another node, waiting
     for memory, or other work. --json prints one JSON object per line.
     """
-    client, timing, printer = session.client(), session.timing, _Printer(session)
+    client = session.client()
+    timing = session.timing
+    printer = _Printer(session)
     place = None if path is None else read_path(path)
     query = {"file": f"{place.bucket}/{place.key}"} if place else {}
     query |= {"key": key or "", "slower": f"{min(slower or 0, 10**8):.6f}"}
@@ -77,7 +79,8 @@ class _Printer:
         before, self._shown = self._shown, {n: s for n, s in self._shown.items() if n[0] in silent}
         for request in trace["requests"]:
             is_running = request["status"] is None
-            name, seconds = (request["node"], request["number"], is_running), request["seconds"]
+            name = (request["node"], request["number"], is_running)
+            seconds = request["seconds"]
             is_due = seconds >= max(RUNNING_S, 2 * before.get(name, 0.0))
             if is_first or (is_due if is_running else name not in before):
                 before[name] = seconds

@@ -60,7 +60,8 @@ class Tracer:
 
     def read(self, running: Iterable[Request], asked: TraceRead) -> TraceReply:
         """Return the matching traces, and activate the filter for `WATCH_S`."""
-        now, watched = self.env.reactor.seconds(), self._watched
+        now = self.env.reactor.seconds()
+        watched = self._watched
         self._filters[asked.wanted] = now + WATCH_S
         since = now - asked.past_s
         found = list(
@@ -73,7 +74,9 @@ class Tracer:
         return TraceReply(slowest, has_lost or len(found) > asked.limit)
 
     def _describe(self, request: Request, now: float, *, has_ended: bool) -> TracedRequest:
-        entry, timeline, took = describe_request(request), request.timeline, now - request.started
+        entry = describe_request(request)
+        timeline = request.timeline
+        took = now - request.started
         assert timeline is not None, "a request of a client has one"
         spent = timeline.spent()
         spent[CLIENT] = spent.get(CLIENT, 0.0) + request.begun - request.started

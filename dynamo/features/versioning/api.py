@@ -94,7 +94,8 @@ class VersionsApi:
     )
     async def list_versions(self, request: Request, bucket: str, key: str) -> Answer:
         """List the versions of a file."""
-        name, path = bucket_name(bucket), check_key(decode_path(key.encode()))
+        name = bucket_name(bucket)
+        path = check_key(decode_path(key.encode()))
         given = read_query(request, _OF_VERSIONS)
         after = given.get("start_after", "")
         if after and not is_id(after):
@@ -126,8 +127,10 @@ class VersionsApi:
     )
     async def list_deleted(self, request: Request, bucket: str) -> Answer:
         """List the deleted files and folders in one folder."""
-        name, given = bucket_name(bucket), read_query(request, _OF_DELETED)
-        prefix, after = given.get("prefix", ""), given.get("start_after", "")
+        name = bucket_name(bucket)
+        given = read_query(request, _OF_DELETED)
+        prefix = given.get("prefix", "")
+        after = given.get("start_after", "")
         scan_limit = read_count("scan_limit", given.get("scan_limit", str(SCAN_MAX)), SCAN_MAX)
         found = await self.coordinator.find_bucket(name)
         state = versioning_word(found.properties)

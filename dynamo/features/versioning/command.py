@@ -27,7 +27,8 @@ def command(session: Session, file: str) -> None:
     The newest version comes first. Restore one with `dynamo restore`, or download it with `dynamo
     cp --version`.
     """
-    place, client = read_path(file), session.client()
+    place = read_path(file)
+    client = session.client()
     bucket = f"/v1/buckets/{quoted(place.bucket)}"
     if place.is_folder:
         answers = list(_pages(client, f"{bucket}/deleted", {"prefix": place.key}))
@@ -37,7 +38,8 @@ def command(session: Session, file: str) -> None:
         for answer in answers:
             session.print_answer(answer)
         return
-    pages, now = [answer.json() for answer in answers], session.timing.wall()
+    pages = [answer.json() for answer in answers]
+    now = session.timing.wall()
     if place.is_folder:
         _print_deleted(place, pages, now)
     else:

@@ -77,16 +77,15 @@ class VersionCounter:
         return bool(self._waiting)
 
     def _find_uncounted(self) -> list[tuple[bytes, bool]]:
-        view, found = self.records.engine.view(), list[tuple[bytes, bool]]()
+        view = self.records.engine.view()
+        found = list[tuple[bytes, bool]]()
         buckets = self.records.buckets.by_id
         versioned = {i for i, each in buckets.items() if versioning_of(each.properties)}
         wanted = versioned.union(version_counts.list_counted(view))
         sizes = self.records.bucket_sizes() if wanted else {}
         for bucket_id in sorted(wanted):
-            count, files = (
-                version_counts.read_count(view, bucket_id),
-                sizes.get(bucket_id, NO_FILES)[0],
-            )
+            count = version_counts.read_count(view, bucket_id)
+            files = sizes.get(bucket_id, NO_FILES)[0]
             if files if count is None else count.passed is not None:
                 found.append((bucket_id, False))
             elif count and count.passed_records != files and bucket_id not in self._rescanned:

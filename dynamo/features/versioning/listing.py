@@ -66,10 +66,12 @@ async def list_file_versions(
     `start_after` is (key, version ID). An empty ID skips all versions of that key. `bounded` is
     as in `Coordinator.list`.
     """
-    replicas, (key, version_id) = coordinator.replicas, start_after
+    replicas = coordinator.replicas
+    (key, version_id) = start_after
     found = await replicas.find_bucket(bucket)
     quorum = replicas.quorum_for(found, options, "listing")
-    query, latest = PageQuery(prefix, delimiter, key, limit, bounded), latest_null(found.properties)
+    query = PageQuery(prefix, delimiter, key, limit, bounded)
+    latest = latest_null(found.properties)
 
     async def collect(merge: MergedScan) -> VersionPage:
         order = VersionOrder(
@@ -97,7 +99,8 @@ async def _resume(
 
     async def find(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
         """Return the version `null` and the newest version."""
-        order, null = VersionOrder(latest_null=latest), None
+        order = VersionOrder(latest_null=latest)
+        null = None
         ready = list[FileVersion]()
         records = FileScan(merge)
         while not ready and (found := await records.next()) is not None:

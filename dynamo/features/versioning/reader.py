@@ -170,7 +170,8 @@ async def find_attempts(
         # The tombstone of an earlier attempt must be found, or the retry would revive it.
         window_end = record_key(key, make_id(max(oldest, 0), SALT_MAX)).encode()
         scan = _AttemptScan(FileScan(merge, window_end), write)
-        versions, newest = VersionScan(scan), None
+        versions = VersionScan(scan)
+        newest = None
         for _ in range(RETRIES_MAX):
             version = await versions.next()
             newest = newest or version

@@ -16,7 +16,8 @@ from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
-_OF_BUCKET, _OF_ORIGIN = b"repeated:", b"origin:"
+_OF_BUCKET = b"repeated:"
+_OF_ORIGIN = b"origin:"
 _NUMBERS = struct.Struct(">qq")
 
 
@@ -29,7 +30,8 @@ def update_counts(
     txn: Transaction, file: OwnedVersions, version_id: str, old: Record, new: Record
 ) -> None:
     """Update the duplicate byte count after a version record was stored."""
-    before, after = _live(old), _live(new)
+    before = _live(old)
+    after = _live(new)
     for version, change in ((before, -1), (after, 1)):
         if version is None or not version.size:
             continue
@@ -41,7 +43,8 @@ def update_counts(
 def _count(txn: Transaction, file: OwnedVersions, origin: str, size: int, change: int) -> None:
     """Adjust the number of versions restored from one original, and their duplicate bytes."""
     name = blake2b(b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16).digest()
-    row, total_row = _OF_ORIGIN + file.bucket_id + name, _OF_BUCKET + file.bucket_id
+    row = _OF_ORIGIN + file.bucket_id + name
+    total_row = _OF_BUCKET + file.bucket_id
     count, repeated = _read(txn, row)
     if not count and change <= 0:
         return

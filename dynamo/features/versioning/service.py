@@ -48,11 +48,14 @@ class VersionedFiles:
         Even a first attempt searches for others, because it may have stalled while the client
         retried on another node. An unreadable version does not block the write.
         """
-        replicas, quorum, attempt = self.replicas, order.quorum, order.attempt
+        replicas = self.replicas
+        quorum = order.quorum
+        attempt = order.attempt
         draft = order.draft or with_author(
             make_delete_marker(replicas.write_id(attempt)), order.author
         )
-        is_enabled, attempts = versioning_of(bucket.properties) == "Enabled", list[Try]()
+        is_enabled = versioning_of(bucket.properties) == "Enabled"
+        attempts = list[Try]()
         if attempt is not None and is_enabled:
             newest, attempts = await find_attempts(
                 replicas, bucket.bucket_id, quorum, key, attempt.write

@@ -174,7 +174,8 @@ async def remove_version(
     The version survives if its locks changed after that read, even if replicas receive the delete
     first. A newer write to the same record also survives.
     """
-    draft, replicas = None, coordinator.replicas
+    draft = None
+    replicas = coordinator.replicas
     if found.bucket.properties.conflicts == "latest":
         draft = version.removal(replicas.write_id(attempt), replicas.stamp())
     shown = replace(found, record=Record({version.actor: version.counter}))
@@ -197,7 +198,8 @@ async def replace_version(
     The replicas must already have the content of `draft`.
     """
     quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
-    bucket_id, context = found.bucket.bucket_id, found.record.context
+    bucket_id = found.bucket.bucket_id
+    context = found.record.context
     order = WriteRequest(bucket_id, _record_of(found), draft, context, quorum, attempt, client_left)
     await coordinator.replicas.write(order)
 

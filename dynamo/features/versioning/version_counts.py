@@ -94,7 +94,8 @@ def update_counts(
     """Update the hidden record count after a version record was stored."""
     if not (old.siblings() or new.siblings()):
         return
-    is_new, count = count is None, count or VersionCount()
+    is_new = count is None
+    count = count or VersionCount()
     others, last, read = _find_newest_other(file, version_id, runs)
     run = (file.key_of(""), last) if read >= REMEMBERED_MIN else None
     runs.note_change(txn, (file.bucket_id, file.key_of(version_id), old, new), run)

@@ -77,7 +77,9 @@ def add(
 
     Run the command again to change the token or an option.
     """
-    client, source, name = session.client(), read_path(place), target
+    client = session.client()
+    source = read_path(place)
+    name = target
     if "://" in target:
         body = {**_read_webhook(target, **options), "only_for": source.bucket}
         name = client.ask("POST", "/v1/webhooks", body=body).json()["name"]

@@ -131,7 +131,8 @@ def _refuse_expiries(rules: list[EventRule]) -> None:
 
 def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
     form = _FORMS[entry.tag]
-    arn, rule_id = (child_text(entry, form) or "").strip(), child_text(entry, "Id") or spare_id
+    arn = (child_text(entry, form) or "").strip()
+    rule_id = child_text(entry, "Id") or spare_id
     if not _ARN.fullmatch(arn):
         raise invalid_argument("The destination must be a webhook: arn:dynamo:sqs::NAME:webhook.")
     if len(rule_id) > ID_CHARS_MAX:
@@ -151,7 +152,8 @@ def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
 def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
     found: dict[str, str] = {}
     for each in entry.findall("Filter/S3Key/FilterRule"):
-        name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""
+        name = (child_text(each, "Name") or "").lower()
+        value = child_text(each, "Value") or ""
         if name not in ("prefix", "suffix") or name in found:
             raise invalid_argument("A filter can only have one prefix and one suffix.")
         if len(unquote_to_bytes(value)) > KEY_BYTES_MAX:

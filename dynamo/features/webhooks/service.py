@@ -42,7 +42,9 @@ class Webhooks:
     def __init__(
         self, registry: WebhookRegistry, http: HttpClients, wall_ms: Callable[[], int]
     ) -> None:
-        self.registry, self._http, self._wall_ms = registry, http, wall_ms
+        self.registry = registry
+        self._http = http
+        self._wall_ms = wall_ms
         self._receivers: dict[str, WebhookClient] = {}
 
     @property
@@ -85,9 +87,11 @@ class WebhookClient:
     """Posts to one webhook for all buckets, as fast as its `ConcurrencyLimit` allows."""
 
     def __init__(self, webhook: Webhook, http: HttpClients, wall_ms: Callable[[], int]) -> None:
-        self.webhook, self.uploads = webhook, SentUploads()
+        self.webhook = webhook
+        self.uploads = SentUploads()
         self.client = http.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
-        self._clock, self._wall_ms = http.reactor, wall_ms
+        self._clock = http.reactor
+        self._wall_ms = wall_ms
         self._limit = ConcurrencyLimit(webhook.requests_at_once, webhook.timeout)
         self._waiting: deque[Deferred[Ticket]] = deque()
         self._pause: IDelayedCall | None = None
@@ -99,11 +103,13 @@ class WebhookClient:
 
     async def post(self, body: bytes) -> int:
         """POST a body and return the status. Raise `DeliveryFailed` if there is no response."""
-        headers, path = self._headers, self.client.url.path.encode()
+        headers = self._headers
+        path = self.client.url.path.encode()
         if secret := self.webhook.secret.encode():
             signature = hmac.digest(secret, body, "sha256").hex().encode()
             headers = {**headers, b"X-Dynamo-Signature": b"sha256=" + signature}
-        ticket, limit = await self._wait_for_ticket(), self._limit
+        ticket = await self._wait_for_ticket()
+        limit = self._limit
         if self._watch is None:
             self._watch = self._clock.callLater(limit.stuck_s, self._close_idle_if_stuck)
         try:
@@ -172,8 +178,10 @@ class WebhookSender:
 
     def __init__(self, receiver: WebhookClient, writer: EventWriter) -> None:
         self.address = receiver.client.url.origin
-        self.batch_max, self.alone_above = receiver.webhook.records_per_request, inf
-        self._receiver, self._writer = receiver, writer
+        self.batch_max = receiver.webhook.records_per_request
+        self.alone_above = inf
+        self._receiver = receiver
+        self._writer = writer
 
     def is_wanted(self, change: Change) -> bool:
         return self._writer.is_wanted(change)

@@ -16,7 +16,8 @@ WEBSITE = "website"
 RULES_MAX = 50
 """Maximum redirect rules per site, as on AWS."""
 
-MOVED, FOUND = 301, 302
+MOVED = 301
+FOUND = 302
 REDIRECT_STATUSES = (MOVED, FOUND, 303, 307, 308)
 
 _URL_RESERVED = "/:?#[]@!$&'()*+,;=%"

@@ -68,7 +68,8 @@ def _read_site(root: ElementTree.Element) -> Website:
         if len(root) > 1 or not moved.host:
             raise invalid_argument(f"{_ALL} needs a HostName, and must be the only element.")
         return Website(moved=moved)
-    index, error = _page(root, "IndexDocument", "Suffix"), _page(root, "ErrorDocument", "Key")
+    index = _page(root, "IndexDocument", "Suffix")
+    error = _page(root, "ErrorDocument", "Key")
     check_pages(index, error)
     listed = root.find("RoutingRules")
     if listed is None:
@@ -86,7 +87,8 @@ def _page(root: ElementTree.Element, name: str, child: str) -> str:
 
 
 def _read_rule(rule: ElementTree.Element) -> RedirectRule:
-    target, condition = rule.find("Redirect"), rule.find("Condition")
+    target = rule.find("Redirect")
+    condition = rule.find("Condition")
     if target is None or not len(target):
         raise malformed_xml("A RoutingRule needs a Redirect that changes something.")
     replacing = "ReplaceKeyWith", "ReplaceKeyPrefixWith"
@@ -100,7 +102,8 @@ def _read_rule(rule: ElementTree.Element) -> RedirectRule:
 
 
 def _read_redirect(target: ElementTree.Element) -> Redirect:
-    host, protocol = child_text(target, "HostName") or "", child_text(target, "Protocol") or ""
+    host = child_text(target, "HostName") or ""
+    protocol = child_text(target, "Protocol") or ""
     if host and (not _HOST.fullmatch(host) or "://" in host):
         raise invalid_argument("A HostName looks like example.com, without a protocol.")
     if protocol not in ("", "http", "https"):

@@ -136,7 +136,8 @@ class Sites:
             is_sandboxed=False,
             status=status,
         )
-        kind, coordinator = version.content_type or DEFAULT_TYPE, self.store.coordinator
+        kind = version.content_type or DEFAULT_TYPE
+        coordinator = self.store.coordinator
         return await serve_version(call.request, coordinator, found, version, kind, [], shown)
 
 

@@ -87,7 +87,8 @@ class ZipsApi:
     @describe("Files", needs="list", query=_FOLDER, answers={200: _ZipLink})
     async def get_zip_link(self, request: Request, bucket: str) -> Answer:
         """Get a presigned URL for downloading a zip file with POST."""
-        name, access = decode_bucket(bucket), access_of(request)
+        name = decode_bucket(bucket)
+        access = access_of(request)
         await self.coordinator.find_bucket(name)
         path = f"/v1/buckets/{encode_segment(name)}/zip"
         asked = [(b"prefix", _read_prefix(request).encode())]

@@ -47,10 +47,13 @@ class Zipper:
     def __init__(
         self, coordinator: Coordinator, response: ChunkedResponse, bucket: str, prefix: str
     ) -> None:
-        self._coordinator, self._response = coordinator, response
-        self._bucket, self._prefix = bucket, prefix
+        self._coordinator = coordinator
+        self._response = response
+        self._bucket = bucket
+        self._prefix = prefix
         self._access = access_of(response.request)
-        self._folder, self._paths = folder_name(bucket, prefix), ZipPaths()
+        self._folder = folder_name(bucket, prefix)
+        self._paths = ZipPaths()
         self._directory = SpooledBytes(response.request.site.spool)
         self._notes = SpooledBytes(response.request.site.spool)
         self._entries = 0
@@ -76,14 +79,16 @@ class Zipper:
             self._notes.free()
 
     async def _add_named(self, names: Sequence[str]) -> None:
-        folder, keys = None, list[str]()
+        folder = None
+        keys = list[str]()
         for name in sorted(set(names)):
             if folder is not None and name.startswith(folder):
                 continue
             if name.endswith("/"):
                 await self._add_files(keys)
                 await self._add_folder(self._prefix + name)
-                folder, keys = name, []
+                folder = name
+                keys = []
             else:
                 keys.append(self._prefix + name)
         await self._add_files(keys)
@@ -100,7 +105,8 @@ class Zipper:
                 limit=PAGE,
                 options=RequestOptions(),
             )
-            keys, after = [listed.key for listed in page.objects], page.next
+            keys = [listed.key for listed in page.objects]
+            after = page.next
             del page  # Free the metadata, since the download may take hours.
             await self._add_files(keys)
 
@@ -129,7 +135,8 @@ class Zipper:
     async def _add_versions(self, found: ReadResult) -> None:
         self._access.confirm()
         self._coordinator.buckets.require_kept(found.bucket)  # A deleted bucket has no policy.
-        key, versions = found.key, found.record.siblings()
+        key = found.key
+        versions = found.record.siblings()
         name = key[self._prefix.rfind("/") + 1 :]
         if not versions:
             await self._note(f"Left out, because it does not exist any more: {name!r}")
@@ -150,7 +157,8 @@ class Zipper:
                     await self._note(f"Renamed, so that it can be unpacked: {name!r} is {path!r}")
 
     async def _add_content(self, found: ReadResult, version: Version, path: str) -> None:
-        modified_s, response = wall_ms_of(version.stamp) // 1000, self._response
+        modified_s = wall_ms_of(version.stamp) // 1000
+        response = self._response
         entry = ZipEntry(f"{self._folder}/{path}", version.size, modified_s, response.size)
         header = entry.header()  # Sent with the first piece, in case the read fails.
         if version.size:
@@ -168,7 +176,8 @@ class Zipper:
     async def _add_notes(self) -> None:
         if not self._notes.size:
             return
-        now_s, response = self._coordinator.wall_ms() // 1000, self._response
+        now_s = self._coordinator.wall_ms() // 1000
+        response = self._response
         entry = ZipEntry(NOTES, self._notes.size, now_s, response.size)
         await response.write(entry.header())
         await self._notes.pass_to(lambda piece: response.write(entry.pack(piece)))

@@ -30,7 +30,8 @@ class SpooledBytes:
         if len(self._rest) + len(data) > SLOT_BYTES:
             if len(self._blocks) >= BLOCKS_MAX:
                 raise TooLarge("list of the files in this zip file", BLOCKS_MAX * SLOT_BYTES)
-            block, self._rest = bytes(self._rest), bytearray()
+            block = bytes(self._rest)
+            self._rest = bytearray()
             slot = None if self.spool is None else await self.spool.put([block])
             self._blocks.append(slot or block)
             if sum(isinstance(each, bytes) for each in self._blocks) > IN_MEMORY_MAX:

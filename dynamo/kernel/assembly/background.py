@@ -57,14 +57,21 @@ class BackgroundTasks:
         replica: ReplicaParts,
         bucket_changes: BucketCoordinator,
     ) -> None:
-        self._clock, self._storage, self._cluster = env.reactor, storage, cluster
+        self._clock = env.reactor
+        self._storage = storage
+        self._cluster = cluster
         self._of_features: list[Task] = []
         self._tombstone_keepers: list[TombstoneKeeper] = []
         self._moved_state: list[MovedState] = []
         self.admission = replica.admission
         self.runner = Runner(env.reactor, replica.admission, self)
-        view, records, node_state = cluster.view, storage.records, storage.node_state
-        clock, tell, rng, repair = env.reactor, env.journal.tell, env.fork_rng(), settings.repair
+        view = cluster.view
+        records = storage.records
+        node_state = storage.node_state
+        clock = env.reactor
+        tell = env.journal.tell
+        rng = env.fork_rng()
+        repair = settings.repair
         context = RepairContext(view, records, replica.tree_responder)
         # Poll often enough to meet the anti-entropy interval.
         poll_s = min(1.0, repair.interval / 4)
@@ -140,14 +147,16 @@ class BackgroundTasks:
 
         Queues to unhealthy members do not count, because they are long for another reason.
         """
-        view, queues = self._cluster.view, self._cluster.client.filled
+        view = self._cluster.view
+        queues = self._cluster.client.filled
         return self._storage.committer.is_overflowing or any(
             queue.is_overflowing and view.is_healthy(queue.peer) for queue in queues
         )
 
     def moving(self) -> TransferReport:
         """Return this node's progress in receiving or handing over data in a ring change."""
-        transfer, now = self.transfer, self._clock.seconds()
+        transfer = self.transfer
+        now = self._clock.seconds()
         progress = transfer.copy_progress(now)
         reasons = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
         if self._cluster.view.layout.stage == "coming" and (paused := self.runner.paused):
@@ -165,11 +174,14 @@ class BackgroundTasks:
         )
 
     def _build_disk_repair(self, settings: Settings, env: Environment, defaults: Defaults) -> None:
-        records, clock, view = self._storage.records, self._clock, self._cluster.view
+        records = self._storage.records
+        clock = self._clock
+        view = self._cluster.view
         repair_task = CorruptionRepair(
             view, records, clock, defaults, env.metrics, env.journal.tell
         )
-        rate, interval = settings.repair.scrub_bytes_per_second, settings.repair.scrub_interval
+        rate = settings.repair.scrub_bytes_per_second
+        interval = settings.repair.scrub_interval
         self.corruption_repair = repair_task
         self.sweep = ChunkSweep(records, repair_task)
         schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)

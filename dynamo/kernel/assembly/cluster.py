@@ -47,7 +47,9 @@ class ClusterParts:
         storage: StorageParts,
         on_new_authorities: Callable[[], None],
     ) -> None:
-        self._settings, self._env, self._storage = settings, env, storage
+        self._settings = settings
+        self._env = env
+        self._storage = storage
         self.refilling = RecoveryProgress(settings.node.name)
         """Progress of rebuilding a lost disk from the other replicas."""
         self.memory = MemoryParts(settings.limits, env.reactor)
@@ -87,7 +89,9 @@ class ClusterParts:
             self.tls.use_secrets(secrets)
 
     def _build_identity(self, extensions: ExtensionPoints) -> NodeIdentity:
-        settings, env, storage = self._settings, self._env, self._storage
+        settings = self._settings
+        env = self._env
+        storage = self._storage
         oldest, newest = self.speaks
         speaks = (oldest if extensions.older_members else max(oldest, RESERVED_DOTS), newest)
         versions = ProtocolStore(storage.engine, storage.committer)
@@ -118,8 +122,11 @@ class ClusterParts:
         )
 
     def _build_view(self) -> Membership:
-        settings, env, storage = self._settings, self._env, self._storage
-        cluster, timings = settings.cluster, settings.gossip.settings()
+        settings = self._settings
+        env = self._env
+        storage = self._storage
+        cluster = settings.cluster
+        timings = settings.gossip.settings()
         swim = SwimMachine(
             timings,
             self.identity.member(),

@@ -40,8 +40,13 @@ def build_coordinator(
 
     `budget` is the memory budget for client bodies.
     """
-    view, clock, records, rng = cluster.view, env.reactor, storage.records, env.fork_rng()
-    rep, limits, timeout = settings.replication, settings.limits, settings.limits.request_timeout
+    view = cluster.view
+    clock = env.reactor
+    records = storage.records
+    rng = env.fork_rng()
+    rep = settings.replication
+    limits = settings.limits
+    timeout = settings.limits.request_timeout
     stamps = StampClock(storage.hybrid, cluster.agreed_clock.wall_ms)
     replication = ReplicationContext(
         view, records, replica.read_dependencies, clock, stamps, env.metrics, records.in_flight
@@ -76,7 +81,8 @@ def build_coordinator(
     replicas = Replicas(buckets, writer, rng)
     size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
     bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
-    secrets, older = settings.cluster.listed_secrets, cluster.older
+    secrets = settings.cluster.listed_secrets
+    older = cluster.older
     tokens = ContextTokens(secrets, view) if older is None else older.context_tokens(secrets)
     return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
 

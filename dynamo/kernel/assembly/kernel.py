@@ -41,7 +41,9 @@ class Kernel:
         extensions: ExtensionPoints,
         make_cluster: Callable[..., ClusterParts] = ClusterParts,
     ) -> None:
-        self.settings, self.env, self.extensions = settings, env, extensions
+        self.settings = settings
+        self.env = env
+        self.extensions = extensions
         shared = settings, env, extensions
         self.storage = storage = StorageParts(settings, env, self._observe)
         self.cluster = cluster = make_cluster(*shared, storage, self._reconnect_peers)
@@ -95,7 +97,8 @@ class Kernel:
 
     def join(self) -> None:
         """Open the gossip port and contact the other members."""
-        view, (host, port) = self.cluster.view, self.settings.listen.cluster
+        view = self.cluster.view
+        (host, port) = self.settings.listen.cluster
         self._gossip_port = self.env.reactor.listenUDP(
             port, view.gossip, interface=host, maxPacketSize=65536
         )
@@ -106,7 +109,8 @@ class Kernel:
 
         `last_requests` completes when client requests have drained. Peers are notified meanwhile.
         """
-        storage, cluster = self.storage, self.cluster
+        storage = self.storage
+        cluster = self.cluster
         announced = cluster.view.announce_stop()
         if last_requests is not None:
             await last_requests

@@ -51,10 +51,16 @@ class SharedLimits:
         admission: AdmissionControl,
         congestion_s: Callable[[], float],
     ) -> None:
-        self._limits, self._env, self._seams, self._admission = limits, env, extensions, admission
-        reactor, open_files = env.reactor, env.open_files
+        self._limits = limits
+        self._env = env
+        self._seams = extensions
+        self._admission = admission
+        reactor = env.reactor
+        open_files = env.open_files
         kept = min(FILES_KEPT_MAX, open_files // 2)
-        self.clients, self.peers, self._transfers = memory.clients, memory.peers, memory.transfers
+        self.clients = memory.clients
+        self.peers = memory.peers
+        self._transfers = memory.transfers
         if env.spool is not None:
             self.clients.after_pauses = return_free_memory
         self.running: set[Request] = set()

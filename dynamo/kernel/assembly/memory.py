@@ -27,8 +27,10 @@ class MemoryParts:
     """The memory budgets for clients, peers and background transfers."""
 
     def __init__(self, limits: LimitsConfig, clock: IReactorTime) -> None:
-        whole, timeout = limits.memory_bytes, limits.request_timeout
-        for_peers, for_transfers = int(whole * PEERS_PART), int(whole * TRANSFERS_PART)
+        whole = limits.memory_bytes
+        timeout = limits.request_timeout
+        for_peers = int(whole * PEERS_PART)
+        for_transfers = int(whole * TRANSFERS_PART)
         self.clients = MemoryBudget(clock, whole - for_peers - for_transfers, timeout)
         self.peers = MemoryBudget(clock, for_peers, timeout)
         wait_s = TRANSFER_TIMEOUT_FACTOR * timeout

@@ -31,7 +31,9 @@ class PeerPort:
         replica: ReplicaParts,
         limits: SharedLimits,
     ) -> None:
-        self._settings, self._reactor, self._cluster = settings, env.reactor, cluster
+        self._settings = settings
+        self._reactor = env.reactor
+        self._cluster = cluster
         fences = replica.tombstone_responder.fences
         api = PeerApi(
             replica.local, cluster.view, cluster.signer, env.wall_clock, extensions.messages, fences
@@ -40,7 +42,8 @@ class PeerPort:
 
     def open(self) -> None:
         """Start listening. Raise `CannotListenError` if the port is in use."""
-        site, tls = self.site, self._cluster.tls
+        site = self.site
+        tls = self._cluster.tls
         factory: Any = site
         if tls is not None:
             factory = OptionalTls(site, tls, self._reactor, self._takes_plain, site.connections)

@@ -24,7 +24,9 @@ class ReplicaParts:
     def __init__(
         self, settings: Settings, env: Environment, storage: StorageParts, cluster: ClusterParts
     ) -> None:
-        records, buckets, view = storage.records, storage.buckets, cluster.view
+        records = storage.records
+        buckets = storage.buckets
+        view = cluster.view
         keeper = ChunkLeases(records, env.reactor, storage.disk.health)
         self.admission = AdmissionControl(settings.limits.background_latency, keeper)
         """Throttles background work when client latency rises."""

@@ -42,7 +42,8 @@ class StorageParts:
         self, settings: Settings, env: Environment, observe: Callable[[int], None]
     ) -> None:
         self.disk = disk = env.open_disk()
-        self.engine, self.chunks = disk.engine, disk.chunks
+        self.engine = disk.engine
+        self.chunks = disk.chunks
         self.committer = GroupCommitter(
             self.engine,
             disk.run,

@@ -76,7 +76,8 @@ PER_DOUBLING = 8
 """Histogram buckets per doubling of latency (about 10 % resolution). The target is a bucket bound,
 so comparisons with it are exact."""
 
-DOUBLINGS_BELOW, DOUBLINGS_ABOVE = 6, 8
+DOUBLINGS_BELOW = 6
+DOUBLINGS_ABOVE = 8
 
 
 class Streams(Protocol):
@@ -207,7 +208,8 @@ class AdmissionControl:
         if self._second is None:
             self._second = self._last_quiet = second
         last, self._second = self._second, second
-        self._from, self._until = second * SLOT_S, (second + 1) * SLOT_S
+        self._from = second * SLOT_S
+        self._until = (second + 1) * SLOT_S
         if second < last:
             self._last_quiet = min(self._last_quiet, second)
             self._drop_baseline_from(second)
@@ -246,7 +248,8 @@ class AdmissionControl:
         self.limit = min(self.target, slowed)
 
     def _adjust_share(self) -> None:
-        latest, high = self._slots[-1], self._recent_p99()
+        latest = self._slots[-1]
+        high = self._recent_p99()
         late = high is not None and high > self.limit
         if latest.crowded or (late and latest.slowest > self.limit):
             self._share = max(FLOOR, self._share * DECREASE)

@@ -43,7 +43,8 @@ class WorkEstimate:
         `running` is the age of the current step. Units may complete in batches, so time spent since
         the last progress is credited, and is also the lower bound of the estimate.
         """
-        (first, had), (last, has) = self._samples[0], self._samples[-1]
+        (first, had) = self._samples[0]
+        (last, has) = self._samples[-1]
         if not units:
             return 0.0
         if has == had:

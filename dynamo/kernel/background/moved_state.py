@@ -35,7 +35,8 @@ class StateSources:
 
     async def take(self, names: Iterable[str]) -> dict[str, DynamoError]:
         """Copy the state of members not yet in `copied`. Return the errors by member."""
-        copied, wanted = self.copied, set(names)
+        copied = self.copied
+        wanted = set(names)
         if wanted <= copied:
             return {}
         # Earlier sources are asked again, because all must agree on something, such as a ballot.

@@ -212,7 +212,8 @@ class Runner:
 
     async def throttle(self, name: str) -> None:
         """Apply throttling within a long step. All coroutines of the step share one pause."""
-        run, now = self._runs[name], self._clock.seconds()
+        run = self._runs[name]
+        now = self._clock.seconds()
         if run.running is None:
             return
         if now - run.began >= LONG_STEP_S:
@@ -264,7 +265,8 @@ class Runner:
         task."""
         run = self._runs[name]
         self.resume(name)
-        run.hurried, run.not_before = True, 0.0
+        run.hurried = True
+        run.not_before = 0.0
         run.task.hurry()
         if run.running is None and not self._stopping:
             self._schedule(run, 0.0)
@@ -274,17 +276,20 @@ class Runner:
 
     def status(self, name: str) -> TaskStatus:
         """Return a task's progress and throttling state. Raises `KeyError` for an unknown task."""
-        run, now = self._runs[name], self._clock.seconds()
+        run = self._runs[name]
+        now = self._clock.seconds()
         done, left = run.counts()
         rate = run.rate.per_second(now)
-        share, end = round(self._guaranteed(run, now), 3), self.seconds_left(name)
+        share = round(self._guaranteed(run, now), 3)
+        end = self.seconds_left(name)
         return TaskStatus(
             name, run.state, done, left, round(rate, 3), end, share, hurried=run.hurried
         )
 
     def seconds_left(self, name: str) -> float | None:
         """Estimate when a task will finish its unblocked work. None if unknown or paused."""
-        run, now = self._runs[name], self._clock.seconds()
+        run = self._runs[name]
+        now = self._clock.seconds()
         left = run.task.due()
         if left is None or run.paused:
             return None
@@ -299,7 +304,8 @@ class Runner:
         return round(seconds_until(work, waited, tasks, share), 1)
 
     def throttle_status(self) -> ThrottleStatus:
-        now, admission = self._clock.seconds(), self._admission
+        now = self._clock.seconds()
+        admission = self._admission
         return ThrottleStatus(admission.share(now), admission.p99(now), admission.limit)
 
     def step_counts(self) -> dict[str, int]:
@@ -357,7 +363,8 @@ class Runner:
             more = self._may_run(run.task) and await run.task.step()
         finally:
             run.steps += 1
-        now, done = self._clock.seconds(), run.counts()[0]
+        now = self._clock.seconds()
+        done = run.counts()[0]
         run.rate.add_count(now, done)
         run.eta.add_step(run.seconds_worked(now) if more else 0.0, done)
         if not run.task.is_restoring():
@@ -373,7 +380,8 @@ class Runner:
         """Compute a task's next throttling pause. `min_share` is its minimum duty cycle."""
         if self._node.is_crowded():
             self._admission.queue_overflowed(now)
-        took, min_share = now - run.working_since, max(min_share, self._guaranteed(run, now))
+        took = now - run.working_since
+        min_share = max(min_share, self._guaranteed(run, now))
         pause = self._admission.pause(
             now, took, self._part(run), run.task.granted_share(), min_share
         )
@@ -414,7 +422,9 @@ class Runner:
         return run.task.weight / all_busy
 
     def _stepped(self, more: bool, run: TaskRun) -> None:
-        run.running, run.faults, run.busy = None, 0, more
+        run.running = None
+        run.faults = 0
+        run.busy = more
         run.error = ""
         if self._stopping:
             return
@@ -426,7 +436,9 @@ class Runner:
             self._schedule(run, run.task.busy_s if run.woken else self._idle_delay(run))
 
     def _failed(self, failure: Failure, run: TaskRun) -> None:
-        run.running, run.busy, run.woken = None, False, False
+        run.running = None
+        run.busy = False
+        run.woken = False
         if self._stopping:
             return
         run.faults += 1

@@ -62,7 +62,9 @@ class Coordinator(BucketOperations):
     ) -> None:
         super().__init__(replicas, extensions.locks)
         self.view, self.clock, self.name = replicas.view, replicas.clock, replicas.view.name
-        self.bodies, self.tokens, self.extensions = bodies, tokens, extensions
+        self.bodies = bodies
+        self.tokens = tokens
+        self.extensions = extensions
         self.contents = FileContents(replicas, bodies, extensions.cipher, extensions.coded)
         self._plain = PlainFiles(replicas)
 
@@ -94,7 +96,9 @@ class Coordinator(BucketOperations):
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "write")
         # Run the checks that can fail before the client sends the body.
-        raw, length, quotas = key.encode(), upload.body.length, None
+        raw = key.encode()
+        length = upload.body.length
+        quotas = None
         if found.properties.max_bytes is not None and not upload.is_counted:
             quotas = offered(self.extensions.quotas, "quotas")
             await quotas.require_capacity(self, found, key, length or 1, attempt)

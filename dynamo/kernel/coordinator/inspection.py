@@ -19,7 +19,8 @@ async def inspect_key(
 
     Return the record id, the preference list, and each node's reply or error.
     """
-    replicas, view = coordinator.replicas, coordinator.view
+    replicas = coordinator.replicas
+    view = coordinator.view
     found = await replicas.find_bucket(bucket)
     quorum = replicas.quorum_for(found, RequestOptions(), "look-up")
     raw = (await coordinator.files_of(found, key).locate(found, key, quorum)).encode()

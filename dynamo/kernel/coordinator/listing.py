@@ -73,7 +73,8 @@ async def collect_page(
     prefixes: list[str] = []
     last = ""
     while (found := await records.next()) is not None:
-        key, record = found[0].decode(), found[1]
+        key = found[0].decode()
+        record = found[1]
         if "\0" in key and not hidden:
             records.skip(found[0].partition(b"\0")[0] + b"\0")
             continue

@@ -88,7 +88,10 @@ class LocalWrites:
         with self._lock:
             if write.is_closed:
                 raise DiskStalled
-            write.record, write.txn, write.signer, self._txn = record, txn, signer, txn
+            write.record = record
+            write.txn = txn
+            write.signer = signer
+            self._txn = txn
 
     def end(self, outcome: Record | Failure, write: LocalWrite) -> None:
         """Replicate a write after its local commit, unless it has already failed over."""

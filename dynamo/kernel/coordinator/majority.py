@@ -30,8 +30,11 @@ class MajorityInquiry(HedgedRequest[Any]):
         first: Collection[str] = (),
     ) -> None:
         """The owners in `first` are queried before the others."""
-        view, self._quorum, self._known = replication.view, preference.majorities, frozenset(done)
-        self._in_flight, self._since = replication.in_flight, since
+        view = replication.view
+        self._quorum = preference.majorities
+        self._known = frozenset(done)
+        self._in_flight = replication.in_flight
+        self._since = since
         # Consistently prefer the next node by name, so that requests share batches.
         names = [name for name in preference.all_owners if name not in done]
         names = replication.selector.rank(sorted(names, key=lambda name: (name < view.name, name)))

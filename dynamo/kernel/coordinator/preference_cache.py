@@ -26,7 +26,8 @@ class PreferenceCache:
     def preference_list(self, bucket_id: bytes, key: bytes, n: int, strict: bool) -> PreferenceList:
         """Return a key's preference list for replication factor `n`, capped at the number of
         hosts."""
-        view, ring = self.view, self.view.ring
+        view = self.view
+        ring = self.view.ring
         if view.revision != self._revision:
             self._revision = view.revision
             self._known.clear()

@@ -94,10 +94,8 @@ def resolve_options(
     _check(options, n)
     quorum = options.quorum or properties.quorum or defaults.quorum
     copies = properties.n or defaults.n
-    r, w = (
-        _count(options.r, properties.r, defaults.r, n),
-        _count(options.w, properties.w, defaults.w, n),
-    )
+    r = _count(options.r, properties.r, defaults.r, n)
+    w = _count(options.w, properties.w, defaults.w, n)
     counts = (r if operation == "read" else w, _count(None, properties.w, defaults.w, n))
     is_strict = quorum == "strict" == (properties.quorum or defaults.quorum)
     is_exact = is_strict and n == min(copies, members) and min(counts) >= majority(n)

@@ -146,15 +146,19 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         # A hedge must not readily let temporary replicas, which may lack the file, outrun owners.
         timer = replication.write_timer if quorum.n > quorum.kept else replication.read_timer
         Poll.__init__(self, replication.clock, timer)
-        self._replication, self._record_id = replication, (bucket_id, key)
-        self._quorum, self._replaces, self._brief = quorum, replaces, brief
+        self._replication = replication
+        self._record_id = (bucket_id, key)
+        self._quorum = quorum
+        self._replaces = replaces
+        self._brief = brief
         preference = replication.preferences.preference_list(
             bucket_id, key, quorum.n, quorum.strict
         )
         self._order = names = self._cheapest_first(preference)
         self._down: list[str] = []
         """Owners believed to be down, which are queried as a last resort."""
-        fallbacks, self._at_once = NOBODY, quorum.r
+        fallbacks = NOBODY
+        self._at_once = quorum.r
         if not preference.all_healthy:
             is_healthy = replication.view.is_healthy
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
@@ -211,7 +215,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
         Stop at the timeout, and return the last attempt. Responses are not reused between attempts.
         """
-        read, clock = self, self.clock
+        read = self
+        clock = self.clock
         until = min(self._until, clock.seconds() + self._quorum.timeout)
         while read.is_blocked and clock.seconds() + 2 * INTERVAL_MIN_S < until:
             await self._replication.retry_budget.wait(until)
@@ -232,7 +237,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         counted = tally.counted()
         if needs_quorum and self._verdict != "won":
             raise QuorumNotMet("read", len(counted), tally.needed, tally.fault_summary())
-        record, are_equal = tally.merged(self._quorum.keeps_latest), True
+        record = tally.merged(self._quorum.keeps_latest)
+        are_equal = True
         for known in tally.records.values():
             are_equal = are_equal and (known is record or known.has_same_versions(record))
         return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
@@ -263,7 +269,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         order = self._order or self._down
         if not order:
             return False
-        name, awaiting = order[0], self.tally.awaiting.values()
+        name = order[0]
+        awaiting = self.tally.awaiting.values()
         if any(awaiting):
             awaited = {a for names in awaiting for a in names}
             name = next((n for n in order if n in awaited), name)
@@ -279,7 +286,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
     def _ask(self, name: str) -> None:
         # Only the first replica returns content; the others return metadata.
-        full, self._have_bytes = not self._have_bytes, True
+        full = not self._have_bytes
+        self._have_bytes = True
         read = peer_messages.Read(
             *self._record_id, full, self._quorum.strict, self._replaces, brief=self._brief
         )
@@ -287,12 +295,14 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
     def _ask_here(self, name: str) -> None:
         """Read the local replica, overlapping the disk access with remote requests if possible."""
-        full, records = not self._have_bytes, self._replication.records
+        full = not self._have_bytes
+        records = self._replication.records
         if full and self._quorum.r > 1 and not self._replaces:
             begun = records.begin_read(*self._record_id)
             # A replica that is catching up must trigger its further queries immediately.
             if begun is not None and not self._members_awaited():
-                self._begun, self._have_bytes = begun, True
+                self._begun = begun
+                self._have_bytes = True
                 self.open.add(name)
                 return
         self._read_here(name, full)
@@ -395,7 +405,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
     def _unreachable(self) -> set[str]:
         """Return the nodes that this read failed to reach, or that are pending and believed
         down."""
-        view, errors = self._replication.view, self.errors.items()
+        view = self._replication.view
+        errors = self.errors.items()
         failed = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
         return failed.union(name for name in self.open if not may_be_up(view, name))
 

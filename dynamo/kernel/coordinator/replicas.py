@@ -33,13 +33,19 @@ class Replicas:
     """A node's entry point for quorum operations on records."""
 
     def __init__(self, buckets: BucketCoordinator, writer: WriteCoordinator, rng: Random) -> None:
-        self.buckets, self.writer, self.reader, self.rng = buckets, writer, writer.reader, rng
+        self.buckets = buckets
+        self.writer = writer
+        self.reader = writer.reader
+        self.rng = rng
         self.replication = replication = writer.replication
-        self.view, self.clock = replication.view, replication.clock
-        self.preferences, self.in_flight = replication.preferences, replication.in_flight
+        self.view = replication.view
+        self.clock = replication.clock
+        self.preferences = replication.preferences
+        self.in_flight = replication.in_flight
         self.totals = BucketTotals(self.view, self.clock, buckets.defaults)
         self.scanner = Scanner(self.view, self.clock, self.reader)
-        self.repairer, self.write_back = ReadRepair(replication), WriteBack(replication)
+        self.repairer = ReadRepair(replication)
+        self.write_back = WriteBack(replication)
 
     def wall_ms(self) -> int:
         """Return the Unix time in milliseconds."""
@@ -109,7 +115,9 @@ class Replicas:
         self, record_id: RecordId, answers: ReplicaAnswers, quorum: QuorumOptions, since: int
     ) -> None:
         """Send the merged result of a read to stale owners."""
-        record, copies, sent = answers.record, answers.records, tuple[str, ...]()
+        record = answers.record
+        copies = answers.records
+        sent = tuple[str, ...]()
         if quorum.is_exact:
             sent = await self.write_back.confirm(record_id, record, copies, quorum, since)
         if not all(name in sent or c.has_same_versions(record) for name, c in copies.items()):

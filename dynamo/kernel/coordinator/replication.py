@@ -161,7 +161,9 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         since: int,
     ) -> None:
         Poll.__init__(self, replication.clock, replication.fallback_timer)
-        self._replication, self._record_id, self._quorum = replication, record_id, quorum
+        self._replication = replication
+        self._record_id = record_id
+        self._quorum = quorum
         self.timeout_s = quorum.timeout
         self._since = replication.in_flight.enter(since)
         self._rings = [RingWrite(preference, quorum.w)]
@@ -184,7 +186,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 
         `is_stored` means that it is already committed locally, with hints for unavailable owners.
         """
-        self.record, self._is_stored = record, is_stored
+        self.record = record
+        self._is_stored = is_stored
         self._merge = Merge(*self._record_id, record, self._quorum.keeps_latest)
         me = self._replication.view.name if is_stored else ""
         if me:
@@ -280,7 +283,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         return supplied.addCallback(lambda known: MergeReply(dict(known)))
 
     def on_response(self, name: Target, answer: MergeReply) -> None:
-        context, rings = self._merge.record.context, self._counted_by.pop(name)
+        context = self._merge.record.context
+        rings = self._counted_by.pop(name)
         if answer.context != context and not _covers(answer.context, context):
             self._fail_as_deleted(name, rings)
             return
@@ -399,7 +403,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
     async def _ask_for_hint(self, owner: str) -> None:
         """Try the nodes that acknowledged the write in turn, until one stores a hint for
         `owner`."""
-        merge, error = msgspec.structs.replace(self._merge, hint_for=owner), None
+        merge = msgspec.structs.replace(self._merge, hint_for=owner)
+        error = None
         for name in list(self.acks):
             try:
                 await self._replication.view.replica(name).call(merge)
@@ -415,7 +420,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 
         The request carries no record, so a late delivery cannot apply a write that failed.
         """
-        view, clock = self._replication.view, self._replication.clock
+        view = self._replication.view
+        clock = self._replication.clock
         for name in dict.fromkeys(names):
             for owner in dict.fromkeys(owners):
                 if owner != name:

@@ -128,7 +128,8 @@ class Scanner:
 
         Suspected owners are preferred to fallbacks, which lack the data from before the outage.
         """
-        ring, view = self.view.ring, self.view
+        ring = self.view.ring
+        view = self.view
         selector = self.reader.replication.selector
         rankings = []
         if first.file:
@@ -140,7 +141,8 @@ class Scanner:
         names = [m.name for m in ring.members]
         healthy = frozenset([name for name in names if view.is_healthy(name)])
         live = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided
-        failed, healthy = healthy & avoided, healthy - avoided
+        failed = healthy & avoided
+        healthy = healthy - avoided
         if rankings:
             return self._choose(quorum, rankings, healthy, healthy, live, failed)
         fast = healthy.difference(selector.find_outlier(names))
@@ -166,7 +168,8 @@ class Scanner:
         """
         candidates = ((fast, True), (healthy, True), (live, True), (live | failed, quorum.strict))
         for names, strict in dict.fromkeys(candidates):
-            of, me = names.__contains__, self.view.name
+            of = names.__contains__
+            me = self.view.name
             found = covering_nodes(rankings, quorum.listed, quorum.r, of, strict, me, failed)
             if found is not None:
                 return found
@@ -273,12 +276,17 @@ class NodeScan:
         self, op: peer_messages.Scan, reply: peer_messages.ScanReply, behind: Entries
     ) -> None:
         """Buffer a scan reply's entries, and queue requests for the key ranges that it omitted."""
-        replace, entries = msgspec.structs.replace, reply.entries
+        replace = msgspec.structs.replace
+        entries = reply.entries
         unfetched: list[tuple[peer_messages.Scan, Entries]] = []
-        run, start, after = self.entries, 0, op.after
+        run = self.entries
+        start = 0
+        after = op.after
         for index, length in reply.gaps:
             run.extend(entries[start : index + 1])
-            key, run, start = entries[index][0], deque(), index + 1
+            key = entries[index][0]
+            run = deque()
+            start = index + 1
             unfetched.append(
                 (replace(op, after=key, prefix=key[:length], limit=FETCH, page=0), run)
             )
@@ -356,7 +364,8 @@ class MergedScan:
         if not heads:
             return None
         key = min(heads)
-        record, is_corrupt = EMPTY, False
+        record = EMPTY
+        is_corrupt = False
         if self.copies is not None:
             held = {s.node: s.entries[0][1] for s in self.scans if s.has_next(key)}
         for scan in self.scans:

@@ -30,7 +30,8 @@ class StampInquiry:
         known: str,
         quorum: QuorumOptions,
     ) -> None:
-        self.known, self._is_strict = known, quorum.strict
+        self.known = known
+        self._is_strict = quorum.strict
         self._needed = majority(len(owners)) - (known in owners)
         # Break ties in name order after `known`, to spread the load.
         names = sorted(set(owners) - {known}, key=lambda name: (name < known, name))
@@ -59,7 +60,9 @@ class StampInquiry:
         if self._is_strict and len(answers) < self._needed:
             why = str(self._inquiry.error or "no answer")
             raise QuorumNotMet("write", len(answers), self._needed, why)
-        stamp, knows_write = 0, False
+        stamp = 0
+        knows_write = False
         for reply in answers.values():
-            stamp, knows_write = max(stamp, reply.stamp), knows_write or reply.knows_write
+            stamp = max(stamp, reply.stamp)
+            knows_write = knows_write or reply.knows_write
         return StampReply(stamp, knows_write)

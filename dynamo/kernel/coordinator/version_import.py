@@ -51,7 +51,9 @@ class VersionImport:
     async def commit(self, version: Version, context: Context | None = None) -> None:
         """Write a version built from the result of `receive`. `context` is as in
         `Coordinator.put`."""
-        coordinator, bucket, key = self._coordinator, self._bucket, self._record_key
+        coordinator = self._coordinator
+        bucket = self._bucket
+        key = self._record_key
         quorum = self._quorum()  # The ring may have changed while the content arrived.
         await coordinator.replicas.write(
             WriteRequest(bucket.bucket_id, key, version, context, quorum)

@@ -50,9 +50,11 @@ class WriteBack:
         """
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
-        view, until = self.replication.view, self.replication.clock.seconds() + quorum.timeout
+        view = self.replication.view
+        until = self.replication.clock.seconds() + quorum.timeout
         owners = self._owners(record_id, record, quorum)
-        latest, layout = quorum.keeps_latest, view.layout.version
+        latest = quorum.keeps_latest
+        layout = view.layout.version
         having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
         if owners.majorities.is_met(set(having)):
             return ()
@@ -105,7 +107,8 @@ class WriteBack:
 
         Checking is cheaper than writing, and also works on full disks.
         """
-        view, poll = self.replication.view, Poll[str, ReadReply](self.replication.clock)
+        view = self.replication.view
+        poll = Poll[str, ReadReply](self.replication.clock)
 
         def found() -> list[str]:
             replies = poll.answers.items()

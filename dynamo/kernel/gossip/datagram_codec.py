@@ -151,7 +151,8 @@ class GossipCodec:
             raise BadDatagram("sealed")
         if len(data) < 1 + NONCE_BYTES + TAG_BYTES + CLUSTER_BYTES:
             raise BadDatagram("truncated")
-        nonce, sealed = data[1 : 1 + NONCE_BYTES], data[1 + NONCE_BYTES :]
+        nonce = data[1 : 1 + NONCE_BYTES]
+        sealed = data[1 + NONCE_BYTES :]
         for cipher in self._ciphers:
             try:
                 return cipher.decrypt(nonce, sealed, self._sealed_as)

@@ -94,14 +94,16 @@ class Resolver:
         host, _, digits = address.rpartition(":")
         if not host or not digits.isdecimal() or not 0 < int(digits[:6]) < 65536:
             return None
-        host, port = host.strip("[]"), int(digits)
+        host = host.strip("[]")
+        port = int(digits)
         self._cache[address] = entry
         try:
             ipaddress.ip_address(host)
         except ValueError:
             self._look_up(entry, host, port)
         else:
-            entry.found, entry.expires_at = (self._choose([host]), port), inf
+            entry.found = (self._choose([host]), port)
+            entry.expires_at = inf
         return entry.found
 
     def name_sender(self, source: Where, address: str | None) -> str:
@@ -111,7 +113,8 @@ class Resolver:
         are sent only to advertised addresses. Otherwise the member's IP may have changed, so expire
         its cache entry early.
         """
-        ip, port = without_mapping(source[0]), source[1]
+        ip = without_mapping(source[0])
+        port = source[1]
         if address and (entry := self._cache.get(address)) and entry.expires_at < inf:
             found = self.now(address)
             if found is not None and (without_mapping(found[0]), found[1]) == (ip, port):

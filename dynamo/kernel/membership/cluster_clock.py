@@ -54,7 +54,8 @@ class AgreedClock:
 
     def _compare(self, now: float) -> None:
         self._recompute_at, self._revision = now + RECOMPUTE_S, self.peers.revision
-        own, known = self.wall_clock(), self.peers.by_name.values()
+        own = self.wall_clock()
+        known = self.peers.by_name.values()
         asked = [peer for peer in known if peer.is_running or peer.info is not None]
         # A host's members share a clock, so use only its most recent sample.
         asked.sort(key=lambda peer: peer.hello_times)
@@ -70,6 +71,7 @@ def find_correction(ahead: Iterable[float]) -> float:
     The result is 0 unless a majority of all hosts differ in the same direction.
     """
     offsets = sorted((0.0, *ahead))
-    low, high = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
+    low = offsets[(len(offsets) - 1) // 2]
+    high = offsets[len(offsets) // 2]
     nearest = nearest_to_zero(low, high)
     return nearest if abs(nearest) > TOLERATED_S else 0.0

@@ -152,8 +152,11 @@ class Handshakes:
         return Deferred.fromCoroutine(self._shake_hands(peer))
 
     async def _shake_hands(self, peer: PeerState) -> None:
-        name, appeared, missed = peer.member.name, peer.appeared, peer.missed
-        again, before = None, peer.health
+        name = peer.member.name
+        appeared = peer.appeared
+        missed = peer.missed
+        again = None
+        before = peer.health
         try:
             hello = await self._hello(peer)
             await self._host.learn_layout(peer.replica, hello)
@@ -170,7 +173,9 @@ class Handshakes:
                     self._peers.unmerged.discard(name)
                 self._host.caught_up_with(name)
             await sync.push()
-            peer.info, peer.silent, peer.failure = hello, False, ""
+            peer.info = hello
+            peer.silent = False
+            peer.failure = ""
             self._peers.revise(peer)
             if peer.appeared == appeared:
                 before = peer.health
@@ -208,7 +213,8 @@ class Handshakes:
     async def _hello(self, peer: PeerState) -> NodeInfo:
         """Fetch a member's `NodeInfo`. Raise `PeerBroke` if it is incompatible with this
         cluster."""
-        began, appeared = self._clock.seconds(), peer.appeared
+        began = self._clock.seconds()
+        appeared = peer.appeared
         try:
             hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
@@ -217,7 +223,8 @@ class Handshakes:
             elif peer.is_running:
                 self._record_no_response(peer, began)
             raise
-        peer.hello_times, peer.failing_since = (began, self._clock.seconds()), None
+        peer.hello_times = (began, self._clock.seconds())
+        peer.failing_since = None
         if peer.info is not None:  # The rest of the answer counts only if the handshake succeeds.
             peer.info = replace(peer.info, time=hello.time)
         if peer.is_running:

@@ -93,7 +93,8 @@ class NodeIdentity:
 
     def member(self) -> MemberRecord:
         """Return the record with which this node begins to gossip."""
-        config, layout = self.config, self.layout_store.layout
+        config = self.config
+        layout = self.layout_store.layout
         serves = self.node_state.actor and layout.in_ring(config.node.name)
         return MemberRecord(
             name=config.node.name,
@@ -142,8 +143,10 @@ class NodeIdentity:
 
         With an `asker`, per-member fields cover only that member, which keeps the response small.
         """
-        config, node_state = self.config, self.node_state
-        actors, seen = node_state.actors, self.sightings.by_name
+        config = self.config
+        node_state = self.node_state
+        actors = node_state.actors
+        seen = self.sightings.by_name
         about = [asker] if asker else sorted({*actors, *seen})
         objects, size = self.records.totals()
         return NodeInfo(

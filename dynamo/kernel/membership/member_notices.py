@@ -46,11 +46,14 @@ class MemberNotices:
         return notice is not None
 
     def _notice(self, change: MemberChanged, now: float) -> Notice | None:
-        member, before, cause = change.member, change.before, change.cause
+        member = change.member
+        before = change.before
+        cause = change.cause
         host = host_of(member.name)
         running = self._running.setdefault(host, set())
         if member.is_running:
-            is_only, since = not running - {member.name}, self._down_since.pop(host, None)
+            is_only = not running - {member.name}
+            since = self._down_since.pop(host, None)
             running.add(member.name)
             self.died.pop(member.name, None)
             if change.event == "replaced" and self._is_new_replacement(member.name, now):

@@ -133,17 +133,26 @@ class Membership:
         in_thread: Run,
         transfers: MemoryBudget,
     ) -> None:
-        me, clock, protocol = identity.info(), identity.clock, identity.protocol
-        self.name, self.identity, self.protocol = me.name, identity, protocol
-        self._clock, self._pauses, self._client, self._swim = clock, pauses, client, swim
-        self._node_state, self._buckets = identity.node_state, identity.buckets
+        me = identity.info()
+        clock = identity.clock
+        protocol = identity.protocol
+        self.name = me.name
+        self.identity = identity
+        self.protocol = protocol
+        self._clock = clock
+        self._pauses = pauses
+        self._client = client
+        self._swim = swim
+        self._node_state = identity.node_state
+        self._buckets = identity.buckets
         self.transfers = transfers
         self._watchers: list[Callable[[str, LivenessWord], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
         self.left: Deferred[None] = Deferred()
         """Fires when this node has permanently left the ring and can be stopped."""
         ring_member = RingMember(me.name, me.zone, me.weight)
-        empty_ring, in_flight = Ring((), me.partitions, me.copies), identity.records.in_flight
+        empty_ring = Ring((), me.partitions, me.copies)
+        in_flight = identity.records.in_flight
         self.layouts = LayoutService(
             ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
@@ -191,7 +200,8 @@ class Membership:
 
     def start(self, local: Replica, mover: DataMover) -> None:
         """Start to gossip. The port must be open already. `local` is this node's own replica."""
-        self._local, self._mover = local, mover
+        self._local = local
+        self._mover = mover
         for member in self._swim.remembered.possibly_restarted:
             self.handshakes.meet(member, appeared=False)
             self.peers.expect_return(member.name)
@@ -603,7 +613,8 @@ class Membership:
 
     def invite_processes(self) -> None:
         if is_first(self.name) and (self._swim.joined or self.layout.version):
-            me, invited = self._swim.me, self.processes.invited(self.layout)
+            me = self._swim.me
+            invited = self.processes.invited(self.layout)
             disks = digest_disks(self.identity.disks.listed)
             if (invited, disks) != (me.invited, me.disks_digest):
                 meta = with_disks_digest(with_invited(me.meta, invited), disks)

@@ -136,7 +136,10 @@ class PeerTable:
     def __init__(
         self, name: str, protocol: ProtocolVersions, clock: IReactorTime, dialer: Dialer
     ) -> None:
-        self.name, self._protocol, self._clock, self._dialer = name, protocol, clock, dialer
+        self.name = name
+        self._protocol = protocol
+        self._clock = clock
+        self._dialer = dialer
         self.by_name: dict[str, PeerState] = {}
         self.revision = 0
         """Incremented on every update of any member."""
@@ -197,7 +200,8 @@ class PeerTable:
             self._end_return(member.name)
             peer.appeared += 1
             self.unmerged.add(member.name)
-            peer.suspected_until, peer.failing_since = 0.0, None
+            peer.suspected_until = 0.0
+            peer.failing_since = None
             self.unmet.add(member.name)
             self.apply(peer, Observation.APPEARED)
         if member.liveness is Liveness.SUSPECT:
@@ -337,7 +341,8 @@ class PeerTable:
             return []
         found = [me]
         for peer in self.by_name.values():
-            member, hello = peer.member, peer.info
+            member = peer.member
+            hello = peer.info
             if not peer.health.is_asked or not (is_first(member.name) or member.layout):
                 continue
             if hello is None or not hello.actor or peer.problem or hello.layout:
@@ -391,7 +396,8 @@ class PeerTable:
 
         `heard` has the time of each member's last message.
         """
-        now, found = self._clock.seconds(), []
+        now = self._clock.seconds()
+        found = []
         for peer in self.listed(layout):
             if peer.revision > after:
                 name = peer.member.name

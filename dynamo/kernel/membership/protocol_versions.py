@@ -48,7 +48,10 @@ class ProtocolVersions:
         retaining: Collection[str] = (),
     ) -> None:
         self._retaining = retaining
-        self._name, self.release, self._store, self._layouts = name, release, store, layouts
+        self._name = name
+        self.release = release
+        self._store = store
+        self._layouts = layouts
         self._raised, known = store.load()
         self._members = known.members
         self.met = known.met
@@ -135,7 +138,8 @@ class ProtocolVersions:
         """
         if version > self._raised:
             await self._store.save_oldest(version)
-            self._raised, self._counted = max(self._raised, version), None
+            self._raised = max(self._raised, version)
+            self._counted = None
 
     def is_refused(self, name: str) -> bool:
         """Return True if a member's protocol version is known to be below the required minimum."""
@@ -144,7 +148,8 @@ class ProtocolVersions:
 
     def why_incompatible(self, hello: NodeInfo, my_release: str) -> str:
         """Return why this member's release is incompatible with this node, or ""."""
-        (oldest, newest), runs = hello.versions, f"runs release {hello.version or '0.1'}"
+        (oldest, newest) = hello.versions
+        runs = f"runs release {hello.version or '0.1'}"
         if newest < self.release[0] or self.release[1] < oldest:
             word = "old" if newest < self.release[0] else "new"
             return (
@@ -185,7 +190,8 @@ class ProtocolVersions:
 
     def update_from_gossip(self, member: MemberRecord) -> None:
         """Record the protocol version that a member advertises by gossip."""
-        newest, known = decode_version(member.meta), self._members.get(member.name)
+        newest = decode_version(member.meta)
+        known = self._members.get(member.name)
         if known is not None and known.identity == member.identity:
             if member.incarnation < known.incarnation:
                 return
@@ -200,7 +206,8 @@ class ProtocolVersions:
             self._set_version(member, newest)
         met = tuple(sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS}))
         if met != self.met:
-            self.met, self._counted = met, None
+            self.met = met
+            self._counted = None
             self._save()
         if self.oldest < hello.format <= self.release[1] and self._layouts.layout.knows(
             member.name

@@ -55,8 +55,13 @@ class Readiness:
         admission: PeerAdmission,
         rng: Random,
     ) -> None:
-        self._identity, self._swim, self._node_state = identity, gossip.swim, identity.node_state
-        self._layouts, self._own, self._peers, self._name = layouts, own, own.peers, own.name
+        self._identity = identity
+        self._swim = gossip.swim
+        self._node_state = identity.node_state
+        self._layouts = layouts
+        self._own = own
+        self._peers = own.peers
+        self._name = own.name
         self._admission = admission
         self._opened = identity.standing.current
         self._was_recovering = identity.node_state.refilling

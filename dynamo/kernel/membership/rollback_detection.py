@@ -110,7 +110,9 @@ class RollbackDetector:
         while self.is_renewing:
             try:
                 await self._renew(sure)
-                self.is_renewing, self.doubted, self.found = False, True, sure
+                self.is_renewing = False
+                self.doubted = True
+                self.found = sure
             except Exception:
                 self._fault.failed(Failure())
                 await deferLater(self._identity.clock, RETRY_S)  # type: ignore[arg-type]
@@ -123,7 +125,8 @@ class RollbackDetector:
         vote counts only if all members vote. A mere suspicion does not restrict the vote, because
         all nodes could suspect at once and block consensus.
         """
-        identity, actor_epoch = self._identity, random_epoch(self._rng)
+        identity = self._identity
+        actor_epoch = random_epoch(self._rng)
         if sure:
             why = "This node may have forgotten votes on the layout, and cannot store that: {f}"
             identity.layout_store.forget().addErrback(lambda f: log.error(why, f=f.value))

@@ -340,7 +340,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return the join of two states: the later one, with the newest value of each document."""
         latest = self._merge(other)
         if self.retained or other.retained or self.vote != other.vote:
-            retained, vote = _join_retained(self, other), self.vote.merge(other.vote)
+            retained = _join_retained(self, other)
+            vote = self.vote.merge(other.vote)
             latest = msgspec.structs.replace(latest, retained=retained, vote=vote)
         if self.changes == other.changes:
             return latest
@@ -348,7 +349,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def _merge(self, other: Bucket) -> Bucket:
         latest = max(self, other, key=_order)
-        mine, theirs = self.properties.documents, other.properties.documents
+        mine = self.properties.documents
+        theirs = other.properties.documents
         if mine == theirs or latest.deleted or self._origin != other._origin:
             return latest
         properties = msgspec.structs.replace(

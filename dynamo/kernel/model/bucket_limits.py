@@ -57,7 +57,8 @@ class BucketLimits:
 
         `buckets` and `sizes` give the existing buckets and their memory use, by bucket id.
         """
-        owner, more = new.properties.owner, size_of(new) - size_of(old)
+        owner = new.properties.owner
+        more = size_of(new) - size_of(old)
         if new.is_entry:
             bucket = buckets.get(bucket_id_of(new) or b"")
             if bucket is None:

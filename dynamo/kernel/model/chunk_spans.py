@@ -56,7 +56,8 @@ class ChunkSpans:
     cover."""
 
     def __init__(self, version: Version, chunks: ChunkList, start: int, stop: int) -> None:
-        size, offset = version.size - chunks.offset, chunks.offset
+        size = version.size - chunks.offset
+        offset = chunks.offset
         self._rest = msgspec.structs.replace(version, size=size, sizes=chunks.sizes)
         self._chunks = chunks
         self._spans = spans = self._rest.spans(start - offset, stop - offset)
@@ -66,7 +67,8 @@ class ChunkSpans:
         return len(self._spans)
 
     def __getitem__(self, index: int) -> ChunkSpan:
-        (at, start, stop), rest = self._spans[index], self._rest
+        (at, start, stop) = self._spans[index]
+        rest = self._rest
         left = rest.size - at * rest.chunk_size
         size = rest.sizes[at] if rest.sizes else min(rest.chunk_size, left)
         return ChunkSpan(self._chunks.first + at, self._chunks.digests[at], size, start, stop)

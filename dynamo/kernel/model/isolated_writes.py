@@ -108,7 +108,8 @@ def _join_history(old_id: bytes, versions: Iterable[Version]) -> Record:
 
     They share one actor and use their timestamps as counters, so the newest supersedes the rest.
     """
-    actor, record = f"~{old_id.hex()}", EMPTY
+    actor = f"~{old_id.hex()}"
+    record = EMPTY
     for version in versions:
         kept = () if is_delete_marker(version) else (_copy(version, actor, version.stamp),)
         record = record.merge(Record({actor: version.stamp}, kept))

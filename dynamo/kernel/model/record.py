@@ -215,12 +215,16 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         # A loop over hundreds of thousands of chunks would take half a second.
         if self.sizes:
             ends = [*accumulate(self.sizes)]
-            first, last = bisect_right(ends, start), bisect_left(ends, stop)
-            first_start, last_start = ends[first] - self.sizes[first], ends[last] - self.sizes[last]
+            first = bisect_right(ends, start)
+            last = bisect_left(ends, stop)
+            first_start = ends[first] - self.sizes[first]
+            last_start = ends[last] - self.sizes[last]
             highs = [*self.sizes[first : last + 1]]
         else:
-            first, last = start // self.chunk_size, (stop - 1) // self.chunk_size
-            first_start, last_start = first * self.chunk_size, last * self.chunk_size
+            first = start // self.chunk_size
+            last = (stop - 1) // self.chunk_size
+            first_start = first * self.chunk_size
+            last_start = last * self.chunk_size
             highs = [self.chunk_size] * (last - first + 1)
         lows = [start - first_start, *([0] * (last - first))]
         highs[-1] = stop - last_start

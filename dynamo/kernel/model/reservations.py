@@ -99,7 +99,8 @@ class Reservations:
 
         Actors that issued a dot to an earlier attempt of `write` are excluded.
         """
-        known, dots = self._open.get(record_id, ()), dict[str, int]()
+        known = self._open.get(record_id, ())
+        dots = dict[str, int]()
         own = {dot.actor for dot in known if dot.write == write}
         for dot in known:
             if dot.actor not in own:

@@ -31,7 +31,8 @@ def purge(state: Bucket, generations: Container[int]) -> Bucket:
 
 def undelete(state: Bucket, retained: RetainedBucket, stamp: int) -> Bucket:
     """Return metadata that restores a deleted bucket. No existing bucket may have its name."""
-    old, properties = retained.bucket, retained.bucket.properties
+    old = retained.bucket
+    properties = retained.bucket.properties
     if properties.document(CLOSING):
         properties = properties.with_documents(max(stamp, old.revision + 1), {CLOSING: ""})
     created = purge(state, [old.generation]).create(stamp, old.created_ms, properties)
@@ -57,7 +58,8 @@ def excess_of_cluster(
 ) -> list[RetainedBucket]:
     """Return the retained buckets that exceed the limits. The oldest are spared here too, so that
     a flood of deletions cannot displace earlier ones."""
-    ordered, size = sorted(retained, key=lambda each: each.stamp), 0
+    ordered = sorted(retained, key=lambda each: each.stamp)
+    size = 0
     for count, each in enumerate(ordered):
         size += size_of(each.bucket)
         if count >= limits.buckets or size > limits.settings_bytes:

@@ -57,7 +57,8 @@ from dynamo.runtime.outcomes import all_results
 BATCH_BYTES_MAX = 16 * 1024 * 1024
 BYTES = [(b"Content-Type", b"application/octet-stream")]
 _RANGE = re.compile(rb"(\d{1,9})-(\d{1,9})")
-_IS_FOREGROUND, _HAS_CLIENT = attrgetter("is_foreground"), methodcaller("has_client")
+_IS_FOREGROUND = attrgetter("is_foreground")
+_HAS_CLIENT = methodcaller("has_client")
 
 
 class PeerApi:
@@ -74,8 +75,12 @@ class PeerApi:
         messages: MessageTable,
         fences: RequestFences,
     ) -> None:
-        self._local, self._me, self._signer, self._wall_clock = local, me, signer, wall_clock
-        self._requests, self._fences = messages.requests, fences
+        self._local = local
+        self._me = me
+        self._signer = signer
+        self._wall_clock = wall_clock
+        self._requests = messages.requests
+        self._fences = fences
 
     @app.route("/peer/ops", methods=["POST"])
     def ops(self, request: Request) -> Answer | Deferred[Answer]:
@@ -186,7 +191,8 @@ class PeerApi:
             return why
         if has_records and not self._fences.allows(origin):
             return "The request is stale: its sender has already abandoned it."
-        mine, min_layout = self._me.layout.version, self._me.min_layout
+        mine = self._me.layout.version
+        min_layout = self._me.min_layout
         theirs = origin.layout if origin is not None else 0
         if not are_compatible(mine, theirs, min_layout) and any(k.needs_same_ring for k in kinds):
             return f"This node uses layout {mine} of the ring, and the sender uses layout {theirs}."

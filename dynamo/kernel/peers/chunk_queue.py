@@ -59,7 +59,8 @@ class ChunkQueue:
 
 def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]]]:
     """Dequeue one batch. Return its request body and the Deferred of each chunk."""
-    batch, size = list[_Waiting](), 0
+    batch = list[_Waiting]()
+    size = 0
     while waiting and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
         batch.append(waiting.popleft())
         size += len(batch[-1].data)

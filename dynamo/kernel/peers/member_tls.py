@@ -57,7 +57,8 @@ def member_certificate(
     `on_new_authorities` is called when the CA file changes. Raise `BadCertificate` if the
     configured files are invalid.
     """
-    cluster, name = config.cluster, config.node.name
+    cluster = config.cluster
+    name = config.node.name
     if not cluster.secrets:
         return None
     if cluster.tls.ca is None:
@@ -89,7 +90,8 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
     If only a CA file is configured, present the `derived` certificate. Raise `BadCertificate` if
     peers would reject the certificate.
     """
-    authorities, own = read_pem_file("cluster.tls.ca", files[0], read_chain), files[1:]
+    authorities = read_pem_file("cluster.tls.ca", files[0], read_chain)
+    own = files[1:]
     shown = read_pair("cluster.tls", *own) if own else derived
     with explain_refusal("cluster.tls"):
         context = member_context(shown, authorities)
@@ -188,7 +190,9 @@ class MemberTls:
     def __init__(
         self, secrets: Sequence[str], cluster: str, name: str, serial: Callable[[], int]
     ) -> None:
-        self._cluster, self._name, self._serial = cluster, name, serial
+        self._cluster = cluster
+        self._name = name
+        self._serial = serial
         self.use_secrets(secrets)
 
     def use_secrets(self, secrets: Sequence[str]) -> None:

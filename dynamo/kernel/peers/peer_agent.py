@@ -79,7 +79,8 @@ class WholeBody:
     """An in-memory request body whose buffers are written without being joined."""
 
     def __init__(self, *pieces: bytes) -> None:
-        self.pieces, self.length = pieces, sum(map(len, pieces))
+        self.pieces = pieces
+        self.length = sum(map(len, pieces))
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
         for piece in self.pieces:
@@ -146,7 +147,8 @@ class PeerConnection(Protocol):
         self._fields: dict[bytes, bytes] = {}
         self._body: list[bytes] = []
         # The parser calls the attributes whose names begin with `on_`.
-        self.on_header, self.on_body = self._fields.__setitem__, self._body.append
+        self.on_header = self._fields.__setitem__
+        self.on_body = self._body.append
         self._parser = HttpResponseParser(self)
         self._size = 0
         self._is_complete = False
@@ -168,7 +170,8 @@ class PeerConnection(Protocol):
 
     def ask(self, request: list[bytes], is_large: bool) -> Deferred[IResponse]:
         """Send an encoded HTTP request. Cancelling the Deferred aborts the connection."""
-        self.is_unused, self._is_large = False, is_large
+        self.is_unused = False
+        self._is_large = is_large
         self._answer = Deferred(self._abort)
         if self._writer is None:
             self.transport.writeSequence(request)
@@ -236,7 +239,8 @@ class PeerConnection(Protocol):
         idle = self._peer.idle
         self._tcp.bufferSize = READ_BYTES
         if len(idle) < self._peer.idle_max and not self._is_last:
-            self._size, self._is_complete = 0, False
+            self._size = 0
+            self._is_complete = False
             (idle.appendleft if self._is_large else idle.append)(self)
         else:
             self.transport.loseConnection()
@@ -254,7 +258,8 @@ class _Dial(Factory):
     noisy = False
 
     def __init__(self, peer: _Peer) -> None:
-        self._dial_tls, self.connection = peer.dial_tls, PeerConnection(peer)
+        self._dial_tls = peer.dial_tls
+        self.connection = PeerConnection(peer)
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
         if self._dial_tls is None:
@@ -267,7 +272,8 @@ class PeerAgent:
     """A node's connection pool for all peers. Requests to a `secured_address` use `tls`."""
 
     def __init__(self, reactor: Any, tls: IOpenSSLContextFactory | None = None) -> None:
-        self._reactor, self._tls = reactor, tls
+        self._reactor = reactor
+        self._tls = tls
         self._peers: dict[bytes, _Peer] = {}
         self._idle_check: IDelayedCall | None = None
 

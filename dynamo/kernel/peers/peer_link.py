@@ -69,7 +69,10 @@ class PeerLink:
     """Sends HTTP requests to member `name` at "host:port", and reports their outcomes to `me`."""
 
     def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
-        self._client, self._me, self.name, self.address = client, me, name, address
+        self._client = client
+        self._me = me
+        self.name = name
+        self.address = address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
         self._clock = client.reactor
         self.latency = PeerLatency()
@@ -100,7 +103,8 @@ class PeerLink:
         """
         timeout = self._client.timeout if timeout is None else timeout
         for is_repeated in (False, True):
-            where, headers = self.address, None
+            where = self.address
+            headers = None
             if self._client.has_tls and self._me.speaks_tls(self.name):
                 where = self._secured_address
             elif self._client.signer.signs:

@@ -68,8 +68,12 @@ class RemoteReplica:
     """The client for peer `name` at "host:port". It connects on first use."""
 
     def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
-        self._client, self._me, self.name, self.address = client, me, name, address
-        self._link, self._protocol = PeerLink(client, me, name, address), me.protocol
+        self._client = client
+        self._me = me
+        self.name = name
+        self.address = address
+        self._link = PeerLink(client, me, name, address)
+        self._protocol = me.protocol
         self._queues: dict[Lane, BatchQueue] = {}
         self._chunks: ChunkQueue | None = None
         self._chunks_in_flight = 0

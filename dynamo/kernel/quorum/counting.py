@@ -103,7 +103,8 @@ class WriteTally(_Tally):
 
     @property
     def verdict(self) -> Verdict:
-        acks, possible = len(self.acks), len(self.acks) + len(self.open)
+        acks = len(self.acks)
+        possible = len(self.acks) + len(self.open)
         if self.fallback_for:
             owners = {self.fallback_for.get(name, name) for name in self.acks}
             acks = len(owners)

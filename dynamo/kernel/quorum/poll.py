@@ -88,7 +88,8 @@ class Poll(Generic[K, T]):
 
     def begin(self, seconds: float = inf) -> None:
         """Start waiting without a Deferred. `finish` is called when the wait ends."""
-        self._is_waiting, self.is_over = True, False
+        self._is_waiting = True
+        self.is_over = False
         self.go_on()
         if self._is_waiting:
             if self._timeline is not None and not self._is_awaited:
@@ -255,7 +256,8 @@ class Poll(Generic[K, T]):
     def _stop(self, _: object = None) -> None:
         self.release_request()
         timer = self._timer
-        self._is_waiting, self.is_over = False, True
+        self._is_waiting = False
+        self.is_over = True
         self._timer = self._done = self._is_enough = None
         if timer is not None:
             timer.cancel()
@@ -279,7 +281,9 @@ class HedgedRequest(Poll[str, T]):
         pace: TimeoutQueue,
     ) -> None:
         Poll.__init__(self, pace.clock, pace)
-        self._send, self._left, self._needed = ask, list(names), needed
+        self._send = ask
+        self._left = list(names)
+        self._needed = needed
 
     def start(self, seconds: float) -> Deferred[None]:
         """Send the minimum number of requests, and wait up to `seconds` for a quorum."""

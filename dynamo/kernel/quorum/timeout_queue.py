@@ -60,7 +60,8 @@ class TimeoutQueue:
             watch.fire()
 
     def _tick(self) -> None:
-        watched, now = self._watched, self.clock.seconds()
+        watched = self._watched
+        now = self.clock.seconds()
         try:
             while watched and (watched[0].at <= now or watched[0].late is None):
                 watched.popleft().fire()

@@ -161,9 +161,12 @@ class Cleanup(Task):
 
     def _may_delete(self) -> bool:
         """Return True if deleting is allowed now. Discard work planned for another layout."""
-        view, layout = self.context.view, self.context.view.layout
+        view = self.context.view
+        layout = self.context.view.layout
         if layout != self._layout:
-            self._layout, self._commits, self._not_before = layout, -1, 0.0
+            self._layout = layout
+            self._commits = -1
+            self._not_before = 0.0
             self._work.clear()
             self._owned.clear()
             self._set_wait_reason("")
@@ -174,7 +177,8 @@ class Cleanup(Task):
         """Return the members that must have a record before it is deleted here, or () if this node
         has to keep the partition. If an owner leaves the ring, the pending owners need it too."""
         view = self.context.view
-        owners, pending = view.ring.owners(partition, copies), view.second_ring or view.ring
+        owners = view.ring.owners(partition, copies)
+        pending = view.second_ring or view.ring
         future = pending.owners(partition, copies)
         live = [name for name in owners if name not in view.layout.removed]
         if not live or view.name in (*owners, *future):
@@ -235,7 +239,8 @@ class Cleanup(Task):
         self, entries: Sequence[IndexEntry]
     ) -> dict[RecordId, list[bytes] | None]:
         """Return the chunk digests of as many keys as fit in one step, None for corrupt records."""
-        records, record_ids = self.context.records, [(e.bucket_id, e.key) for e in entries]
+        records = self.context.records
+        record_ids = [(e.bucket_id, e.key) for e in entries]
         await records.load(record_ids, bytes_max=BYTES_PER_S)
         found: dict[RecordId, list[bytes] | None] = {}
         count = 0
@@ -274,7 +279,8 @@ class Cleanup(Task):
         self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
     ) -> bool:
         """Return True once all owners have intact copies of a key's chunks."""
-        view, digests = self.context.view, chunks[record_id]
+        view = self.context.view
+        digests = chunks[record_id]
         if digests is None:
             return False
         for at in range(0, len(digests), VERIFIED_AT_ONCE):
@@ -309,7 +315,8 @@ class Cleanup(Task):
         """Return each owner's fingerprints for these leaves, by index key, and the last index key
         that all listings cover (b"" if they are complete)."""
         op = TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
-        listings, ends = [], []
+        listings = []
+        ends = []
         replies = await all_results(self.context.ask(o, op) for o in owners)
         for owner, reply in zip(owners, replies, strict=True):
             if reply.last:
@@ -355,8 +362,10 @@ class Cleanup(Task):
 
     async def _hand_over(self, entry: IndexEntry, behind: Sequence[str]) -> Shown | None:
         """Send a record to owners that lack it. Return None if one of them still lacks it."""
-        records, view = self.context.records, self.context.view
-        bucket_id, key = entry.bucket_id, entry.key
+        records = self.context.records
+        view = self.context.view
+        bucket_id = entry.bucket_id
+        key = entry.key
         bucket = records.buckets.by_id.get(bucket_id)
         if bucket is None:
             return None

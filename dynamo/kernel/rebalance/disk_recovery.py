@@ -96,7 +96,8 @@ class DiskRecovery(Task):
 
     def _plan_pulls(self) -> bool:
         """Replan the pulls if necessary. Return False if the Merkle trees must be rebuilt first."""
-        puller, ring = self.puller, self.puller.context.view.ring
+        puller = self.puller
+        ring = self.puller.context.view.ring
         if not puller.check_counts():
             self._expected = None
             return False
@@ -123,7 +124,8 @@ class DiskRecovery(Task):
 
     def _why(self) -> str:
         """Return a message that lists the remaining sources and the remedy."""
-        state, view = self.puller.state, self.puller.context.view
+        state = self.puller.state
+        view = self.puller.context.view
         found: dict[str, set[str]] = {DOWN: set(), REMOVED: set(), RETRYING: set()}
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
             if is_given_up(view, pair[1]):
@@ -141,9 +143,11 @@ class DiskRecovery(Task):
 
     def _set_wait_reason(self, why: str) -> None:
         """Record why recovery is blocked, and log the reason if it persists."""
-        state, now = self.puller.state, self.puller.clock.seconds()
+        state = self.puller.state
+        now = self.puller.clock.seconds()
         if why != state.waits_for:
-            state.waits_for, self._noted_at = why, now + PATIENCE_S
+            state.waits_for = why
+            self._noted_at = now + PATIENCE_S
         if why and now >= self._noted_at:
             self._noted_at = float("inf")
             log.info("{why}", why=why)

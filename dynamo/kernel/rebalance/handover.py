@@ -22,7 +22,8 @@ def describe_file(context: RepairContext, record_id: RecordId) -> str:
     """Return the name of a record's file for a message, with its version if it has one."""
     bucket = context.records.buckets.by_id.get(record_id[0])
     key = record_id[1].decode(errors="replace")
-    name, version = key.partition("\0")[0], version_id_of(key)
+    name = key.partition("\0")[0]
+    version = version_id_of(key)
     path = repr(name if bucket is None else f"{bucket.name}/{name}")
     return path if version in ("", NULL) else f"{path} (version {version})"
 
@@ -53,7 +54,8 @@ async def deliver_what_survives(
 
     Raises `ChunkUnavailable` if a member cannot tell whether it has a chunk.
     """
-    view, target = context.view, context.view.replica(owner)
+    view = context.view
+    target = context.view.replica(owner)
     with suppress(MissingChunks):
         await deliver_record(view, target, merge, pace)
         return

@@ -99,7 +99,9 @@ class HintTransfer:
         return f"Hinted writes must still be sent to {lacking}." if lacking else ""
 
     def _rewind(self) -> None:
-        self._recipients, self._target, self._row = frozenset(), "", b""
+        self._recipients = frozenset()
+        self._target = ""
+        self._row = b""
 
     def _lacking(self, coming: Ring) -> list[str]:
         """Return the pending ring's members that may be up and still need hinted records."""
@@ -116,7 +118,8 @@ class HintTransfer:
         view = records.engine.view()
         for target in sorted(records.hints.counts):
             if target > self._target:
-                self._target, self._row = target, b""
+                self._target = target
+                self._row = b""
             if target == self._target:
                 found = records.hints.batch(view, target, self._row, BATCH)
                 if found:
@@ -124,7 +127,10 @@ class HintTransfer:
         return []
 
     async def _pass_batch(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
-        records, calls, hints, size = self.context.records, [], [], 0
+        records = self.context.records
+        calls = []
+        hints = []
+        size = 0
         await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
         for row, hint in found:
             self._row = row
@@ -165,11 +171,13 @@ class HintTransfer:
 
     async def _send(self, coming: Ring, merge: peer_messages.Merge) -> None:
         """Send a record to its pending owners among the recipients of this pass."""
-        view, merkle_index = self.context.view, self.context.records.merkle_index
+        view = self.context.view
+        merkle_index = self.context.records.merkle_index
         partition = coming.partition(merge.bucket_id, merge.key)
         owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
         goes = all(member.name != view.name for member in coming.members)
-        record_id, digests = (merge.bucket_id, merge.key), sorted(merge.record.chunk_digests())
+        record_id = (merge.bucket_id, merge.key)
+        digests = sorted(merge.record.chunk_digests())
         for name in filter(self._recipients.__contains__, owners):
             if goes:
                 await deliver_what_survives(self.context, name, merge, self.pace)

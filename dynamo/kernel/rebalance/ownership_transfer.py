@@ -122,7 +122,8 @@ class OwnershipTransfer(Task):
 
     async def step(self) -> bool:
         view = self.puller.context.view
-        layout, coming = view.layout, view.second_ring
+        layout = view.layout
+        coming = view.second_ring
         if layout.stage != "coming" or coming is None:
             if self._layout is not NONE:
                 self._begin(NONE)
@@ -210,9 +211,12 @@ class OwnershipTransfer(Task):
         return self.puller.partitions_moving(now) if self._needs.pairs else []
 
     def _begin(self, layout: Layout) -> None:
-        self._layout, self._has_stale_member = layout, False
-        self._needs, self._expected = NOTHING, None
-        self._drain, self._owes_pull = None, False
+        self._layout = layout
+        self._has_stale_member = False
+        self._needs = NOTHING
+        self._expected = None
+        self._drain = None
+        self._owes_pull = False
         self.puller.restart_log()
         self.hint_transfer.restart()
         self.puller.restart_from_scratch()
@@ -261,7 +265,8 @@ class OwnershipTransfer(Task):
 
     def _still_copying(self, coming: Ring) -> list[str]:
         """Return the live pending owners that have not finished pulling."""
-        layouts, version = self.layouts, self._layout.version
+        layouts = self.layouts
+        version = self._layout.version
         names = (member.name for member in coming.members)
         return [n for n in names if layouts.synced_layout(n) < version and layouts.is_awaited(n)]
 
@@ -293,13 +298,15 @@ class OwnershipTransfer(Task):
 
     def _plan_pulls(self, coming: Ring) -> None:
         """Replan the pulls if membership or replication factors have changed."""
-        state, view = self.puller.state, self.puller.context.view
+        state = self.puller.state
+        view = self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
         present = tuple([m.name for m in view.ring.members if self._is_there(m.name)])
         case = (copy_counts, present, len(self.puller.needs_all_owners))
         if self._expected == case:
             return
-        self._expected, self._taken = case, state.version
+        self._expected = case
+        self._taken = state.version
         shrunk = shrunk_partitions(view.ring, coming, copy_counts)
         self._needs = pull_requirements(
             view.ring,
@@ -317,7 +324,8 @@ class OwnershipTransfer(Task):
 
     def _why_incomplete(self, coming: Ring) -> str:
         """Return what an idle transfer is waiting for, or "" if it is complete."""
-        state, waiting = self.puller.state, self._needs.waiting
+        state = self.puller.state
+        waiting = self._needs.waiting
         if self._expected is None:
             return "This node is building its Merkle trees. No action is needed."
         if not state.is_done:
@@ -354,7 +362,8 @@ class OwnershipTransfer(Task):
         self.puller.log_progress(BEGINNING, "copied")
 
     def _end(self) -> None:
-        self._done, self._has_reported = self._layout.version, True
+        self._done = self._layout.version
+        self._has_reported = True
         progress = self.puller.state.progress(self.puller.clock.seconds())
         level = log.info if self.puller.is_worth_logging() else log.debug
         level(
@@ -370,7 +379,8 @@ class OwnershipTransfer(Task):
         """Record why the transfer is blocked, and log the reason if it persists."""
         now = self.puller.clock.seconds()
         if why != self._why:
-            self._why, self._log_at = why, now + PATIENCE_S
+            self._why = why
+            self._log_at = now + PATIENCE_S
         if why and now >= self._log_at:
             self._log_at = NEVER
             log.info("The ring change is waiting: {why}", why=why)

@@ -128,13 +128,16 @@ class PartitionPuller:
         """
         if not self._queue and not await self._compare():
             return False
-        keys, size, self._chunk_bytes = self.state.keys, self.state.bytes, 0
+        keys = self.state.keys
+        size = self.state.bytes
+        self._chunk_bytes = 0
         slices = [self._queue.popleft() for _ in range(min(self._at_once, len(self._queue)))]
         self._underway = slices
         await DeferredList([Deferred.fromCoroutine(self._pull(pull)) for pull in slices])
         self._underway = []
         self.state.sample(self.clock.seconds())
-        keys, size = self.state.keys - keys, self.state.bytes - size - self._chunk_bytes
+        keys = self.state.keys - keys
+        size = self.state.bytes - size - self._chunk_bytes
         full = max(keys / STEP_KEYS, size / STEP_BYTES, self._chunk_bytes / STEP_CHUNK_BYTES)
         self._adapt_concurrency(len(slices), full)
         return True
@@ -183,14 +186,16 @@ class PartitionPuller:
 
     def restart_log(self) -> None:
         """Make the next `log_progress` announce a new transfer."""
-        self._logged_tenths, self._began = -1, None
+        self._logged_tenths = -1
+        self._began = None
 
     def is_worth_logging(self) -> bool:
         """Return True if the current transfer is large or slow enough to be logged."""
         if self._began is None:
             self._began = (self.clock.seconds(), self.state.bytes)
         began, size = self._began
-        copied, took = self.state.bytes - size, self.clock.seconds() - began
+        copied = self.state.bytes - size
+        took = self.clock.seconds() - began
         return copied >= LOGGED_BYTES or took >= LOGGED_S
 
     def log_progress(self, beginning: str, done: str) -> None:
@@ -202,7 +207,8 @@ class PartitionPuller:
         tenths = self.state.tenths()
         if tenths == self._logged_tenths or self.state.is_done or not self.is_worth_logging():
             return
-        began, self._logged_tenths = self._logged_tenths < 0, tenths
+        began = self._logged_tenths < 0
+        self._logged_tenths = tenths
         progress = self.state.progress(self.clock.seconds())
         if began:
             log.info(beginning, left=progress.partitions_left)
@@ -239,7 +245,9 @@ class PartitionPuller:
 
     def _assign(self) -> dict[tuple[str, int], list[int]]:
         """Choose the next round's partitions, grouped by source and replication factor."""
-        now, view, held = self.clock.seconds(), self.context.view, self._retry_at
+        now = self.clock.seconds()
+        view = self.context.view
+        held = self._retry_at
         peers = [m.name for m in view.ring.members if view.is_healthy(m.name)]
         asked = {p for p in peers if held.get(p, 0.0) <= now}
         found: dict[tuple[str, int], list[int]] = {}
@@ -276,7 +284,8 @@ class PartitionPuller:
 
     async def _roots(self, peer: str, copies: int, partitions: list[int]) -> None:
         """Compare some partitions with a member, and queue those that differ."""
-        view, records = self.context.view, self.context.records
+        view = self.context.view
+        records = self.context.records
         mine = [records.merkle_index.root(copies, p) for p in partitions]
         op = TreeRoots(
             view.name,

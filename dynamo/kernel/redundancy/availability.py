@@ -113,7 +113,8 @@ class AvailabilityCache:
         self, outage: RingOutage, settings: BucketSettings, prospect: Prospect
     ) -> Iterator[QuorumRelief]:
         """Yield the largest R with which all reads and listings succeed, and the W for writes."""
-        needs, properties = self.resolve_needs(settings), settings.properties
+        needs = self.resolve_needs(settings)
+        properties = settings.properties
         r = needs.read.r
         for count in range(r - 1, 0, -1) if prospect.unreadable or not prospect.can_list else ():
             lowered = settings._replace(properties=replace(properties, r=count))
@@ -121,7 +122,9 @@ class AvailabilityCache:
             if relieved.can_list and not relieved.unreadable:
                 is_stale = count + needs.write.w <= needs.read.n
                 yield QuorumRelief("r", count, str(properties.r or "default"), is_stale)
-                settings, prospect, r = lowered, relieved, count
+                settings = lowered
+                prospect = relieved
+                r = count
                 break
         for count in range(needs.write.w - 1, 0, -1) if prospect.unwritable else ():
             lowered = settings._replace(properties=replace(settings.properties, w=count))

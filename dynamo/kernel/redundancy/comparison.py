@@ -67,7 +67,8 @@ class PartitionCheck(PartitionSync):
         bucket = records.buckets.by_id.get(record_id[0])
         if bucket is None or not (mine.siblings() or theirs.siblings()):
             return None  # Owners purge a tombstone at different moments.
-        first, latest = self.missed or theirs, bucket.properties.conflicts == "latest"
+        first = self.missed or theirs
+        latest = bucket.properties.conflicts == "latest"
         return None if any(mine.covers(each, latest=latest) for each in (first, theirs)) else first
 
 
@@ -129,7 +130,8 @@ class ReplicaComparison:
         if epoch != self.epoch:
             self._remember_results()
             self._faults_at_start = dict.fromkeys(peers, sum(self.disk.faults.values()))
-            counts, partitions = context.copy_counts(), range(context.view.ring.partitions)
+            counts = context.copy_counts()
+            partitions = range(context.view.ring.partitions)
             pairs = (pair for at in partitions for pair in context.pairs_of(at, counts))
             self._open = dict.fromkeys(pair for pair in pairs if pair[1] in peers)
             self.epoch, self._working = epoch, Lock()
@@ -182,8 +184,10 @@ class ReplicaComparison:
         return [g[at : at + BATCH] for g in groups.values() for at in range(0, len(g), BATCH)]
 
     async def _compare_roots(self, generation: int, pairs: list[Pair]) -> None:
-        context, (_, peer, copies) = self.anti_entropy.context, pairs[0]
-        view, partitions = context.view, tuple(pair[0] for pair in pairs)
+        context = self.anti_entropy.context
+        (_, peer, copies) = pairs[0]
+        view = context.view
+        partitions = tuple(pair[0] for pair in pairs)
         # Without roots in the request, the peer does not record this as a round of anti-entropy.
         blank = (b"",) * len(pairs)
         op = TreeRoots(view.name, view.ring.partitions, copies, partitions, blank, refills=True)
@@ -202,7 +206,8 @@ class ReplicaComparison:
                 self._open[pair] = PartitionCheck(context, peer, copies, pair[0], pace=pace)
 
     async def _check(self, check: PartitionCheck, generation: int, until: float) -> None:
-        pair, is_complete = (check.partition, check.peer, check.copies), False
+        pair = (check.partition, check.peer, check.copies)
+        is_complete = False
         with suppress(DynamoError):
             while not is_complete and self._may_work(generation, until):
                 is_complete = await check.step(self.anti_entropy.clock.seconds())

@@ -15,7 +15,8 @@ from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, Shard
 
 FILE_TABLES = (*record_rows.TABLES, FRAGMENTS)
-PAGE_ROWS, PAGE_CHUNKS = 256, 4096
+PAGE_ROWS = 256
+PAGE_CHUNKS = 4096
 
 
 class ReferencedFile(NamedTuple):
@@ -122,7 +123,8 @@ class HoldingsReader:
         prefix = fragment_rows.prefix_of(file.bucket_id, file.key, file.content)
         for row in list(fragment_rows.rows_under(view, prefix)):
             fragments += filter(None, [fragment_rows.read_intact_row(view, row)])
-        shards, is_uncertain = [], False
+        shards = []
+        is_uncertain = False
         for fragment in fragments:
             own = fragment.own_chunks if self.checks_chunks else ()
             damaged = tuple(at for at, digest in enumerate(own) if not self.is_intact(digest))

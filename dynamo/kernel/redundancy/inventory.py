@@ -90,7 +90,8 @@ class Inventory(Task):
     """The background task that rescans when the disk or the placement changes."""
 
     name = "inventory"
-    idle_s, busy_s = 5.0, 0.0
+    idle_s = 5.0
+    busy_s = 0.0
     wakes_on = ("member_up", "ring")
 
     locator: Locator
@@ -136,11 +137,13 @@ class Inventory(Task):
         self._is_wanted = True
 
     def hurry(self) -> None:
-        self._is_wanted, self._may_reuse = True, False
+        self._is_wanted = True
+        self._may_reuse = False
 
     async def refresh(self, is_outdated: bool) -> None:
         """Rescan if the results may have changed, and wait up to `PROMPT_S` for completion."""
-        last, now = self.last, self._clock.seconds()
+        last = self.last
+        now = self._clock.seconds()
         is_rested = now >= last.began + (1 + COOLDOWN_FACTOR) * last.duration_s
         may_repeat = last.duration_s < PROMPT_S or is_rested
         if self._running is None and (is_outdated or (last.findings and may_repeat)):
@@ -160,7 +163,8 @@ class Inventory(Task):
                 while self._waiters:
                     self._waiters.pop().callback(None)
                 return False
-            self._running, self._is_wanted = self._begin(), False
+            self._running = self._begin()
+            self._is_wanted = False
         running = self._running
         if running.folder < 256:
             await self._compare_folder(running)
@@ -170,7 +174,8 @@ class Inventory(Task):
             await self._scan_page(running, running.ranges)
         else:
             running.duration_s = self._clock.seconds() - running.began
-            self.last, self._running = running, None
+            self.last = running
+            self._running = None
             self.sweep.suspects |= running.with_orphans
             if running.unsampled < 256:
                 self._is_wanted = True
@@ -191,7 +196,8 @@ class Inventory(Task):
 
     def _placement(self) -> object:
         """Return a value that changes whenever file ownership or fragment placement may change."""
-        view, coded = self._view, self.locator.coded
+        view = self._view
+        coded = self.locator.coded
         owned = view.layout.order, view.ring.version, self.node_state.has_all_data
         spreading = tuple(self._records.buckets.spreading)
         return owned, spreading, coded.revision, coded.schemes(), self._invalidations
@@ -199,7 +205,8 @@ class Inventory(Task):
     def _digest_placement(self) -> bytes:
         """Return a digest of the layout and erasure coding schemes that is stable across
         restarts."""
-        view, buckets = self._view, self._records.buckets
+        view = self._view
+        buckets = self._records.buckets
         schemes = sorted(
             (bucket_id, buckets.by_id[bucket_id].revision, s.ring.version, s.k, s.width, s.copies)
             for bucket_id, s in self.locator.coded.schemes().items()
@@ -246,20 +253,25 @@ class Inventory(Task):
         return next((row[0] for row in rows), 256)
 
     async def _plan_scan(self, running: InventoryPass) -> None:
-        running.placement, running.damage = self._placement(), self._repair.found
+        running.placement = self._placement()
+        running.damage = self._repair.found
         running.has_damage = running.has_absent or self._repair.has_damage
-        running.findings, running.lost, running.ranges = {}, {}, None
+        running.findings = {}
+        running.lost = {}
+        running.ranges = None
         if running.has_damage:
             ranges = list(product(sorted(self._records.buckets.by_id), FILE_TABLES, [b""]))
         else:
             ranges = list(product(sorted(self.locator.coded.schemes()), [RECORDS], [b""]))
         may_reuse = self._may_reuse and not (running.has_damage or running.verifies)
-        running.verifies, self._may_reuse = self._digest_placement(), True
+        running.verifies = self._digest_placement()
+        self._may_reuse = True
         names = list_members(self._view) if ranges else []
         replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()))
         running.inspected = {name: reply.store_epoch for name, reply in sorted(replies.items())}
         if may_reuse and self._verified.covers(running.verifies, running.inspected):
-            ranges, running.verifies = [], b""
+            ranges = []
+            running.verifies = b""
         running.ranges = ranges
 
     async def _scan_page(
@@ -281,7 +293,8 @@ class Inventory(Task):
         self, has_damage: bool, table: str, bucket_id: bytes, start: bytes
     ) -> tuple[list[FileRef], list[FileRef], bytes | None]:
         """Return the damaged and the erasure-coded files of a page, and the next position."""
-        view, is_intact = self._records.engine.view(), HoldingsReader(self._repair).is_intact
+        view = self._records.engine.view()
+        is_intact = HoldingsReader(self._repair).is_intact
         page = read_page(view, table, bucket_id, start, self._repair.has_corrupt_records)
         files = [each for _, row in page.rows for each in row if each.file.key]
         damaged = [

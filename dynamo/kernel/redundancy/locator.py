@@ -71,14 +71,16 @@ class Locator:
         self, files: Sequence[FileRef], seconds: float = ANSWER_S
     ) -> tuple[list[FileRef], set[str]]:
         """Return the files that lack a fragment on an assigned member, and unresponsive members."""
-        schemes, asked = self.coded.schemes(), dict[str, list[FileRef]]()
+        schemes = self.coded.schemes()
+        asked = dict[str, list[FileRef]]()
         for file in dict.fromkeys(files):
             if (scheme := schemes.get(file.bucket_id)) is not None:
                 for name in scheme.holders(scheme.ring.partition(file.bucket_id, file.key)):
                     asked.setdefault(name, []).append(file)
         requests = {name: InspectFiles(tuple(some), False) for name, some in asked.items()}
         replies = await self.ask(requests, seconds)
-        misplaced, seen = set[FileRef](), set[tuple[FileRef, int]]()
+        misplaced = set[FileRef]()
+        seen = set[tuple[FileRef, int]]()
         for name, reply in replies.items():
             for file, holding in zip(asked[name], reply.holdings, strict=True):
                 k = schemes[file.bucket_id].k
@@ -106,10 +108,13 @@ class Locator:
     async def _locate(self, files: Sequence[FileRef], seconds: float) -> dict[FileRef, Location]:
         if not files:
             return {}
-        view, names = self.view, list_members(self.view)
+        view = self.view
+        names = list_members(self.view)
         replies = await self.ask(dict.fromkeys(names, InspectFiles(tuple(files))), seconds)
         is_complete = all(name in replies or is_given_up(view, name) for name in names)
-        schemes, buckets, found = self.coded.schemes(), self.repair.records.buckets, {}
+        schemes = self.coded.schemes()
+        buckets = self.repair.records.buckets
+        found = {}
         for at, file in enumerate(files):
             holdings = {name: reply.holdings[at] for name, reply in replies.items()}
             copies = min(buckets.copies_of(file.bucket_id, view.ring.copies), len(view.ring.hosts))

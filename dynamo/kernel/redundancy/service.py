@@ -61,7 +61,8 @@ class Redundancy:
         reports = await self._ask(list_members(self.view), ReadRedundancy())
         stores = {name: report.store_epoch for name, report in reports.items()}
         reports = _expand_inspected(reports, stores)
-        epoch, first = self._epoch(reports), self.assess(reports)
+        epoch = self._epoch(reports)
+        first = self.assess(reports)
         due = {name for name, report in reports.items() if report.compared != epoch}
         recovering = {name: each.incomplete for name, each in reports.items() if each.incomplete}
         peers = tuple(sorted(reports.keys() - recovering.keys()))
@@ -88,7 +89,9 @@ class Redundancy:
 
     def assess(self, reports: dict[str, MemberReport]) -> Survey:
         """Combine member reports with the current ring and liveness into a `Survey`."""
-        view, buckets, names = self.view, self._records.buckets, list_members(self.view)
+        view = self.view
+        buckets = self._records.buckets
+        names = list_members(self.view)
         up = set(filter(view.is_healthy, names))
         mute = up - reports.keys()
         older = {n for n in mute - {view.name} if view.protocol.version_of(n) < REDUNDANCY_REPORTS}
@@ -114,7 +117,9 @@ class Redundancy:
         return (await ask_members(self.view, self._clock, up, op, ANSWER_S))[0]
 
     async def _report(self, op: ReadRedundancy) -> MemberReport:
-        view, inventory, records = self.view, self.inventory, self._records
+        view = self.view
+        inventory = self.inventory
+        records = self._records
         if not view.joined:
             return MemberReport(self.locator.boot, "", "has not joined the cluster yet")
         comparison = self.comparison
@@ -123,7 +128,8 @@ class Redundancy:
         await inventory.refresh(op.is_outdated)
         targets = dict.fromkeys(filter(view.is_healthy, sorted(records.hints.counts)))
         hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
-        last, unverified = inventory.last, inventory.why_unverified()
+        last = inventory.last
+        unverified = inventory.why_unverified()
         if is_cut_short := len(last.findings) >= FINDINGS_MAX:
             unverified = "has too many degraded or moving files to report them all"
         inspected = last.inspected if inventory.covers_placement and not is_cut_short else {}
@@ -148,7 +154,9 @@ class Redundancy:
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:
-        records, ring, found = self._records, self.view.ring, {}
+        records = self._records
+        ring = self.view.ring
+        found = {}
         for target in targets:
             if rows := records.hints.batch(records.engine.view(), target, b"", HINTS_READ):
                 partitions = {ring.partition(hint.bucket_id, hint.key) for _, hint in rows}
@@ -171,7 +179,8 @@ class Redundancy:
         return bool(has_hints) and not self.view.is_healthy(name)
 
     def _list_incomplete(self) -> dict[int, tuple[int, ...]]:
-        ring, buckets = self.view.ring, self._records.buckets
+        ring = self.view.ring
+        buckets = self._records.buckets
         if self.dependencies.node_state.has_all_data and not buckets.spreading:
             return {}
         found = {
@@ -181,7 +190,8 @@ class Redundancy:
         return {copies: partitions for copies, partitions in found.items() if partitions}
 
     def _is_filling(self, partition: int, copies: int) -> bool:
-        known, owners = self.dependencies, self.view.ring.owners(partition, copies)
+        known = self.dependencies
+        owners = self.view.ring.owners(partition, copies)
         if any(missing for _, missing in known.new_owners.sources(partition, copies)):
             return True
         sources = known.state.owners_with_missed_writes(partition, copies, owners)

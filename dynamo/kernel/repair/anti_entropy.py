@@ -146,7 +146,8 @@ class AntiEntropy(Task):
         """Schedule an immediate round with a peer that has come up."""
         known = self._rounds.get(peer)
         if known is not None:
-            known.due, known.held_until = min(known.due, self.clock.seconds()), 0.0
+            known.due = min(known.due, self.clock.seconds())
+            known.held_until = 0.0
 
     def hurry(self) -> None:
         for peer in self._rounds:
@@ -172,7 +173,8 @@ class AntiEntropy(Task):
 
     def _update_peers(self, now: float) -> None:
         """Update the set of peers to compare with, if the ring or replication factors changed."""
-        view, copy_counts = self.context.view, self.context.copy_counts()
+        view = self.context.view
+        copy_counts = self.context.copy_counts()
         if (view.ring.version, copy_counts) == self._ring:
             return
         if view.ring.version != self._ring[0]:
@@ -188,7 +190,8 @@ class AntiEntropy(Task):
     def _next(self, now: float) -> str | None:
         """Return the peer to compare with now, or None. Begin a round if one is due."""
         writes = self.context.records.committer.commits
-        quiet, self._written = writes == self._written, writes
+        quiet = writes == self._written
+        self._written = writes
         if len(self._found) >= DIVERGENCES_MAX:
             return None
         for peer, known in self._rounds.items():
@@ -264,7 +267,8 @@ class AntiEntropy(Task):
             elif not same:
                 self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
         if known.again and not known.left:
-            known.due, known.held_until = now, now + RETRY_S
+            known.due = now
+            known.held_until = now + RETRY_S
 
     async def _roots(
         self, peer: str, copies: int, partitions: list[int], unrepaired: int = 0
@@ -273,7 +277,8 @@ class AntiEntropy(Task):
 
         See `TreeRoots` for `unrepaired`.
         """
-        view, merkle_index = self.context.view, self.context.records.merkle_index
+        view = self.context.view
+        merkle_index = self.context.records.merkle_index
         is_older = view.protocol.version_of(peer) < BUCKET_RANGES
         basis = self.context.trees.basis(for_older_release=is_older)
         op = TreeRoots(
@@ -336,7 +341,8 @@ class AntiEntropy(Task):
         self._forget(found)
         known = self._rounds.get(found.peer)
         if known is not None:
-            known.due, known.held_until = min(known.due, now), now + RETRY_S
+            known.due = min(known.due, now)
+            known.held_until = now + RETRY_S
 
     def _forget(self, found: PartitionSync) -> None:
         if found in self._found:
@@ -348,8 +354,10 @@ class AntiEntropy(Task):
         `last_equal` is the oldest of the Unix times at which each other owner last matched, or None
         if one never has. `differing` counts the keys known to differ.
         """
-        view, exchanges = self.context.view, self.context.trees.exchanges
-        ring, copy_counts = view.ring, self.context.copy_counts()
+        view = self.context.view
+        exchanges = self.context.trees.exchanges
+        ring = view.ring
+        copy_counts = self.context.copy_counts()
         for partition in range(ring.partitions):
             owners = ring.owners(partition, ring.copies)
             if view.name not in owners:

@@ -89,7 +89,8 @@ class BucketCleanup(Task):
         if not gone.is_purged or gone.bucket_id not in self.records.buckets.gone:
             self._advance()
             return True
-        view, emptied_ms = self.isolated.view, self.records.buckets.get(gone.name).emptied_ms
+        view = self.isolated.view
+        emptied_ms = self.records.buckets.get(gone.name).emptied_ms
         others = [member.name for member in view.ring.members if member.name != view.name]
         since = (emptied_ms + CLOCKS_MS) << LOGICAL_BITS
         if await forget_bucket(self.records, gone.bucket_id, since=since, others=others):
@@ -105,7 +106,8 @@ class BucketCleanup(Task):
 
     def _advance(self) -> None:
         self._waiting.popleft()
-        self._searched, self._put_off = b"", 0
+        self._searched = b""
+        self._put_off = 0
 
     async def _search(self, gone: DeletedBucket) -> bool:
         """Move a batch of isolated files to the current bucket. Return True if work remains."""
@@ -140,7 +142,8 @@ class BucketCleanup(Task):
         return False
 
     def _find_deleted(self) -> None:
-        table, moment = self.records.buckets, 0
+        table = self.records.buckets
+        moment = 0
         self._seen = {
             bucket_id: generation
             for bucket_id, generation in self._seen.items()

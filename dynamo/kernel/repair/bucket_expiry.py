@@ -56,9 +56,11 @@ class BucketExpiry:
         return has_purged
 
     async def _expire(self) -> bool:
-        table, now = self.buckets.table, self.buckets.clock.seconds()
+        table = self.buckets.table
+        now = self.buckets.clock.seconds()
         excess = retention.excess_of_cluster(table.retained.values(), self.buckets.limits)
-        unwanted, now_ms = {each.bucket.bucket_id for each in excess}, self.buckets.stamps.wall_ms()
+        unwanted = {each.bucket.bucket_id for each in excess}
+        now_ms = self.buckets.stamps.wall_ms()
         due: dict[str, tuple[list[RetainedBucket], str]] = {}
         for state in map(table.get, sorted(table.retaining)):
             if expired := [each for each in state.retained if each.until_ms <= now_ms]:

@@ -56,7 +56,8 @@ class Packing(Task):
     """The cursor of the running compaction, or None."""
 
     async def step(self) -> bool:
-        engine, committer = self.records.engine, self.records.committer
+        engine = self.records.engine
+        committer = self.records.committer
         preloader = self.records.preloader
         if self._at is None:
             if not (preloader.is_disk_read or self.is_hurried()):

@@ -71,7 +71,8 @@ class ChunkRebuilder(Protocol):
 @attrs.define(eq=False)
 class CorruptionRepair(Task):
     name = "mending"
-    idle_s, busy_s = 5.0, 0.0
+    idle_s = 5.0
+    busy_s = 0.0
     wakes_on = ("member_up",)
     needs_membership = False
 
@@ -205,7 +206,8 @@ class CorruptionRepair(Task):
         """Publish an event with the number of repairs once the queues are empty."""
         if self._busy_since is None or self._bad_records or self._bad_chunks:
             return
-        count, since = self.repaired - self._repaired_before, self._busy_since
+        count = self.repaired - self._repaired_before
+        since = self._busy_since
         self._busy_since = None
         if count:
             self.tell(copies_repaired(self.view.name, count, self.clock.seconds() - since))
@@ -224,7 +226,8 @@ class CorruptionRepair(Task):
                 self._unrecoverable[record_id] = 0.0
         for record_id in list(self._unrecoverable):  # Only those that are due are queued.
             self.record_corrupt(*record_id)  # A client may have replaced it, or an owner returned.
-        keys, digests = list(self._bad_records)[:BATCH], list(self._bad_chunks)[:BATCH]
+        keys = list(self._bad_records)[:BATCH]
+        digests = list(self._bad_chunks)[:BATCH]
         self._untried = max(self._untried - BATCH, 0)
         healed = await all_results([self._repair_record(*key) for key in keys])
         settled = _settle(self._bad_records, keys, healed)
@@ -302,7 +305,9 @@ class CorruptionRepair(Task):
         self, tally: ReadTally, names: Sequence[str], bucket_id: bytes, key: bytes
     ) -> list[str]:
         """Read a record from `names` and their hint holders. Return those whose copy is corrupt."""
-        lost, me, hints = [], self.view.name, self.records.hints.counts
+        lost = []
+        me = self.view.name
+        hints = self.records.hints.counts
         read = peer_messages.Read(bucket_id, key, True, is_background=True)
         for _ in range(2):
             replies, errors = await ask_members(self.view, self.clock, names, read, PATIENCE_S)

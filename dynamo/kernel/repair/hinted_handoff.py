@@ -70,7 +70,9 @@ class _SentInPart(Exception):
 @attrs.define(eq=False)
 class HintedHandoff(Task):
     name = "handoff"
-    idle_s, busy_s, weight = 1.0, 0.0, 4.0
+    idle_s = 1.0
+    busy_s = 0.0
+    weight = 4.0
     wakes_on = ("member_up", "member_down", "ring")
 
     view: ClusterView
@@ -149,7 +151,8 @@ class HintedHandoff(Task):
 
     async def _deliver(self, target: str) -> bool:
         """Deliver one batch to `target`. Return True if there may be more to do now."""
-        records, after = self.records, self._cursor.pop(target, b"")
+        records = self.records
+        after = self._cursor.pop(target, b"")
         found = records.hints.batch(records.engine.view(), target, after, BATCH)
         has_wrapped = not found
         if not found and after:
@@ -159,9 +162,13 @@ class HintedHandoff(Task):
         if not found:
             return False
         await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
-        gone, began = self._is_removed(target), self.clock.seconds()
+        gone = self._is_removed(target)
+        began = self.clock.seconds()
         stuck = self._stuck.setdefault(target, {})
-        calls, rows, hints, size = [], [], [], 0
+        calls = []
+        rows = []
+        hints = []
+        size = 0
         for row, hint in found:
             self._cursor[target] = row
             try:
@@ -210,7 +217,8 @@ class HintedHandoff(Task):
 
         Missing chunks count only after a while, since an overwrite or a restart can cause them.
         """
-        stuck, why = self._stuck.setdefault(target, {}), str(error)
+        stuck = self._stuck.setdefault(target, {})
+        why = str(error)
         if isinstance(error, MissingChunks):
             present = self.records.read(hint.bucket_id, hint.key)
             if present.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
@@ -280,7 +288,8 @@ class HintedHandoff(Task):
         self, replica: Replica, row: bytes, merge: peer_messages.Merge
     ) -> None:
         """Have the target verify the next chunks of a hint. Raise `_SentInPart` if more remain."""
-        record_id, record = (merge.bucket_id, merge.key), merge.record
+        record_id = (merge.bucket_id, merge.key)
+        record = merge.record
         context, done = self._confirmed.pop(row, (record.context, 0))
         chunks = [digest for each in record.chunk_lists() for digest in each]
         if not chunks or not self.records.read_owned_and_held(*record_id, whole=False)[1].versions:
@@ -299,7 +308,8 @@ class HintedHandoff(Task):
         A pending owner may have pulled the partition before the target had the record. Raises
         `NotReady`, which keeps the hint, if such an owner is down or the ring has changed.
         """
-        view, layout = self.view, self.view.layout
+        view = self.view
+        layout = self.view.layout
         coming = view.second_ring if layout.stage == "coming" else view.ring
         if row not in self._confirmed:
             await self._send_piece(replica, row, merge.record)

@@ -29,7 +29,8 @@ class IndexMaintenance(Task):
     """The commit count at the last step, used to detect an idle node."""
 
     async def step(self) -> bool:
-        records, merkle_index = self.records, self.records.merkle_index
+        records = self.records
+        merkle_index = self.records.merkle_index
         if self._flushing:
             self._flushing = await records.key_index.flush(
                 records.committer, merkle_index.copies_of
@@ -44,7 +45,8 @@ class IndexMaintenance(Task):
             if await merkle_index.count(records.engine, records.preloader.run):
                 await merkle_index.store(records.committer)
             return not merkle_index.is_stored
-        quiet, self._commits = records.committer.commits == self._commits, records.committer.commits
+        quiet = records.committer.commits == self._commits
+        self._commits = records.committer.commits
         index = records.key_index
         self._flushing = index.logged >= PENDING or (quiet and index.is_behind)
         return self._flushing or (records.counter is not None and await records.counter.step())

@@ -52,7 +52,8 @@ class IndexRetention(Task):
     """Touches index pages. At most `loaded_max` pages are preloaded after a start."""
 
     name = "retention"
-    idle_s, busy_s = 1.0, 0.0
+    idle_s = 1.0
+    busy_s = 0.0
     needs_membership = False
 
     records: RecordStore
@@ -79,7 +80,8 @@ class IndexRetention(Task):
     async def step(self) -> bool:
         preloader = self.records.preloader
         if not preloader.is_disk_read:
-            self._counted, self._due = self.moved(), 0
+            self._counted = self.moved()
+            self._due = 0
             return False
         if not self._is_loaded and not preloader.is_needed:
             self._touch(LOADED_AT_ONCE)

@@ -56,7 +56,8 @@ class IsolatedFiles:
         `missed` is True if the record has a hint. Raises `DynamoError` if a live owner rejects it,
         or if there is no quorum to recreate the bucket.
         """
-        present, now_ms = self._present(bucket_id), self.clock.wall_ms()
+        present = self._present(bucket_id)
+        now_ms = self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
         if is_needed(present) and not await self._is_deleted_on_owners(bucket_id, key, record):
             present = await self.bucket_changes.restore(present.name, is_needed)
@@ -105,7 +106,8 @@ class IsolatedFiles:
             return None
         was_there = self._present(bucket_id).exists
         await self.records.load_range(bucket_id, after, KEYS)
-        view, hints = self.records.engine.view(), self.records.hints
+        view = self.records.engine.view()
+        hints = self.records.hints
         found: list[tuple[bytes, bool]] = []
         last = None
         start = after + b"\0" if after else b""
@@ -139,10 +141,12 @@ class IsolatedFiles:
 
     async def _is_deleted_on_owners(self, bucket_id: bytes, key: bytes, record: Record) -> bool:
         """Return True if the bucket is retained and an owner has a newer tombstone for the file."""
-        table, ring = self.records.buckets, self.view.ring
+        table = self.records.buckets
+        ring = self.view.ring
         if bucket_id not in table.retained:
             return False
-        latest, copies = table.may_keep_latest(bucket_id), table.copies_of(bucket_id, ring.copies)
+        latest = table.may_keep_latest(bucket_id)
+        copies = table.copies_of(bucket_id, ring.copies)
         read = Read(bucket_id, key, False, is_background=True)
         owners = ring.owners(ring.partition(bucket_id, key), copies)
         for owner in filter(self.view.is_healthy, owners):

@@ -82,7 +82,8 @@ class RepairContext:
 
     def pairs_of(self, partition: int, copy_counts: Iterable[int]) -> list[Pair]:
         """Return (partition, peer, replication factor) for each co-owner of an owned partition."""
-        ring, me = self.view.ring, self.view.name
+        ring = self.view.ring
+        me = self.view.name
         return [
             (partition, peer, copies)
             for copies in copy_counts
@@ -154,7 +155,8 @@ class PartitionSync:
     async def _descend(self) -> list[int]:
         """Follow the trees down from the root, and return the leaves that differ."""
         merkle_index = self.context.records.merkle_index
-        shape, nodes = merkle_index.shape, [0]
+        shape = merkle_index.shape
+        nodes = [0]
         for level in range(shape.depth):
             op = TreeLevel(self.copies, self.partition, level, tuple(nodes))
             reply = await self.context.ask(self.peer, op)
@@ -190,7 +192,8 @@ class PartitionSync:
         for row in sorted({*mine, *theirs}):
             if horizon and row > horizon:
                 break
-            ours, other = mine.get(row), theirs.get(row)
+            ours = mine.get(row)
+            other = theirs.get(row)
             # Only the peer has this key. If its bucket is deleted here, there is nothing to repair.
             if ours is None and other is not None:
                 if other[0] in records.buckets.by_id:
@@ -242,7 +245,8 @@ class PartitionSync:
         latest = bucket.properties.conflicts == "latest"
         self.context.counters.read += 1
         reply = await self.context.ask(self.peer, Inspect(bucket_id, key))
-        mine, theirs = records.read_owned_and_held(bucket_id, key, whole=False)[0], reply.owned
+        mine = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+        theirs = reply.owned
         if mine.has_same_versions(theirs):
             return
         # Metadata suffices to tell whether the peer has anything new.

@@ -105,7 +105,9 @@ class PurgeRounds:
         async with self._turn:
             if not set(names).issuperset(self.names()):
                 raise NotReady("The list of members has changed.")
-            me, ring, number = self.view.name, ring_of(self.view), self.rng.randrange(ROUNDS)
+            me = self.view.name
+            ring = ring_of(self.view)
+            number = self.rng.randrange(ROUNDS)
             request = check(me, ring, number, tuple(batch))
             replies = await self.collect_replies(names, request)
             agreed = _agreed(range(len(batch)), [reply.yes for reply in replies])
@@ -141,7 +143,8 @@ class PurgeRounds:
         reply = await self.view.replica(name).call(TombstoneDrain(ring, 0, generation))
         for _ in range(2):
             fence = reply.fence
-            moment, polls = reply.mark, 0
+            moment = reply.mark
+            polls = 0
             reply = await self.view.replica(name).call(TombstoneDrain(ring, moment))
             while not reply.ended:
                 polls += 1

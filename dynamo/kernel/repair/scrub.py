@@ -84,7 +84,8 @@ log = make_logger()
 @attrs.define(eq=False)
 class Scrubber(Task):
     name = "scrub"
-    idle_s, busy_s = 1.0, 0.02
+    idle_s = 1.0
+    busy_s = 0.02
     needs_membership = False
 
     records: RecordStore
@@ -158,7 +159,8 @@ class Scrubber(Task):
 
     def _start_if_due(self) -> bool:
         """Update the schedule, and start a pass if one is due. Return True if one is running."""
-        schedule, (files, size) = self.schedule, self.records.totals()
+        schedule = self.schedule
+        (files, size) = self.records.totals()
         schedule.work = (
             PASS_BYTES + files * FILE_BYTES + max(size, self.records.chunks.bytes_used())
         )
@@ -166,7 +168,8 @@ class Scrubber(Task):
             schedule.begin()
             self._credited = self._stored_at = self.clock.seconds()
         if self._restarts:
-            self._restarts, self._position = False, START
+            self._restarts = False
+            self._position = START
         return schedule.is_running
 
     async def _finish(self) -> None:
@@ -231,7 +234,8 @@ class Scrubber(Task):
 
     async def _bodies(self) -> int:
         """Delete a page of orphaned bodies, which corrupt records can leave behind."""
-        records, after = self.records, self._position.key
+        records = self.records
+        after = self._position.key
         body_rows, unnamed = await records.preloader.call(
             partial(_find_orphaned_bodies, records, after)
         )
@@ -318,7 +322,8 @@ def _verify(
 
 def _find_orphaned_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:
     """Return the next body row keys, and the orphans among them. Thread-safe."""
-    view, before = records.engine.view(), pages_read()
+    view = records.engine.view()
+    before = pages_read()
     body_rows = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
     if pages_read() > before:
         _evict_bodies(records, body_rows)

@@ -96,7 +96,8 @@ class ScrubSchedule:
         """Continue a stored schedule, if any. Times in the future count as now."""
         if len(stored) == _STORED.size:
             *times, self.is_running = _STORED.unpack(stored)
-            now, wall = self.clock.seconds(), self.wall_clock()
+            now = self.clock.seconds()
+            wall = self.wall_clock()
             self._began, self._completed = (now - max(wall - each, 0.0) for each in times)
 
     def _elapsed(self) -> float:

@@ -16,7 +16,8 @@ from dynamo.kernel.storage.row_codec import FORMAT, META, ROW_FORMAT, SEAL_BYTES
 from dynamo.kernel.storage.salvage.inspection import VITAL
 from dynamo.log import make_logger
 
-PAGE_ROWS, PAGE_BYTES = 512, 256 * 1024
+PAGE_ROWS = 512
+PAGE_BYTES = 256 * 1024
 
 log = make_logger()
 
@@ -27,7 +28,8 @@ def _check_fact(row: bytes, data: bytes) -> None:
 
 
 def _check_tombstone_entry(row: bytes, data: bytes) -> None:
-    bucket_id, key = data[1 : 1 + row_keys.BASE_BYTES], data[1 + row_keys.BASE_BYTES :]
+    bucket_id = data[1 : 1 + row_keys.BASE_BYTES]
+    key = data[1 + row_keys.BASE_BYTES :]
     if data[:1] != FORMAT or key_index.index_row(bucket_id, key) != row:
         raise Corrupt("An entry of the tombstone index names another key.")
 
@@ -79,11 +81,14 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Che
 
 
 def _read(table: str, start: bytes, view: View) -> CheckedRows:
-    count, size, corrupt = 0, 0, list[bytes]()
+    count = 0
+    size = 0
+    corrupt = list[bytes]()
     for row, data in islice(view.scan(table, start), PAGE_ROWS + 1):
         if count == PAGE_ROWS or size >= PAGE_BYTES:
             return CheckedRows(count, size, corrupt, row)
-        count, size = count + 1, size + len(row) + len(data)
+        count = count + 1
+        size = size + len(row) + len(data)
         try:
             CHECKS[table](row, data)
         except Corrupt:

@@ -185,7 +185,8 @@ class TombstoneCollector(Task):
         """Return True if the bucket exists and this node is the key's primary owner."""
         if bucket_id not in self.records.buckets.live:
             return False
-        ring, copies = self.view.ring, self.records.merkle_index.copies_of(bucket_id)
+        ring = self.view.ring
+        copies = self.records.merkle_index.copies_of(bucket_id)
         return ring.owners(ring.partition(bucket_id, key), copies)[:1] == (self.view.name,)
 
     def progress(self) -> tuple[int, int]:

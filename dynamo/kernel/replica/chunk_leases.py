@@ -78,7 +78,8 @@ class ChunkLeases:
 
         An overwrite may share the first chunks, so recently freed ones are checked too.
         """
-        first, rest = op.digests[: op.checks], op.digests[op.checks :]
+        first = op.digests[: op.checks]
+        rest = op.digests[op.checks :]
         if not (first and rest):
             return first
         freed = set(self.records.recently_removed)

@@ -264,7 +264,8 @@ class LocalReplica:
         return list_page(self._buckets, op.after)
 
     def _bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
-        is_complete, records = not self._read_dependencies.has_missed_writes, self._records
+        is_complete = not self._read_dependencies.has_missed_writes
+        records = self._records
         return peer_messages.BucketSizesReply(
             records.list_sizes(), is_complete, records.list_hidden()
         )

@@ -48,7 +48,8 @@ class NewOwners:
         before = self.buckets.spreading.get(bucket_id)
         if before is None:
             return ()
-        ring, case = self.view.ring, (before, self.merkle_index.copies_of(bucket_id))
+        ring = self.view.ring
+        case = (before, self.merkle_index.copies_of(bucket_id))
         if self._basis != (ring.version, self.exchanges.version):
             self._basis = (ring.version, self.exchanges.version)
             self._missing.clear()
@@ -77,7 +78,8 @@ class NewOwners:
 
     def _unsettled(self, partition: int, before: int, copies: int) -> tuple[str, ...]:
         """Return a partition's unsynchronized previous owners, if this node is a new owner."""
-        owners, me = self.view.ring.owners(partition, copies), self.view.name
+        owners = self.view.ring.owners(partition, copies)
+        me = self.view.name
         former = owners[:before]
         if me in former or me not in owners:
             return ()

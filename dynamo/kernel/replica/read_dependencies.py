@@ -84,7 +84,8 @@ class ReadDependencies:
         lost = () if self._has_all else self._not_down(self._lacks(bucket_id, key))
         if not (self.view.may_lack_writes() or self.view.hint_holders()):
             return lost
-        ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
+        ring = self.view.ring
+        copies = self.merkle_index.copies_of(bucket_id)
         owners = ring.owners(ring.partition(bucket_id, key), copies)
         return _union(self._not_down(n for n in owners if n != self.view.name), lost)
 
@@ -122,7 +123,8 @@ class ReadDependencies:
         # Without an actor id, previous ownership is unknown, so any member may have data.
         if not self.node_state.actor:
             return self._others()
-        ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
+        ring = self.view.ring
+        copies = self.merkle_index.copies_of(bucket_id)
         partition = ring.partition(bucket_id, key)
         owners = ring.owners(partition, copies)
         return _union(self.state.owners_with_missed_writes(partition, copies, owners), new)
@@ -180,7 +182,8 @@ class ReadDependencies:
     def _lacks_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
         new = self.new_owners.any_missing_from(bucket_id)
         if self.view.may_be_read_early():
-            copies, names = self.merkle_index.copies_of(bucket_id), set(new)
+            copies = self.merkle_index.copies_of(bucket_id)
+            names = set(new)
             for partition in range(self.view.ring.partitions):
                 names.update(self._not_pulled_from(partition, copies))
             new = tuple(sorted(names))
@@ -189,7 +192,8 @@ class ReadDependencies:
     def _lost_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
         if not self.node_state.actor:
             return self._others()
-        ring, copies = self.view.ring, self.merkle_index.copies_of(bucket_id)
+        ring = self.view.ring
+        copies = self.merkle_index.copies_of(bucket_id)
         case = (ring.version, copies, self.state.version)
         found = self._of_bucket.get(case)
         if found is None:
@@ -203,7 +207,8 @@ class ReadDependencies:
 
     def _not_pulled_from(self, partition: int, copies: int) -> tuple[str, ...]:
         """Return a partition's current owners, if this node only owns it in the pending ring."""
-        me, coming = self.view.name, self.view.second_ring
+        me = self.view.name
+        coming = self.view.second_ring
         owners = self.view.ring.owners(partition, copies)
         is_new = coming is not None and me not in owners and me in coming.owners(partition, copies)
         return owners if is_new else ()

@@ -90,12 +90,15 @@ class ScanResponder:
         entries: list[tuple[bytes, Record]] = []
         gaps: list[tuple[int, int]] = []
         corrupt: set[bytes] = set()
-        bucket, now = self.records.buckets.by_id.get(op.bucket_id), self.records.preloader.seconds
+        bucket = self.records.buckets.by_id.get(op.bucket_id)
+        now = self.records.preloader.seconds
         is_versioned = bucket is not None and has_versions(bucket.properties)
         page = _VersionedPageGuess(op) if is_versioned else _PageGuess(op)
         limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
-        size, until = 0, now() + seconds
-        is_full, is_done = False, True
+        size = 0
+        until = now() + seconds
+        is_full = False
+        is_done = True
         view = self.records.engine.view_in_place()
         found = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt, view)
         while (entry := next(found, None)) is not None:
@@ -188,7 +191,8 @@ class _VersionedPageGuess(_PageGuess):
 
     def _count_version(self, newest: Version | None) -> None:
         """Count one version toward the page: the given one, or else that of the main record."""
-        version, self._own = newest or self._own, None
+        version = newest or self._own
+        self._own = None
         if version is None:
             return
         if not self._op.all_versions:

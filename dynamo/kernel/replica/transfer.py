@@ -139,7 +139,8 @@ async def send_surviving_chunks(
     Raises `ChunkUnavailable` if a member cannot tell whether it has one.
     """
     here = [] if target.name == view.name else [view.replica(view.name)]
-    source, lost = partial(fetch_chunk, holders=here + other_members(view, target.name)), []
+    source = partial(fetch_chunk, holders=here + other_members(view, target.name))
+    lost = []
     for digest in digests:
         try:
             await send_missing_chunks(target, [digest], source, memory=view.transfers, pace=pace)

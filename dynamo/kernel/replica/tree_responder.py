@@ -106,7 +106,8 @@ class TreeResponder:
 
     def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
         """Return the Merkle roots. A new owner compares only once, so it waits for older writes."""
-        earlier, is_new_owner = self.earlier_writes, not (op.refills or op.basis)
+        earlier = self.earlier_writes
+        is_new_owner = not (op.refills or op.basis)
         if not (is_new_owner and earlier.may_come):
             return self._roots(op)
         ended = Deferred.fromCoroutine(earlier.wait_for_end())
@@ -116,7 +117,8 @@ class TreeResponder:
         shape = self.merkle_index.shape
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
-        roots, incomplete = [], []
+        roots = []
+        incomplete = []
         if op.basis and not self._has_basis(op.basis):
             return _no_roots(op)
         for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):

@@ -42,7 +42,8 @@ class LayoutWriteBarrier:
 
     async def wait_for_end(self) -> None:
         """Wait until `may_come` is False, or for at most `TIMEOUT_S` if a member lags behind."""
-        version, until = self.view.layout.version, self.clock.seconds() + TIMEOUT_S
+        version = self.view.layout.version
+        until = self.clock.seconds() + TIMEOUT_S
         while self.view.min_layout < version:
             if self.clock.seconds() >= until:
                 return

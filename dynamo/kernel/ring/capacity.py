@@ -91,7 +91,8 @@ def split_by_weight(
     def parts(level: float) -> list[float]:
         return [min(max(level * weight, low), high) for weight, low, high in bounds]
 
-    below, above = 0.0, max(high / weight for weight, _, high in bounds)
+    below = 0.0
+    above = max(high / weight for weight, _, high in bounds)
     for _ in range(_HALVINGS):
         middle = (below + above) / 2
         if middle in (below, above):

@@ -52,7 +52,8 @@ def alternate_zones(
     chosen: Sequence[int], candidates: Sequence[int], zones: Sequence[str]
 ) -> list[int]:
     """Order the hosts that follow `chosen`: least used zone first, otherwise as given."""
-    used, rounds = Counter(zones[host] for host in chosen), {}
+    used = Counter(zones[host] for host in chosen)
+    rounds = {}
     for host in candidates:
         rounds[host] = used[zones[host]]
         used[zones[host]] += 1

@@ -137,7 +137,8 @@ class _Assignment:
             return None
         if not self.zoned:
             return ranked[: self.copies]
-        zone_of, sizes = self.spread.zone_of, self.spread.sizes
+        zone_of = self.spread.zone_of
+        sizes = self.spread.sizes
         seen = [0] * len(sizes)
         rounds: list[tuple[int, Scored]] = []
         for scored in ranked:
@@ -242,7 +243,8 @@ def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
     This balances buckets with a lower replication factor, which use only the first owners. Distinct
     zones take priority over rank.
     """
-    copies, zone_of = assignment.copies, assignment.spread.zone_of
+    copies = assignment.copies
+    zone_of = assignment.spread.zone_of
     among = [[0] * len(assignment.load) for _ in range(copies)]
     fair = [[(k + 1) * CAP * held / copies for held in assignment.load] for k in range(copies)]
     result: list[tuple[int, ...]] = []

@@ -141,7 +141,10 @@ def make_preference_list(
             owners, tuple(Target(name) for name in owners), (), more_fallbacks, all_healthy=True
         )
     fallbacks = iter(()) if strict else (x for x in ranking[n:] if healthy(x))
-    targets, fallback_targets, doubtful_owners, missed = [], [], [], []
+    targets = []
+    fallback_targets = []
+    doubtful_owners = []
+    missed = []
     for owner in owners:
         if healthy(owner):
             targets.append(Target(owner))

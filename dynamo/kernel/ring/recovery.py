@@ -61,7 +61,9 @@ class ExchangeHistory:
         known.at = self._last[pair[0]] = at
         if equal:
             self.version += known.equal_at is None
-            known.equal_at, known.differing, known.misses = at, 0, 0
+            known.equal_at = at
+            known.differing = 0
+            known.misses = 0
         else:
             known.misses += 1
             if known.misses > 1:
@@ -83,7 +85,8 @@ class ExchangeHistory:
         known = self._pairs.get(pair)
         if known is not None:
             self.version += known.is_exhausted == may_succeed
-            known.differing, known.is_exhausted = keys, not may_succeed
+            known.differing = keys
+            known.is_exhausted = not may_succeed
 
     def last(self, partition: int) -> float | None:
         """Return the time of the partition's last comparison with any other owner."""
@@ -150,7 +153,8 @@ class RecoveryProgress:
             partitions.add(pair[0])
             if pair not in self._complete:
                 incomplete.setdefault(pair[0], []).append(pair)
-        self._incomplete, self._partitions = incomplete, len(partitions)
+        self._incomplete = incomplete
+        self._partitions = len(partitions)
 
     def restart_from_scratch(self) -> None:
         """Mark all pairs as incomplete."""
@@ -219,5 +223,6 @@ class RecoveryProgress:
         if self._samples:
             since, size = self._samples[0]
             rate = round((self.bytes - size) / max(now - since, 0.001), 1)
-        done, left_s = self.complete_partitions, self.seconds_left()
+        done = self.complete_partitions
+        left_s = self.seconds_left()
         return Progress(done, self.partitions_left, self.bytes, rate, left_s, self.waits_for)

@@ -167,8 +167,10 @@ class Ring:
 
         Members divide their host's share by size, or else equally. Raises `KeyError` if unknown.
         """
-        size, host = self._by_name[name].size, host_of(name)
-        share, whole = self._placed.shares[self._numbers[host]], self._sizes[self._numbers[host]]
+        size = self._by_name[name].size
+        host = host_of(name)
+        share = self._placed.shares[self._numbers[host]]
+        whole = self._sizes[self._numbers[host]]
         return share * size / whole if whole else share / len(self._by_host[host])
 
     def _divide_hosts(self) -> Iterator[tuple[tuple[str, ...], list[int]]]:

@@ -78,7 +78,8 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
         for (_, digests, sizes, checksum), (_, digests_end, sizes_end, _) in pairwise(pages):
             if crc32(payload[sizes:sizes_end], crc32(payload[digests:digests_end])) != checksum:
                 return None
-        (offset, digests, sizes, _), (_, digests_end, sizes_end, _) = pages[0], pages[-1]
+        (offset, digests, sizes, _) = pages[0]
+        (_, digests_end, sizes_end, _) = pages[-1]
         wanted = slice(first * PAGE_CHUNKS, end_page * PAGE_CHUNKS)
         return ChunkList(
             _decode_items(payload[digests:digests_end], len(range(index.chunks)[wanted])),
@@ -117,15 +118,21 @@ def find_row_summary(row: bytes, payload: memoryview) -> Outline | None:
 
 
 def _index(payload: bytes, version: Version) -> PageIndex:
-    chunks, sizes, pages = version.chunks, version.sizes, []
+    chunks = version.chunks
+    sizes = version.sizes
+    pages = []
     # An earlier occurrence of the same bytes works equally well.
-    offset, digests_at, sizes_at = 0, payload.index(_items(chunks)), payload.index(_items(sizes))
+    offset = 0
+    digests_at = payload.index(_items(chunks))
+    sizes_at = payload.index(_items(sizes))
     for at in range(0, len(chunks), PAGE_CHUNKS):
         some = slice(at, at + PAGE_CHUNKS)
-        digests, lengths = _items(chunks[some]), _items(sizes[some])
+        digests = _items(chunks[some])
+        lengths = _items(sizes[some])
         pages.append(_PAGE.pack(offset, digests_at, sizes_at, crc32(lengths, crc32(digests))))
         offset += sum(sizes[some]) if sizes else PAGE_CHUNKS * version.chunk_size
-        digests_at, sizes_at = digests_at + len(digests), sizes_at + len(lengths)
+        digests_at = digests_at + len(digests)
+        sizes_at = sizes_at + len(lengths)
     pages.append(_PAGE.pack(offset, digests_at, sizes_at, 0))
     return PageIndex(len(chunks), len(sizes), b"".join(pages))
 

@@ -56,7 +56,8 @@ class BatchDecoder(Generic[M]):
 
     def open(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
         """Return the sender and the messages in a body. Raises `PeerBroke` if it is not valid."""
-        form, why = data[:1], ""
+        form = data[:1]
+        why = ""
         if form not in self._decoders:
             raise PeerBroke("peer", "sent a batch of unknown format")
         for decoder in self._decoders[form]:

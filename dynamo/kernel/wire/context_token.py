@@ -105,7 +105,8 @@ class ContextTokens:
         except (binascii.Error, ValueError):
             raise _bad("The context is not valid. This cluster did not issue it.") from None
         for seal in self.accepted_seals():
-            head, packed = raw[: 1 + seal.size], raw[1 + seal.size :]
+            head = raw[: 1 + seal.size]
+            packed = raw[1 + seal.size :]
             if hmac.compare_digest(head, seal.head(packed, bucket_id, key)):
                 break
         else:

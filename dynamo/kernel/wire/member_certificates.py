@@ -19,7 +19,8 @@ from cryptography.x509.oid import NameOID
 
 from dynamo.text.pem import CertificateWithKey
 
-_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
+_BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
+_END = datetime(2120, 1, 1, tzinfo=UTC)
 
 
 def certified_name(member: str) -> str:
@@ -39,8 +40,10 @@ def authority(secret: str, cluster: str) -> bytes:
 
 def certify(secret: str, cluster: str, member: str, serial: int) -> CertificateWithKey:
     """Return a new certificate for a member. `serial` is a random number above 1."""
-    key, authority_key = Ed25519PrivateKey.generate(), _authority_key(secret, cluster)
-    subject, issuer = _name(certified_name(member)), _authority_name(authority_key)
+    key = Ed25519PrivateKey.generate()
+    authority_key = _authority_key(secret, cluster)
+    subject = _name(certified_name(member))
+    issuer = _authority_name(authority_key)
     signed = _builder(subject, issuer, key, serial).sign(authority_key, None)
     private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return CertificateWithKey(signed.public_bytes(Encoding.PEM), private)

@@ -14,7 +14,8 @@ WINDOW_S = 10.0
 EVERY_S = 1.0
 """Minimum interval between samples."""
 
-MINUTE_S, HOUR_S = 60.0, 3600.0
+MINUTE_S = 60.0
+HOUR_S = 3600.0
 
 
 class TrafficReport(msgspec.Struct, frozen=True):
@@ -62,7 +63,8 @@ class TrafficMeter:
 
         Call this every few seconds, because it compares with earlier samples.
         """
-        recent, minutes = self._recent, self._minutes
+        recent = self._recent
+        minutes = self._minutes
         if recent and now - recent[-1][0] < EVERY_S:
             return self._traffic
         counts = count()

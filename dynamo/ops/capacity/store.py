@@ -39,7 +39,8 @@ def usable_bytes(space: DiskSpace) -> int:
     Free inodes also limit the result, at one chunk each. Once half of the inodes are used, the
     average size per used inode is assumed instead.
     """
-    free, used = max(space.free - RESERVE_BYTES, 0), space.inodes - space.inodes_free
+    free = max(space.free - RESERVE_BYTES, 0)
+    used = space.inodes - space.inodes_free
     if not space.inodes:
         return free
     each = (space.size - space.free) // used if used > space.inodes_free else CHUNK_BYTES
@@ -73,7 +74,8 @@ class UsageStore:
         """Recompute the disk's growth rate from the history and the current usage."""
         space = self.disk.health.space
         if space is not None:
-            used, free = space.size - space.free, usable_bytes(space)
+            used = space.size - space.free
+            free = usable_bytes(space)
             self.pace = self.history.disk_growth_rate(self.wall_clock(), used, free)
             self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
 

@@ -58,7 +58,8 @@ class CapacityWatch:
 
     def look(self) -> None:
         """Update the growth rate, and take a sample if one is due. Called periodically."""
-        store, view = self.store, self.totals.view
+        store = self.store
+        view = self.totals.view
         if store.disk.health.space is None or not view.joined:
             return
         if view.second_ring is not None or self.node_state.refilling:
@@ -75,7 +76,8 @@ class CapacityWatch:
 
     async def _sample(self) -> None:
         try:
-            used, space = await self._count(), self.store.disk.health.space
+            used = await self._count()
+            space = self.store.disk.health.space
             if used is not None and space is not None and not self._is_stopped:
                 await self.store.add(used, space)
         except DynamoError as error:
@@ -93,12 +95,15 @@ class CapacityWatch:
 
     async def report(self) -> RoomJson:
         """Build the response of `GET /v1/room`. Unknown values are None."""
-        view, history = self.totals.view, self.store.history
+        view = self.totals.view
+        history = self.store.history
         await view.refresh()
         used = await self._count() if view.joined else None
-        by_code, plain = await self.codes.shares(), self._shares()
+        by_code = await self.codes.shares()
+        plain = self._shares()
         coded = {code: find_capacity(self._disks(shares)) for code, shares in by_code.items()}
-        now, disks = self.store.wall_clock(), list(self._disks(plain))
+        now = self.store.wall_clock()
+        disks = list(self._disks(plain))
         capacity = find_capacity(disks)
         growth = None if used is None else history.growth(now, used)
         reporting = {disk.node for disk in disks}
@@ -134,7 +139,8 @@ class CapacityWatch:
         """Return the fraction of all files that each ring member stores."""
         ring = self.totals.view.ring
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
-        whole, copies = max(sum(owned.values()), 1), self._copies()
+        whole = max(sum(owned.values()), 1)
+        copies = self._copies()
         return {name: copies * count / whole for name, count in owned.items()}
 
     def _disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
@@ -147,10 +153,8 @@ class CapacityWatch:
             of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
         known = self._file_systems
         known = {m.name: m.disk.id if m.disk else known.get(m.name, "") for m in members}
-        self._file_systems, shared = (
-            known,
-            {m.disk.id: m.disk for m in members if m.disk and m.disk.id},
-        )
+        self._file_systems = known
+        shared = {m.disk.id: m.disk for m in members if m.disk and m.disk.id}
         for member in members:
             disk = (
                 member.disk or of_hosts.get(host_of(member.name)) or shared.get(known[member.name])
@@ -171,7 +175,8 @@ class CapacityWatch:
         Every node is scraped, and each refresh queries every member. Caching for one second per
         member limits the load on each node to one query per second.
         """
-        view, last = self.totals.view, self._counted_at
+        view = self.totals.view
+        last = self._counted_at
         if view.joined and (
             last is None or self.totals.clock.seconds() >= last + len(view.ring.members)
         ):

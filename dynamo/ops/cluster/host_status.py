@@ -82,7 +82,8 @@ def _add_disks(spaces: Sequence[DiskSpace]) -> DiskSpace | None:
     if len(disks) < 2:
         return disks[0] if disks else None
     paces = _known(disk.bytes_per_day for disk in disks)
-    size, free = sum(disk.size for disk in disks), sum(disk.free for disk in disks)
+    size = sum(disk.size for disk in disks)
+    free = sum(disk.free for disk in disks)
     return DiskSpace(size, free, "", sum(paces) if paces else None)
 
 

@@ -107,7 +107,8 @@ def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
     if len(parts) == 1 and not (index_of(first.name) or first.disks):
         return MemberJson(*msgspec.structs.astuple(parts[0]))
     whole = MemberJson(*msgspec.structs.astuple(member_json(host_status(processes), ring)))
-    whole.partitions, whole.processes = sum(part.partitions for part in parts), parts
+    whole.partitions = sum(part.partitions for part in parts)
+    whole.processes = parts
     by_name = {part.name: part for part in parts}
     named = {member_name(first.name, disk.index): disk for disk in first.disks}
     whole.disks = [_disk_json(n, disk, by_name.get(n), ring) for n, disk in named.items()] or UNSET
@@ -133,14 +134,16 @@ def _disk_json(name: str, disk: HostDisk, process: ProcessJson | None, ring: Rin
     if process is not None:
         shown.partitions = process.partitions
         if process.disk is not None:
-            shown.size, shown.free = process.disk.size, process.disk.free
+            shown.size = process.disk.size
+            shown.free = process.disk.free
             shown.objects = process.objects
     return shown
 
 
 def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
     """Build a member's JSON. `ring` is the ring used for reads."""
-    fields, traffic = attrs.asdict(member, recurse=False), member.traffic
+    fields = attrs.asdict(member, recurse=False)
+    traffic = member.traffic
     del fields["traffic"], fields["started"], fields["disks"]
     return ProcessJson(
         **fields,
@@ -158,7 +161,8 @@ def traffic_json(members: Collection[MemberJson]) -> dict[str, Any]:
     def known(field: str) -> list[Any]:
         return [value for member in members if (value := getattr(member, field)) is not None]
 
-    rates, failed = known("requests_per_second"), known("failed_last_hour")
+    rates = known("requests_per_second")
+    failed = known("failed_last_hour")
     return {
         "requests_per_second": round(sum(rates), 2) if rates else None,
         "p99": max(known("p99"), default=None),

@@ -62,7 +62,9 @@ class OperatorApi:
     def __init__(
         self, kernel: Kernel, config: Config, check: SelfCheck, *, asks_for_keys: bool
     ) -> None:
-        self.kernel, self.view, self.check = kernel, kernel.cluster.view, check
+        self.kernel = kernel
+        self.view = kernel.cluster.view
+        self.check = check
         self._asks_for_keys = asks_for_keys
         self._warnings = tuple(warnings(config, asks_for_keys=asks_for_keys))
         scraped = SharedPage(kernel.env.reactor, kernel.env.metrics.pieces)
@@ -96,7 +98,8 @@ class OperatorApi:
                 content.unavailable_buckets = {k: v[:BUCKETS_MAX] for k, v in buckets.items()}
         if why is None:
             return json_answer(content)
-        content.status, content.problem = "not ready", why.code
+        content.status = "not ready"
+        content.problem = why.code
         if request.access.kind != "nobody":
             content.detail = why.says
         return json_answer(content, 503, [RETRY_AFTER])
@@ -128,7 +131,8 @@ class OperatorApi:
     async def get_cluster(self, request: Request) -> Answer:
         """Get all known nodes, and the ring change in progress."""
         await self.view.refresh()
-        ring, hosts = self.view.ring, group_by_host(self.view.members())
+        ring = self.view.ring
+        hosts = group_by_host(self.view.members())
         changes = self.kernel.cluster.ring_changes
         content = ClusterJson(
             cluster=self.kernel.settings.cluster.name,
@@ -153,7 +157,8 @@ class OperatorApi:
         return BackupAgeJson(timestamp(last.time_ms), age_s, last.pruning_blocked)
 
     def _gossip(self) -> GossipJson:
-        view, gossip = self.view, self.view.gossip
+        view = self.view
+        gossip = self.view.gossip
         return GossipJson(
             health_score=gossip.swim.health_score,
             suspected=view.suspected_members(),
@@ -179,7 +184,8 @@ class OperatorApi:
         """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
         before = b""
         for report in self.kernel.background.anti_entropy.iter_reports():
-            owners, equal = hosts_of(report["owners"]), _time(report["last_equal"])
+            owners = hosts_of(report["owners"])
+            equal = _time(report["last_equal"])
             shown = ComparedPartitionJson(report["id"], owners, equal, report["differing"])
             yield before + msgspec.json.encode(shown)
             before = b","
@@ -188,7 +194,9 @@ class OperatorApi:
     @describe("Cluster", needs="read", answers={200: PlacementJson})
     async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the owners of a file, and the siblings that each node holds."""
-        name, file, coordinator = decode_bucket(bucket), decode_key(key), self.kernel.coordinator
+        name = decode_bucket(bucket)
+        file = decode_key(key)
+        coordinator = self.kernel.coordinator
         record_id, preference, replies = await inspect_key(coordinator, name, file)
         is_latest = (await coordinator.find_bucket(name)).properties.conflicts == "latest"
         actors: set[str] = set()
@@ -199,7 +207,8 @@ class OperatorApi:
                 for version in record.siblings():
                     permissions_of(request).require_stored(name, file, version)
         locations = await self.kernel.redundancy.locator.locate_key(*record_id, PATIENCE_S / 2)
-        shown, hosts = short_names(actors), group_by_host(self.view.members())
+        shown = short_names(actors)
+        hosts = group_by_host(self.view.members())
         replicas = [
             _host_replica_json(host, hosts.get(host, ()), replies, shown, is_latest)
             for host in hosts_of(replies)

@@ -239,7 +239,8 @@ class RingApi:
         limit = read_count("limit", given.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
         await self.view.refresh()
         coded = await self.codes.forecast()
-        layout, members = layout_of(self.view), {m.name: m for m in self.view.members()}
+        layout = layout_of(self.view)
+        members = {m.name: m for m in self.view.members()}
         words = {name: str(member.liveness) for name, member in members.items()}
         # A node that is already running has announced its processes.
         count = len(by_host(members).get(change.name, ()))
@@ -249,8 +250,10 @@ class RingApi:
         alive = {m.name for m in wanted if m.name not in words or words[m.name] in HERE}
         alive |= {name for name, word in words.items() if word in HERE}
         restoring = {name for name, member in members.items() if member.refill is not None}
-        held, ring = _held(members.values(), coded or Forecast()), self.view.ring
-        rates, least = _rates(self.underway()), min(self.copy_counts(), default=None)
+        held = _held(members.values(), coded or Forecast())
+        ring = self.view.ring
+        rates = _rates(self.underway())
+        least = min(self.copy_counts(), default=None)
         why = self._find_refusal(change, layout, words)
 
         def compute() -> _Plan:
@@ -411,7 +414,8 @@ def change_json(
         return None
     before = layout.members if layout.stage == "coming" else layout.second_members
     coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
-    waits, missing = changing.layouts.waits_for(), hosts_of(changing.layouts.missing_members())
+    waits = changing.layouts.waits_for()
+    missing = hosts_of(changing.layouts.missing_members())
     is_any_down = not all(view.is_healthy(name) for name in changing.layouts.missing_members())
     with_disks = {host_of(member.name) for member in layout.next_members if member.size}
     return RingChangeJson(
@@ -461,7 +465,9 @@ def read_change(given: Mapping[str, str]) -> RingChange:
         what = "more than one change" if asked else "no change"
         raise _bad(f"There is {what} to plan. Send exactly one of {', '.join(CHANGES)}.")
     kind = asked[0]
-    name, zone, weight = given[kind], given.get("zone"), given.get("weight")
+    name = given[kind]
+    zone = given.get("zone")
+    weight = given.get("weight")
     if not joining and kind in ("weight", "zone"):
         name, colon, value = name.rpartition(":")
         if not (colon and name and value):

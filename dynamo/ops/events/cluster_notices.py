@@ -27,7 +27,8 @@ class ClusterNotices:
 
     def __init__(self, view: Membership, clock: IReactorTime) -> None:
         self.events = EventLog()
-        self._view, self._clock = view, clock
+        self._view = view
+        self._clock = clock
         self._last_received: dict[str, tuple[str, int]] = {}
         """The boot id and sequence number of the last report received from each member."""
         self._repeats = Repeats()
@@ -59,7 +60,8 @@ class ClusterNotices:
         self.events.add_notice("happened", msgspec.json.encode(notice_json), report.at)
 
     def _follow_ring(self) -> None:
-        view, ring = self._view, self._view.ring
+        view = self._view
+        ring = self._view.ring
         if view.layout is self._ring_notices.layout:
             return
         owned = ring.partitions_owned(view.name) if ring.has_member(view.name) else 0

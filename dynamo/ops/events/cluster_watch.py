@@ -72,15 +72,18 @@ class ClusterWatch:
         layout = self.view.layout
         if self._layout != layout.order:
             # The share and the role of every member may have changed.
-            self._layout, self._revision = layout.order, -1
+            self._layout = layout.order
+            self._revision = -1
             content = {"version": self.view.ring.version, "stage": layout.stage}
             self.log.set_state("ring", "", encode(content))
 
     def _publish_members(self) -> bool:
         """Publish the members whose status changed. Return True if there were any."""
-        view, revision = self.view, self.view.peers.revision
+        view = self.view
+        revision = self.view.peers.revision
         updates = {member.name: member for member in view.members_after(self._revision)}
-        is_ring_new, changed = self._revision < 0, set()
+        is_ring_new = self._revision < 0
+        changed = set()
         for name, member in updates.items():
             before = self._members.get(name, member)
             is_alike = _is_alike(before.round_trip, member.round_trip)
@@ -116,7 +119,8 @@ class ClusterWatch:
 
     def _ask_next(self) -> None:
         """Request one host's statistics. The next poll publishes the response."""
-        now, peers = self.clock.seconds(), self.view.peers
+        now = self.clock.seconds()
+        peers = self.view.peers
         if not self._to_ask and now >= self._next_round:
             self._next_round = now + ROUND_S
             running = (name for name, known in peers.by_name.items() if known.is_running)

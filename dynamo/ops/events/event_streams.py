@@ -149,7 +149,8 @@ class EventStreams:
 
     def _send(self) -> None:
         """Send pending events to each client whose send buffer has drained."""
-        now, last = self._clock.seconds(), self._log.last
+        now = self._clock.seconds()
+        last = self._log.last
         missed: dict[int, bytes] = {}
         for stream in list(self._streams):
             if _has_ended(stream.request):
@@ -158,7 +159,8 @@ class EventStreams:
                 if stream.seen not in missed:
                     missed[stream.seen] = self._missed(stream.seen)
                 if stream.request.offer(missed[stream.seen]):
-                    stream.seen, stream.sent_at = last, now
+                    stream.seen = last
+                    stream.sent_at = now
             elif now - stream.sent_at >= HEARTBEAT_S and stream.request.offer(b":\n\n"):
                 stream.sent_at = now
 

@@ -60,22 +60,30 @@ class RingNotices:
                 self._tell(cluster_founded(hosts_of(layout.names())))
         if layout.stage != "going" and layout.members != self._settled:
             # This also ends a change whose last steps this node has missed.
-            change, size = self._change(layout.members), self._size or self._moved * copy_bytes
+            change = self._change(layout.members)
+            size = self._size or self._moved * copy_bytes
             seconds = None if self._began is None else now - self._began
             self._tell(ring_changed(change, size, seconds))
-            self._settled, self._began, self._moved, self._size = layout.members, None, 0, 0.0
+            self._settled = layout.members
+            self._began = None
+            self._moved = 0
+            self._size = 0.0
         if layout.stage == "coming":
             self._began = now if self._began is None else self._began
-            self._moved, self._dead = _moved_copies(*rings), frozenset(dead)
+            self._moved = _moved_copies(*rings)
+            self._dead = frozenset(dead)
             self._size = self._moved * copy_bytes
             self._tell(ring_changing(self._change(layout.second_members), self._size))
         elif layout.stage == "steady" and self._began is not None:
             self._tell(ring_change_cancelled(host_of(layout.names()[0])))
-            self._began, self._moved, self._size = None, 0, 0.0
+            self._began = None
+            self._moved = 0
+            self._size = 0.0
 
     def _change(self, members: Iterable[RingMember]) -> MembersChange:
         """Compare the given members with the membership after the last completed ring change."""
-        old, new = _by_host(self._settled), _by_host(members)
+        old = _by_host(self._settled)
+        new = _by_host(members)
         gone = sorted(old.keys() - new.keys())
         changed = sorted(n for n in new.keys() & old.keys() if new[n] != old[n])
         with_disks = tuple(name for name in changed if any(member.size for member in new[name]))

@@ -65,7 +65,9 @@ class Examiner:
         *,
         asks_for_keys: bool,
     ) -> None:
-        self._kernel, self._config, self._room = kernel, config, room
+        self._kernel = kernel
+        self._config = config
+        self._room = room
         self._asks_for_keys = asks_for_keys
         self.speed = SpeedWatch(kernel)
         self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
@@ -74,9 +76,12 @@ class Examiner:
             self.certificates["clients"] = certificate
         if isinstance(kernel.cluster.tls, FileCertificate):
             self.certificates["other nodes"] = kernel.cluster.tls
-        self._clock, self._wall_clock = kernel.env.reactor, kernel.env.wall_clock
-        self._disk, self._records = kernel.storage.disk, kernel.storage.records
-        self._view, self._background = kernel.cluster.view, kernel.background
+        self._clock = kernel.env.reactor
+        self._wall_clock = kernel.env.wall_clock
+        self._disk = kernel.storage.disk
+        self._records = kernel.storage.records
+        self._view = kernel.cluster.view
+        self._background = kernel.background
         self._defaults = kernel.coordinator.buckets.defaults
         self._down_since: dict[str, float] = {}
         """The time at which each down member went down."""
@@ -88,8 +93,10 @@ class Examiner:
 
     def snapshot(self, availability: Availability) -> Snapshot:
         """Return the present state of this node and its peers, from which problems are derived."""
-        config, runner = self._config, self._background.runner
-        reap, listen = self._background.tombstone_collector, config.listen
+        config = self._config
+        runner = self._background.runner
+        reap = self._background.tombstone_collector
+        listen = config.listen
         open_at = "" if listen.cluster.is_loopback else str(listen.cluster)
         scrub = self._background.scrub.schedule
         tombstones_wait = self._lasting("tombstones", reap.waits_for)
@@ -151,9 +158,12 @@ class Examiner:
         self._asked_disk = None
 
     def disk_state(self) -> DiskState:
-        health, corruption_repair = self._disk.health, self._background.corruption_repair
+        health = self._disk.health
+        corruption_repair = self._background.corruption_repair
         waited = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
-        space, pace, node = health.space, self._room.pace, self._config.node
+        space = health.space
+        pace = self._room.pace
+        node = self._config.node
         free = usable_bytes(space) if space else 0
         is_listed = bool(self._kernel.env.disks.listed)
         return DiskState(
@@ -188,7 +198,8 @@ class Examiner:
         return {member_name(host, d.index): d for host, disks in hosts.items() for d in disks}
 
     def _process_capacities(self) -> tuple[int, ...]:
-        view, spaces = self._view, [self._disk.health.space]
+        view = self._view
+        spaces = [self._disk.health.space]
         names = () if self._kernel.env.disks.listed else view.layout.members_of(view.name)
         peers = filter(None, map(view.peers.by_name.get, names))
         spaces += [peer.info.disk for peer in peers if peer.info is not None]
@@ -196,11 +207,13 @@ class Examiner:
         return tuple(space.size // users[space.id] for space in spaces if space is not None)
 
     def _neighbours(self) -> Iterable[Neighbour]:
-        now, wall = self._clock.seconds(), self._wall_clock()
+        now = self._clock.seconds()
+        wall = self._wall_clock()
         layout = self._view.layout
         keeps = {hello.name: hello.hints for hello in self._view.peers.infos()}
         keeps[self._view.name] = self._records.hints.counts
-        blocked, died = self._view.members_without_udp(), self._view.notices.died
+        blocked = self._view.members_without_udp()
+        died = self._view.notices.died
         for name, known in sorted(self._view.peers.by_name.items()):
             if known.is_running or not layout.knows(name):
                 self._down_since.pop(name, None)
@@ -249,7 +262,8 @@ class Examiner:
 
     def _undelivered(self, name: str, known: PeerState, now: float) -> int:
         """Return the number of overdue hints for a member that is up."""
-        handoff, what = self._background.hinted_handoff, f"hints for {name}"
+        handoff = self._background.hinted_handoff
+        what = f"hints for {name}"
         count = self._records.hints.counts.get(name, 0)
         if not count or not known.is_running:
             self._waits.pop(what, None)
@@ -276,7 +290,8 @@ class Examiner:
         }
 
     def _mismatch(self, known: PeerState) -> str:
-        copies, mine = known.info.copies if known.info else 0, self._config.replication.n
+        copies = known.info.copies if known.info else 0
+        mine = self._config.replication.n
         if known.problem or copies in (0, mine):
             return known.problem
         return (
@@ -289,7 +304,8 @@ class Examiner:
             self._waits.pop("change", None)
             return ()
         layouts = self._view.layouts
-        is_blocked, whys = bool(layouts.missing_members()), layouts.waits_for()
+        is_blocked = bool(layouts.missing_members())
+        whys = layouts.waits_for()
         is_down = not all(map(self._view.is_healthy, layouts.missing_members()))
         progress = change_progress(self._kernel)
         if progress.work_done != self._change_work_done and not is_blocked:
@@ -318,7 +334,8 @@ def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
             return Snapshot(name=me, joined=False, why_not_joined=why, directory_fault="outdated")
         differs = any(known.problem for known in view.peers.by_name.values())
         if view.tcp_fallback.refusal:
-            why, differs = f"{why} {view.tcp_fallback.refusal}", True
+            why = f"{why} {view.tcp_fallback.refusal}"
+            differs = True
         return Snapshot(name=me, joined=False, why_not_joined=why, mismatch=differs)
     hosts = by_host(member.name for member in view.ring.members)
     reach = assess_reachability(view, defaults)

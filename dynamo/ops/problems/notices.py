@@ -38,15 +38,19 @@ def problem_began(problem: Problem, me: str) -> Notice:
     level: Literal["info", "warn", "error"] = "info"
     if problem.severity != "note":
         level = "error" if problem.severity == "bad" else "warn"
-    code, text = problem.code, f"{problem.says} {problem.means}"
-    own, quiet = code in OWN_PROBLEMS, code in LOGGED_ONLY
+    code = problem.code
+    text = f"{problem.says} {problem.means}"
+    own = code in OWN_PROBLEMS
+    quiet = code in LOGGED_ONLY
     node = me if own else problem.about
     return Notice("problem_began", node, text, level=level, own=own, quiet=quiet)
 
 
 def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
     """Return the notice that a problem seen by node `me` was resolved after `seconds`."""
-    code, text = problem.code, f"Resolved after {format_time(seconds)}: {problem.says}"
-    own, quiet = code in OWN_PROBLEMS, code in LOGGED_ONLY
+    code = problem.code
+    text = f"Resolved after {format_time(seconds)}: {problem.says}"
+    own = code in OWN_PROBLEMS
+    quiet = code in LOGGED_ONLY
     node = me if own else problem.about
     return Notice("problem_ended", node, text, own=own, quiet=quiet)

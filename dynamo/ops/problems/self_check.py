@@ -160,7 +160,8 @@ class SelfCheck:
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics for capacity, problems, stalls, disk faults and certificates."""
-        health, certificates = self.kernel.storage.disk.health, self.examiner.certificates
+        health = self.kernel.storage.disk.health
+        certificates = self.examiner.certificates
         yield from self.room.readings()
         yield from self.redundancy.readings()
         yield from self.examiner.speed.readings()
@@ -212,7 +213,8 @@ class SelfCheck:
     def _announce_changes(self, found: Mapping[tuple[str, str], Problem]) -> None:
         """Announce the problems that appeared or were resolved since the last check."""
         tell = self.kernel.env.journal.tell
-        codes, me = {code for code, _ in found}, host_of(self.view.name)
+        codes = {code for code, _ in found}
+        me = host_of(self.view.name)
         announced = {
             key: (problem, self._told[key][1] if key in self._told else self._since[key][1])
             for key, problem in found.items()

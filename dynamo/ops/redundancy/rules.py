@@ -71,7 +71,8 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
         says = f"Redundancy is unknown. {doubts}"
         yield Problem("redundancy_unknown", "warn", CLUSTER, says, means, (first, _RESUME))
     elif older := " ".join(_older(survey)):
-        says, finish = f"Redundancy is unknown. {older}", Remedy("Finish the upgrade.")
+        says = f"Redundancy is unknown. {older}"
+        finish = Remedy("Finish the upgrade.")
         yield Problem("redundancy_unknown", "note", CLUSTER, says, means, (finish,))
 
 

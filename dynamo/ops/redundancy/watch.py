@@ -72,7 +72,8 @@ class RedundancyWatch:
 
     def look(self) -> None:
         """Refresh the redundancy survey while the cluster may be degraded. Called periodically."""
-        view, locator = self.redundancy.view, self.redundancy.locator
+        view = self.redundancy.view
+        locator = self.redundancy.locator
         watches_holders = is_first(view.name) and bool(locator.coded.schemes())
         is_short = watches_holders and not all(view.is_healthy(m.name) for m in view.ring.members)
         if self._problems or is_short or self.redundancy.inventory.last.findings:
@@ -144,5 +145,6 @@ class RedundancyWatch:
             or self._revision != revision
             or self._survey.availability is not self.availability()
         ):
-            self._survey, self._revision = self.redundancy.assess(dict(self._reports())), revision
+            self._survey = self.redundancy.assess(dict(self._reports()))
+            self._revision = revision
         return self._survey

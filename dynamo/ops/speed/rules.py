@@ -79,25 +79,24 @@ class StallMeter:
         if not late:
             self._is_slow = False
             return SpeedReport()
-        total, window_s = (
-            Beat(*map(sum, zip(*self._beats, strict=True))),
-            max(self._covered_s, WINDOW_S),
-        )
+        total = Beat(*map(sum, zip(*self._beats, strict=True)))
+        window_s = max(self._covered_s, WINDOW_S)
         lost = sum(beat.lost for beat in late)
-        delay, least = lost / len(late), RECOVERED_SHARE if self._is_slow else SLOW_SHARE
+        delay = lost / len(late)
+        least = RECOVERED_SHARE if self._is_slow else SLOW_SHARE
         is_late = sum(beat.elapsed for beat in late) >= least * window_s
         is_held_up = is_late and total.used <= BUSY_SHARE * window_s
         if total.throttled >= max(lost / 2, total.queued / 2):
-            cause, self._is_slow = (
-                "throttled",
-                is_held_up or (is_late and total.throttled >= least * window_s),
-            )
+            cause = "throttled"
+            self._is_slow = is_held_up or (is_late and total.throttled >= least * window_s)
         elif sum(beat.queued for beat in late) >= lost / 2:
             is_crowded_out = total.queued >= STARVED_SHARE * window_s
             is_long = delay >= STARVED_DELAY_S * least / SLOW_SHARE
-            cause, self._is_slow = "starved", is_crowded_out or (is_held_up and is_long)
+            cause = "starved"
+            self._is_slow = is_crowded_out or (is_held_up and is_long)
         else:
-            cause, self._is_slow = "paused", is_held_up
+            cause = "paused"
+            self._is_slow = is_held_up
         if self._is_slow or lost >= max(STALLING_SHARE * self._covered_s, STALLING_S):
             return SpeedReport(cause, self._is_slow, round(delay, 3))
         return SpeedReport()

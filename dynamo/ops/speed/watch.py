@@ -64,7 +64,8 @@ class SpeedWatch:
     def look(self) -> None:
         """Update the report and probe members that seem slow. A healthy cluster sends nothing."""
         self._judge()
-        view, known = self.kernel.cluster.view, self.kernel.cluster.view.peers.by_name
+        view = self.kernel.cluster.view
+        known = self.kernel.cluster.view.peers.by_name
         self._round_trips = {
             name: (*dict.fromkeys((*self._round_trips.get(name, ()), peer.hello_times)),)[
                 -ROUND_TRIPS:
@@ -98,7 +99,8 @@ class SpeedWatch:
 
     def takes_connections(self, peer: PeerState) -> bool:
         """Return True if a member has accepted a connection since it became unresponsive."""
-        cluster, member = self.kernel.cluster, peer.member
+        cluster = self.kernel.cluster
+        member = peer.member
         if not peer.is_running:
             since = cluster.view.gossip.heard.get(member.name, inf) + SLOW_ANSWER_S
         elif peer.failing_since is not None:
@@ -113,7 +115,8 @@ class SpeedWatch:
             yield Gauge("disk_sync_seconds", {(): self.report.sync})
 
     def _seems_slow(self, peer: PeerState) -> bool:
-        reported, (began, ended) = self.report_of(peer), peer.hello_times
+        reported = self.report_of(peer)
+        (began, ended) = peer.hello_times
         return peer.is_running and bool(
             reported.stalls or reported.slow_disk or ended - began >= SLOW_ANSWER_S
         )
@@ -130,7 +133,8 @@ class SpeedWatch:
         )
 
     def _beat(self, began: float, seconds: float, before: CpuTimes) -> None:
-        elapsed, times = self._now() - began, self.kernel.env.processor_times()
+        elapsed = self._now() - began
+        times = self.kernel.env.processor_times()
         beat = Beat(
             elapsed, elapsed - seconds, *(a - b for a, b in zip(times, before, strict=True))
         )
@@ -141,14 +145,16 @@ class SpeedWatch:
             self._judge()
 
     def _judge(self) -> None:
-        cluster, report = self.kernel.cluster, self._meter.judge()
+        cluster = self.kernel.cluster
+        report = self._meter.judge()
         syncs = self.kernel.storage.disk.health.syncs.items()
         usual = [
             (seconds, folder) for folder, times in syncs if (seconds := times.usual_s) is not None
         ]
         if usual:
             seconds, folder = max(usual)
-            host, peers = host_of(cluster.view.name), cluster.view.peers.by_name.items()
+            host = host_of(cluster.view.name)
+            peers = cluster.view.peers.by_name.items()
             reported = (self.report_of(peer).sync for name, peer in peers if host_of(name) != host)
             # A stalled process also stalls its disk thread, which inflates sync latency.
             is_slow = not report.stalls and is_sync_slow(

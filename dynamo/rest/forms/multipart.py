@@ -113,7 +113,8 @@ class Form:
 
         If the request headers `signed_in` have a signed SHA-256, a mismatch fails the final read.
         """
-        self._body, self._checked = body, check_signed(body, signed_in)
+        self._body = body
+        self._checked = check_signed(body, signed_in)
         self._events: deque[MultipartSegment | bytes | None] = deque()
         self._finished = False
         self._heeded = heeded

@@ -101,7 +101,8 @@ class Security(Protocol):
 def build_document(
     apps: Iterable[Klein], security: Security | None, more_errors: MoreErrors
 ) -> dict[str, Any]:
-    builder, paths = _Builder(security), dict[str, dict[str, Any]]()
+    builder = _Builder(security)
+    paths = dict[str, dict[str, Any]]()
     for app in apps:
         for rule in _in_order(app):
             more = [error for error, names in more_errors.items() if rule.endpoint in names]

@@ -56,7 +56,8 @@ class Schemas:
         made, components = msgspec.json.schema_components([*classes, *kinds])
         keys = [each["$ref"].rpartition("/")[2] for each in made[: len(classes)]]
         names = dict(zip(keys, _public_names(classes), strict=True))
-        read, docstrings = set(_classes_in(self._read)), _Docstrings()
+        read = set(_classes_in(self._read))
+        docstrings = _Docstrings()
         for cls, key in zip(classes, keys, strict=True):
             schema = components[key]
             schema["title"] = names[key]

@@ -57,7 +57,8 @@ class DeletedBucketsApi:
     async def list_deleted_buckets(self, request: Request) -> Answer:
         """List the deleted buckets that can be restored."""
         read_query(request, NO_PARAMETERS)
-        found, buckets = [], self.coordinator.buckets
+        found = []
+        buckets = self.coordinator.buckets
         for each in await self.coordinator.deleted_buckets.list_all():
             total = (await self.coordinator.totals.of([each.bucket])).get(each.bucket.name)
             found.append(

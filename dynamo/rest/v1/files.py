@@ -108,7 +108,8 @@ class FilesApi:
         Without a context or a precondition, the write replaces all siblings known to the
         coordinator. Content-Type and any `X-Dynamo-Meta-NAME` headers are stored with the file.
         """
-        name, path = decode_bucket(bucket), decode_key(key)
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         query = read_query(request, PUT_PARAMETERS)
         options = read_options(query)
         reject_unsupported_headers(request.head.fields, PUT)
@@ -128,7 +129,8 @@ class FilesApi:
             client_left=request.has_client_left,
             author=permissions_of(request).author(),
         )
-        version, nodes = written.version, node_headers(written.coordinator, written.replicas)
+        version = written.version
+        nodes = node_headers(written.coordinator, written.replicas)
         assert version is not None, "a put makes a version"
         headers = [(b"ETag", b'"%s"' % version.etag.encode()), *nodes]
         return json_answer(_StoredFile(version.id, version.size, version.etag), 200, headers)
@@ -144,7 +146,8 @@ class FilesApi:
     )
     async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
         """Delete a file."""
-        name, path = decode_bucket(bucket), decode_key(key)
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         reject_unsupported_headers(request.head.fields, CONTEXT)
         request.foreground = True
@@ -188,7 +191,8 @@ class FilesApi:
         if not key:
             # The path ended in `/objects/`.
             return await ListingApi(self.coordinator).list_objects(request, bucket)
-        name, path = decode_bucket(bucket), decode_key(key)
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         given = read_query(request, _GET_PARAMETERS)
         request.foreground = True
         return await serve_despite_replacement(lambda: self._answer(request, name, path, given))
@@ -230,7 +234,8 @@ class FilesApi:
         self, request: Request, name: str, path: str, given: Mapping[str, str]
     ) -> Answer | None:
         """Serve a specific object version from a versioned bucket."""
-        wanted, options = given["version"], msgspec.structs.replace(read_options(given), brief=True)
+        wanted = given["version"]
+        options = msgspec.structs.replace(read_options(given), brief=True)
         found = await self.coordinator.get(name, path, options=options, version_id=wanted)
         version = next(iter(found.record.siblings()), None)
         if version is None or is_delete_marker(version):

@@ -88,7 +88,8 @@ class ListingApi:
 
 
 def _listed_json(listed: ListEntry) -> _ListedFile:
-    modified, is_unreadable = timestamp(listed.modified_ms), not listed.is_readable
+    modified = timestamp(listed.modified_ms)
+    is_unreadable = not listed.is_readable
     return _ListedFile(
         listed.key, listed.size, listed.etag, modified, is_unreadable, listed.versions
     )

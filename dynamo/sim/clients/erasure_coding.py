@@ -15,7 +15,8 @@ from dynamo.sim.world.plan import Operation, Plan, Script, in_order
 CHUNK_BYTES = 401
 """Chunk size in erasure coding runs; just large enough that small bodies are stored inline."""
 
-LARGE, LARGE_SHARE = (CHUNK_BYTES, 6 * CHUNK_BYTES), 0.25
+LARGE = (CHUNK_BYTES, 6 * CHUNK_BYTES)
+LARGE_SHARE = 0.25
 AGES_S = (0, 0, 1, 4)
 CODED_SHARE = 0.8
 CHANGES = (0, 0, 1, 2, 4)

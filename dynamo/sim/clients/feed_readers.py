@@ -61,7 +61,9 @@ class _Page(msgspec.Struct):
 
 class SimulatedReader:
     def __init__(self, world: World, planned: PlannedReader, number: int) -> None:
-        self.world, self.planned, self.number = world, planned, number
+        self.world = world
+        self.planned = planned
+        self.number = number
         self.reports: list[ReceivedChange] = []
         """All received changes, in order of arrival."""
         self.began: float | None = None
@@ -77,7 +79,8 @@ class SimulatedReader:
         self.world.schedule.spawn(self._follow(self._clock.seconds() + seconds))
 
     async def _follow(self, until: float) -> None:
-        rng, pause_s = self._rng, self.planned.at
+        rng = self._rng
+        pause_s = self.planned.at
         while self._clock.seconds() + pause_s < until:
             await deferLater(self._clock, pause_s)  # type: ignore[arg-type]
             node = rng.choice(self.world.running() or self.world.names)

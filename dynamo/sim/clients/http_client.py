@@ -222,7 +222,8 @@ class _Connection(Protocol):
             self._finish()
 
     def connectionLost(self, reason: Failure = Failure(Exception())) -> None:  # noqa: B008
-        self._open, self._over = False, True
+        self._open = False
+        self._over = True
         if self in self._idle:
             self._idle.remove(self)
         if self._asked is None:

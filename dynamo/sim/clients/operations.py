@@ -107,7 +107,8 @@ async def _look(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _list(client: SimulatedClient, operation: Operation) -> None:
-    begun, after = client.now(), ""
+    begun = client.now()
+    after = ""
     entries: list[tuple[str, str]] = []
     folders: list[str] = []
     delimiter = DELIMITERS[operation.number % len(DELIMITERS)]
@@ -193,7 +194,8 @@ async def _send_write(
     client.history.begin(write)
     write.request = _write_request(client.history, operation, write)
     answer = await client.request(operation, write.request)
-    write.again, write.farewell = answer.again, answer.farewell
+    write.again = answer.again
+    write.farewell = answer.farewell
     if answer.status == 200 and operation.kind == "put":
         told = msgspec.json.decode(answer.body)
         write.version = told["id"]
@@ -230,11 +232,13 @@ async def _repeat(client: SimulatedClient, operation: Operation) -> None:
 
 async def list_versions(client: SimulatedClient, operation: Operation) -> VersionListing | None:
     """List the versions of a file. Return None if that fails."""
-    file, begun = operation.file, client.now()
+    file = operation.file
+    begun = client.now()
     answer = await client.request(operation, requests.get_versions(*file))
     if answer.status not in (200, 404):
         return None
-    etags, page = {}, msgspec.json.decode(answer.body)
+    etags = {}
+    page = msgspec.json.decode(answer.body)
     for version in page["versions"] if answer.status == 200 else ():
         etags[version["id"]] = version["etag"] or ""
     assert not page.get("next"), "no run writes so many versions"
@@ -283,7 +287,8 @@ async def _spoilt(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _bucket(client: SimulatedClient, operation: Operation) -> None:
-    begun, name = client.now(), operation.bucket
+    begun = client.now()
+    name = operation.bucket
     if operation.kind == "bucket_put":
         request = requests.put_bucket(name, BUCKETS["plain"])
     else:
@@ -314,7 +319,9 @@ def outcome_of(answer: Response) -> Outcome:
 
 
 def _write_request(history: History, operation: Operation, write: Write) -> bytes:
-    bucket, key, options = operation.bucket, operation.key, operation.options
+    bucket = operation.bucket
+    key = operation.key
+    options = operation.options
     given = {"bucket": bucket, "name": key}
     if operation.kind == "create":
         return requests.form(b"/create/file/", write.body, **given)

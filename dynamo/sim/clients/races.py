@@ -71,7 +71,8 @@ class Races(Script):
             at = rng.uniform(0.0, seconds)
             entry = self._race(at, *rng.choice(files))
             if not links and rng.random() < OWN_FAULTS_SHARE:
-                begins, lasts = at + rng.uniform(0.001, 0.015), rng.uniform(0.05, 3.0)
+                begins = at + rng.uniform(0.001, 0.015)
+                lasts = rng.uniform(0.05, 3.0)
                 kind = rng.choice(OWN_FAULTS)
                 self.faults.append(PlannedFault(begins, kind, (entry,), lasts))
         for fault in rng.sample(faults, min(len(faults), RACES // 2)):
@@ -83,7 +84,8 @@ class Races(Script):
 
     def _race(self, at: float, bucket: str, key: str) -> str:
         """Add concurrent operations on one key, and return the coordinator of the first."""
-        rng, first = self.rng, len(self.operations)
+        rng = self.rng
+        first = len(self.operations)
         spread = rng.choice(SPREADS_S)
         for kind in rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=rng.randint(*RACERS)):
             self._add(at + rng.uniform(0.0, spread), kind, bucket, key)

@@ -24,7 +24,9 @@ from dynamo.sim.world.plan import (
     in_order,
 )
 
-SECONDS, FIRST_S, CLIENTS = 40.0, 6.0, 6
+SECONDS = 40.0
+FIRST_S = 6.0
+CLIENTS = 6
 SIZES = (3, 3, 4, 5, 5)
 CLOCK_ERRORS_S = (0.3, 0.3, 0.9, -0.3, 0.0)
 SHARES = {"exact": 2, "versioned": 3, "suspended": 1, "latest": 1, "plain": 3, "strict": 2}
@@ -72,7 +74,8 @@ class _Drawing(Script):
         self.faults.append(PlannedFault(at, kind, (slow,), lasts))
         if len(others) > 2 and rng.random() < 0.4:
             # A retry stored only on fallbacks is invisible to the first attempt.
-            away, longer = tuple(rng.sample(others, 2)), lasts + rng.uniform(0.0, 0.5)
+            away = tuple(rng.sample(others, 2))
+            longer = lasts + rng.uniform(0.0, 0.5)
             self.faults.append(PlannedFault(at, "partition", away, longer))
         for client in range(CLIENTS - 1):
             file = self._file(client, rng.choices(list(SHARES), list(SHARES.values()))[0])
@@ -103,7 +106,8 @@ class _Drawing(Script):
     def _overlap(self, at: float, slow: str, others: Sequence[str], file: dict[str, Any]) -> None:
         """Add a write that reaches the node `slow` just before its fault, and follow-up
         requests."""
-        rng, bucket = self.rng, file["bucket"]
+        rng = self.rng
+        bucket = file["bucket"]
         self._add(at - 0.4, "put", [slow], **file)
         at -= rng.uniform(-0.002, 0.006)
         has_context = bucket not in EXACT and rng.random() < 0.5

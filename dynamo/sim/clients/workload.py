@@ -75,7 +75,8 @@ KNOWN = "c/"
 """Prefix of the keys that never receive blind writes."""
 
 ODD = ("ü/☃", "a//b", "..", "%2e%2e/x", "q?a=b&c+d #", "k" * 600, " ", "a/b/c/")
-HOT, COLD = 3, 5
+HOT = 3
+COLD = 5
 OFTEN = ("f/h0", f"{KNOWN}h1", f"{KNOWN}h2")
 """The hot keys of every bucket except the last-write-wins bucket ("latest")."""
 COLD_KEYS = tuple(f"/k{number}" for number in range(COLD))
@@ -83,12 +84,17 @@ HOT_SHARE = 0.7
 AGAIN = 4
 """Number of keys that are continually deleted and recreated."""
 
-LOSS_WRITES, CLOCK_WRITES, LATE_WRITES = 4, 3, 16
+LOSS_WRITES = 4
+CLOCK_WRITES = 3
+LATE_WRITES = 16
 APART_KEYS = f"{KNOWN}apart"
 OLD_WRITES = 4
 LOSS_BUCKETS = ("wide", "wide", "plain")
-ALONE_READS, APART_WRITES = 12, 8
-MOVING_KEYS, MOVES, MOVES_S = 10, 36, 10.0
+ALONE_READS = 12
+APART_WRITES = 8
+MOVING_KEYS = 10
+MOVES = 36
+MOVES_S = 10.0
 OPTIONS_SHARE = 0.15
 SMALL = (24, 400)
 EDGES = (65_536, 65_537)
@@ -123,7 +129,8 @@ def draw(
     for number in range(AGAIN):
         drawing.again(number, seconds)
     # Drop operations past the end of the run, except the shared-chunk sequence below.
-    made, count = in_order(drawing.operations, seconds), len(drawing.operations)
+    made = in_order(drawing.operations, seconds)
+    count = len(drawing.operations)
     if rng.random() < TWINS_SHARE:
         drawing.twins(rng.uniform(0.0, seconds * 0.8))
     return in_order((*made, *drawing.operations[count:]))
@@ -144,7 +151,8 @@ def around(
     """
     drawing = _Around(rng, names, clients, first)
     for fault in faults:
-        node, end = fault.targets[0], fault.at + fault.seconds
+        node = fault.targets[0]
+        end = fault.at + fault.seconds
         rest = [name for name in names if name not in fault.targets]
         if fault.kind in ("wipe", "roll_back"):
             drawing.loss(fault, node)
@@ -176,12 +184,14 @@ def lives(
 
     Objects of a deleted bucket must not appear in its successor.
     """
-    script, at = Script(rng, names, clients, first), rng.uniform(0.0, 4.0)
+    script = Script(rng, names, clients, first)
+    at = rng.uniform(0.0, 4.0)
     while at < seconds:
         client = script.any_client()
         for kind in ("bucket_put", "put", "put", "bucket_delete", "bucket_put", "get", "get"):
             key = "" if kind.startswith("bucket_") else f"f/h{len(script.operations) % 2}"
-            entry, size = rng.choice(names), rng.randint(*SMALL) if kind == "put" else 0
+            entry = rng.choice(names)
+            size = rng.randint(*SMALL) if kind == "put" else 0
             script.add(at, kind, client=client, entry=entry, bucket=REBORN, key=key, size=size)
             at += rng.uniform(0.1, 0.4)
         at += rng.uniform(2.0, 8.0)
@@ -208,10 +218,13 @@ class _Around(Script):
 
     def loss(self, fault: PlannedFault, node: str) -> None:
         """Add requests to a node just before and just after it loses its disk."""
-        rng, end = self.rng, fault.at + fault.seconds
-        last, span = end, min(6.0, fault.seconds)
+        rng = self.rng
+        end = fault.at + fault.seconds
+        last = end
+        span = min(6.0, fault.seconds)
         if fault.kind == "wipe":
-            last, span = fault.at, 6.0
+            last = fault.at
+            span = 6.0
         for _ in range(LOSS_WRITES):
             self.write(last - rng.uniform(0.0, span), node, rng.choice(LOSS_BUCKETS))
         for _ in range(2 * LOSS_WRITES):
@@ -225,7 +238,8 @@ class _Around(Script):
 
         The context does not reveal the dots that the node issued later, yet it must not reuse them.
         """
-        rng, client = self.rng, self.any_client()
+        rng = self.rng
+        client = self.any_client()
         size = rng.randint(*SMALL)
         self._do(last - span - 0.5, "put", node, "wide", key, size=size)
         self._do(last - span - 0.2, "get", node, "wide", key, client=client)
@@ -238,15 +252,18 @@ class _Around(Script):
         """Read hot keys with R=1."""
         rng = self.rng
         for _ in range(ALONE_READS):
-            bucket, key = rng.choice(("plain", "strict", "fast", "wide")), rng.choice(OFTEN)
+            bucket = rng.choice(("plain", "strict", "fast", "wide"))
+            key = rng.choice(OFTEN)
             self._do(at + rng.uniform(0.0, span), "get", entry, bucket, key, options={"r": "1"})
 
     def late(self, at: float, rest: Sequence[str]) -> None:
         """Create, overwrite and delete keys during a partition that lasts until the end."""
         rng = self.rng
         for number in range(LATE_WRITES):
-            bucket, key = rng.choice(("plain", "plain", "wide")), f"{KNOWN}late{number}"
-            then, kind = at + rng.uniform(1.0, 8.0), "create"
+            bucket = rng.choice(("plain", "plain", "wide"))
+            key = f"{KNOWN}late{number}"
+            then = at + rng.uniform(1.0, 8.0)
+            kind = "create"
             if number % 2:
                 self.write(at - rng.uniform(2.0, 8.0), rng.choice(self.names), bucket, key)
                 kind = rng.choice(("update", "delete"))
@@ -257,7 +274,8 @@ class _Around(Script):
         rng = self.rng
         for number in range(MOVES):
             key = f"{KNOWN}moves{rng.randrange(MOVING_KEYS)}"
-            then, entry = at + rng.uniform(0.0, MOVES_S), rng.choice(self.names)
+            then = at + rng.uniform(0.0, MOVES_S)
+            entry = rng.choice(self.names)
             if number % 3:
                 kind = rng.choice(("create", "update", "update", "delete"))
                 self.write(then, entry, "strict", key, kind)
@@ -311,7 +329,8 @@ class _Drawing(Script):
 
     def again(self, number: int, seconds: float) -> None:
         """Add operations that create a key, delete it with its context, and create it again."""
-        bucket, at = ("plain", "strict", "fast", "wide")[number % 4], self.rng.uniform(0.0, 2.0)
+        bucket = ("plain", "strict", "fast", "wide")[number % 4]
+        at = self.rng.uniform(0.0, 2.0)
         while at < seconds:
             for kind, seen in (("create", False), ("delete", True)):
                 self._make(at, kind, bucket, key=f"{KNOWN}again{number}", seen=seen, size=40)
@@ -331,11 +350,13 @@ class _Drawing(Script):
             at += rng.uniform(1.0, 4.0)
 
     def _make(self, at: float, kind: str, bucket: str, **more: Any) -> None:
-        client, entry = self.any_client(), self.rng.choice(self.names)
+        client = self.any_client()
+        entry = self.rng.choice(self.names)
         self.add(at, kind, client=client, entry=entry, bucket=bucket, **more)
 
     def _size(self, key: str) -> int:
-        rng, die = self.rng, self.rng.random()
+        rng = self.rng
+        die = self.rng.random()
         cold = key.endswith(COLD_KEYS)
         if die < (0.01 if cold else 0.002):
             return rng.randint(*CHUNKS)

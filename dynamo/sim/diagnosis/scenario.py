@@ -25,7 +25,8 @@ from dynamo.sim.world.world import World
 PARTITIONS = 8
 BUCKETS = ("a", "b", "c")
 FAULTS_PER_RUN = 3
-SETTLE_S, PATIENCE_S = 15.0, 120.0
+SETTLE_S = 15.0
+PATIENCE_S = 120.0
 RELIEF = re.compile(r"dynamo bucket set (\w+) --([rw]) (\d+) ")
 
 
@@ -63,13 +64,15 @@ class DiagnosisRun:
         for _ in range(FAULTS_PER_RUN):
             is_one_failure = self._inject_fault()
             world.run_for(SETTLE_S)
-            is_tolerated, spare = is_one_failure and spare > 0, self._compare()
+            is_tolerated = is_one_failure and spare > 0
+            spare = self._compare()
             if is_tolerated and spare < 0:
                 raise ScenarioFailure("Requests fail after a failure that was said to be harmless.")
         self._follow_reliefs()
 
     def _fill(self, bucket: str) -> None:
-        rng, path = self.rng, f"/v1/buckets/{bucket}"
+        rng = self.rng
+        path = f"/v1/buckets/{bucket}"
         n = rng.choice((3, 5) if self._is_usual else (1, 2, 3, 4, 5))
         quorums = ("quorum",) if self._is_usual else ("quorum", 1, n)
         kind = rng.choice(("siblings", "latest", "versioned", "coded" if n > 2 else "latest"))
@@ -96,7 +99,8 @@ class DiagnosisRun:
     def _keys(self, bucket: str, prefix: str) -> list[str]:
         """Return a key in each partition."""
         node = self.world.node(self._entry)
-        bucket_id, numbers = node.buckets.get(bucket).bucket_id, count()
+        bucket_id = node.buckets.get(bucket).bucket_id
+        numbers = count()
         keys: dict[int, str] = {}
         while len(keys) < PARTITIONS:
             key = f"{prefix}{next(numbers)}"
@@ -105,7 +109,8 @@ class DiagnosisRun:
 
     def _inject_fault(self) -> bool:
         """Inject a fault. Return True if it only makes one host unreachable."""
-        world, rng = self.world, self.rng
+        world = self.world
+        rng = self.rng
         running = world.running()
         victim = rng.choice([name for name in running if name != self._entry])
         host = [name for name in running if host_of(name) == host_of(victim)]

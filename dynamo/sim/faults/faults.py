@@ -86,7 +86,8 @@ def draw(
     frail = rng.choice(names)
     single = rng.random() < 0.3
     faults = rng.randint(1, 14)
-    made, at = [], rng.uniform(0.0, 5.0)
+    made = []
+    at = rng.uniform(0.0, 5.0)
     for number in range(faults):
         # First one fault of each kind that this seed uses, then random ones.
         kind = kinds[number % len(kinds)] if number < len(kinds) else rng.choice(kinds)
@@ -108,9 +109,12 @@ def draw_changes(
     If `links` is set, generate only joins and graceful decommissions.
     """
     kinds = ("join", "join", "rejoin", "leave", "leave", "remove", "remove", "replace", "reweigh")
-    frail, spare = rng.choice(names[:founders]), list(names[founders:])
+    frail = rng.choice(names[:founders])
+    spare = list(names[founders:])
     rng.shuffle(spare)
-    apart, at, made = rng.random() < 0.5, rng.uniform(1.0, 15.0), []
+    apart = rng.random() < 0.5
+    at = rng.uniform(1.0, 15.0)
+    made = []
     for number in range(rng.randint(2, 6)):
         kind = rng.choice(("join", "leave") if links else kinds)
         if not number and rng.random() < 0.5:
@@ -137,7 +141,8 @@ def _slowdown(rng: Random, at: float, names: Sequence[str], links: bool) -> Plan
     kind = "latency" if links else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
     lasts = rng.uniform(2.0, 10.0)
     fault = _fault(rng, kind, max(at + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names))
-    targets, amount = (rng.choice(names),), {"latency": 0.3, "disk_slow": 100.0}.get(kind)
+    targets = (rng.choice(names),)
+    amount = {"latency": 0.3, "disk_slow": 100.0}.get(kind)
     amount = fault.amount if amount is None else round(amount * rng.uniform(0.3, 2.0), 3)
     return attrs.evolve(fault, targets=targets, seconds=round(lasts, 3), amount=amount)
 
@@ -322,7 +327,8 @@ class Faults:
     def _begin(self, number: int, fault: PlannedFault) -> None:
         if self._healed:
             return
-        trace, whom = self._world.trace, ", ".join(fault.targets)
+        trace = self._world.trace
+        whom = ", ".join(fault.targets)
         if trace.on:
             trace.add("fault", f"{fault.kind} {whom} {fault.amount:g} for {fault.seconds:g} s")
         self._active[number] = fault

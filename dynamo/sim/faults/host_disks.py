@@ -53,7 +53,8 @@ def draw(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
     founders = [h for h in hosts[: plan.founders] for _ in range(3 if h in sizes else 1)]
     made: list[PlannedFault] = []
     for _ in range(rng.randint(2, 5)):
-        at, host = rng.uniform(1.0, plan.seconds * 0.85), rng.choice(founders)
+        at = rng.uniform(1.0, plan.seconds * 0.85)
+        host = rng.choice(founders)
         kind = rng.choice(kinds if host in sizes else kinds[:1])
         made.append(rounded_fault(at, kind, [host], rng.uniform(1, 12), rng.random()))
         if not links and made[-1].kind != "disk_dies" and rng.random() < 0.3:
@@ -76,7 +77,8 @@ class DiskChanges:
 
     def begin(self, number: int, fault: PlannedFault) -> str:
         """Start a disk change. Return "", or the reason why it was skipped."""
-        host, layout = fault.targets[0], self.oracle.layout
+        host = fault.targets[0]
+        layout = self.oracle.layout
         if not self.world.changing or not layout.in_ring(host):
             return f"{host} is not in the ring, or the ring is fixed"
         rng = Random(f"{self.world.seed}:disks:{number}")
@@ -98,7 +100,8 @@ class DiskChanges:
         if number not in self._dead:
             return
         fault, index = self._dead.pop(number)
-        host, rng = fault.targets[0], Random(f"{self.world.seed}:dead disks:{number}")
+        host = fault.targets[0]
+        rng = Random(f"{self.world.seed}:dead disks:{number}")
         for disk in (each for each in self._listed(host) if each.index == index):
             is_replaced = fault.amount > 0.6 and disk.state == "stays"
             is_given_up = fault.amount >= 0.2 and self._take_out(

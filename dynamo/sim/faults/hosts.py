@@ -59,11 +59,14 @@ class _Drawing:
 
     def more_faults(self, hosts: Sequence[str]) -> list[PlannedFault]:
         """Generate brief kills and, if the ring may change, changes of the process count."""
-        rng, made = self.rng, []
+        rng = self.rng
+        made = []
         kinds = ["kill"] * rng.randint(0, 2) + ["recount"] * rng.randint(1, 4)
         for kind in kinds:
-            at, host = rng.uniform(1.0, self.plan.seconds * 0.9), rng.choice(hosts)
-            lasts, count = rng.uniform(0.5, 4.0), rng.randint(1, max(COUNTS))
+            at = rng.uniform(1.0, self.plan.seconds * 0.9)
+            host = rng.choice(hosts)
+            lasts = rng.uniform(0.5, 4.0)
+            count = rng.randint(1, max(COUNTS))
             fault = rounded_fault(at, kind, [host], lasts, count)
             made.append(fault)
             if kind == "recount" and rng.random() < 0.4:
@@ -74,7 +77,8 @@ class _Drawing:
 
     def aim(self, fault: PlannedFault) -> PlannedFault:
         """Map a fault's target hosts to processes."""
-        kind, hosts = fault.kind, fault.targets
+        kind = fault.kind
+        hosts = fault.targets
         if kind in RING_KINDS:
             return fault
         is_among = len(hosts) > 1 and kind not in ("reset", "half_open")
@@ -128,7 +132,8 @@ class SimulatedSupervisor:
 
     def _forget_disks(self, host: str) -> None:
         """Remove disks that have left the ring from the host's disk list."""
-        disks, layout = self.world.disks[host], self.oracle.layout
+        disks = self.world.disks[host]
+        layout = self.oracle.layout
         sized = {m.name for m in (*layout.members, *layout.second_members) if m.size}
         for disk in disks.listed:
             name = member_name(host, disk.index)

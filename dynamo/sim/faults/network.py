@@ -82,7 +82,8 @@ class Links:
         """Recompute a link's state from its baseline and its active faults."""
         was_blocked = path.cut or path.stalled or path.firewall
         path.latency, path.jitter, path.bandwidth = self._own[path]
-        arriving, path.twice = 1.0, 0.0
+        arriving = 1.0
+        path.twice = 0.0
         for fault in self._on[path].values():
             if fault.kind == "loss":
                 arriving *= 1.0 - fault.amount
@@ -98,7 +99,8 @@ class Links:
         if kinds & {"port_closed", "calls_blocked"}:
             path.firewall = "drop"
         path.loss = 1.0 if "udp_closed" in kinds else 1.0 - arriving
-        path.cut, path.holding = bool(kinds & CUTTING), "hold" in kinds
+        path.cut = bool(kinds & CUTTING)
+        path.holding = "hold" in kinds
         path.stalled = path.holding or "stream_stall" in kinds
         if not path.holding and not path.cut:
             self._world.network.let_go(path)
@@ -109,7 +111,8 @@ class Links:
 
     def _paths(self, fault: PlannedFault) -> list[Link]:
         """Return the one-way links that a fault affects."""
-        network, nodes = self._world.network, self._world.hosts
+        network = self._world.network
+        nodes = self._world.hosts
         ips = [nodes[name].machine.ip for name in fault.targets]
         rest = [host.machine.ip for name, host in nodes.items() if name not in fault.targets]
         if fault.kind in ("one_way", "calls_blocked"):
@@ -151,7 +154,8 @@ class Links:
 
     def _reset_accepted(self, name: str) -> None:
         """Reset the connections that other nodes have opened to a node."""
-        hosts, network = self._world.hosts, self._world.network
+        hosts = self._world.hosts
+        network = self._world.network
         for other in hosts.values():
             for end in network.between(other.machine, hosts[name].machine):
                 if not end.is_server:

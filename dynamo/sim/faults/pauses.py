@@ -32,7 +32,8 @@ NAPPING = "nap"
 
 TIMEOUTS_S = (0.15, 0.3, 1.0, 2.0, 5.0, 10.0)
 """The nodes' internal timeouts. Pauses that slightly exceed one find the most bugs."""
-SHORTEST_S, LONGEST_S = 0.1, 60.0
+SHORTEST_S = 0.1
+LONGEST_S = 60.0
 
 KINDS = ("pause", "pause", "pause", "pause", "hold", "hold", "disk_stalled")
 """Pause fault types, repeated for weighting."""
@@ -104,7 +105,8 @@ class _PauseScript(Script):
 
     def sleep(self, at: float, lasts: float, kinds: Sequence[str]) -> None:
         """Add a pause of a random node, and operations that depend on that node."""
-        sleeper, kind = self.rng.choice(self.names), self.rng.choice(kinds)
+        sleeper = self.rng.choice(self.names)
+        kind = self.rng.choice(kinds)
         self.faults.append(rounded_fault(at, kind, [sleeper], lasts))
         for _ in range(KEYS):
             self._write_key(at, lasts, sleeper)
@@ -112,7 +114,8 @@ class _PauseScript(Script):
 
     def _write_key(self, at: float, lasts: float, sleeper: str) -> None:
         """Add a write whose primary owner is paused, followed by overwrites through other nodes."""
-        rng, bucket = self.rng, self.rng.choice(KEY_BUCKETS)
+        rng = self.rng
+        bucket = self.rng.choice(KEY_BUCKETS)
         blind = bucket == "latest" or rng.random() < 0.6
         key, others = self._key(bucket, "f/" if blind else KNOWN, sleeper)
         what = {"client": self.any_client(), "bucket": bucket, "key": key}
@@ -126,7 +129,8 @@ class _PauseScript(Script):
         if not blind or rng.random() < 0.7:
             write(at - rng.uniform(0.5, BEFORE_S), "create", rng.choice(self.names))
             self._add(at=at - 0.3, kind="get", entry=rng.choice(others), **what)
-        kind, (entry, timeout_s) = rng.choice(kinds), self._asked(others, sleeper, 0.4)
+        kind = rng.choice(kinds)
+        (entry, timeout_s) = self._asked(others, sleeper, 0.4)
         again = rng.choice(others) if timeout_s and rng.random() < 0.5 else ""
         again = again if kind in REPEATED else ""
         begun = at + rng.uniform(0.0, min(lasts, 1.0))
@@ -139,7 +143,8 @@ class _PauseScript(Script):
 
     def _change_bucket(self, at: float, lasts: float, sleeper: str) -> None:
         """Delete, recreate and write to a bucket whose coordinator is paused."""
-        rng, name = self.rng, self._bucket(sleeper)
+        rng = self.rng
+        name = self._bucket(sleeper)
         what = {"client": self.any_client(), "bucket": name}
         others = [node for node in self.names if node != sleeper]
 

@@ -87,8 +87,11 @@ class Rings:
         oracle: Watched,
         links_healthy: Callable[[], bool],
     ) -> None:
-        self._world, self._processes, self._disks = world, processes, disks
-        self._oracle, self._links_healthy = oracle, links_healthy
+        self._world = world
+        self._processes = processes
+        self._disks = disks
+        self._oracle = oracle
+        self._links_healthy = links_healthy
         self._on: dict[int, _Change] = {}
         self._caller: HttpClient | None = None
 
@@ -109,8 +112,10 @@ class Rings:
         change = self._on.get(number)
         if change is None or change.over:
             return
-        change.over, change.ended = True, self._world.schedule.now
-        name, kind = change.fault.targets[0], change.fault.kind
+        change.over = True
+        change.ended = self._world.schedule.now
+        name = change.fault.targets[0]
+        kind = change.fault.kind
         host = self._world.hosts[name]
         self._check_no_handoff(change, host)
         if change.back_since is not None and host.node is not None:
@@ -122,7 +127,8 @@ class Rings:
     # Nodes that join.
 
     def _come(self, number: int, change: _Change) -> str:
-        world, fault = self._world, change.fault
+        world = self._world
+        fault = change.fault
         found = [name for name in fault.targets if self._is_spare(name)]
         if not found:
             return f"{', '.join(fault.targets)} are in the cluster already"
@@ -143,7 +149,8 @@ class Rings:
         )
 
     def _crash(self, number: int, name: str) -> None:
-        change, host = self._on.get(number), self._world.hosts[name]
+        change = self._on.get(number)
+        host = self._world.hosts[name]
         if change is None or change.over or host.node is None or name in self._processes.owner:
             return
         self._processes.take_down(number, name, "power_cut")
@@ -154,7 +161,8 @@ class Rings:
     def _take(self, number: int, change: _Change) -> str:
         fault = change.fault
         name = fault.targets[0]
-        world, layout = self._world, self._oracle.layout
+        world = self._world
+        layout = self._oracle.layout
         members = world.present_of(name)
         free = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
         staying = [
@@ -206,7 +214,8 @@ class Rings:
         if change.over:
             return
         self._world.schedule.callLater(POLL_S, self._poll, number)
-        kind, name = change.fault.kind, change.fault.targets[0]
+        kind = change.fault.kind
+        name = change.fault.targets[0]
         if kind == "leave":
             self._have_leave(change, name)
         elif kind == "remove":
@@ -275,7 +284,8 @@ class Rings:
         """Start a removed node with its old disk, and check that it does not serve."""
         if change.fault.amount >= 0.6:
             return
-        world, host = self._world, self._world.hosts[name]
+        world = self._world
+        host = self._world.hosts[name]
         now = world.schedule.now
         self._check_no_handoff(change, host)
         if change.back_since is None:
@@ -299,7 +309,8 @@ class Rings:
             self._world.kill(host.name)
 
     def _must_not_serve(self, change: _Change, host: Host) -> None:
-        starts, well = host.starts, self._links_healthy()
+        starts = host.starts
+        well = self._links_healthy()
 
         def answered(answer: Response) -> None:
             change.asking = False

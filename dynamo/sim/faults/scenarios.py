@@ -54,7 +54,8 @@ def situation(seed: int, changes: bool) -> str:
     if not changes:
         return "returning" if rng.random() < RETURNING_SHARE else ""
     # A separate generator keeps the other seeds' scenarios stable if these probabilities change.
-    shares, scenario_rng = STAGED_SHARES, Random(f"{seed}:chosen scenes")
+    shares = STAGED_SHARES
+    scenario_rng = Random(f"{seed}:chosen scenes")
     staged = scenario_rng.choices(("", *shares), (1.0 - sum(shares.values()), *shares.values()))[0]
     return staged or rng.choices(("", *SHARES), (1.0 - sum(SHARES.values()), *SHARES.values()))[0]
 
@@ -92,7 +93,8 @@ class _Stage(Script):
         links: bool,
     ) -> None:
         super().__init__(rng, names, clients, first=0)
-        self._inside, self._outside = names[:founders], names[founders:]
+        self._inside = names[:founders]
+        self._outside = names[founders:]
         self._seconds = seconds
         self._links = links
         self._round = 0
@@ -100,7 +102,8 @@ class _Stage(Script):
     # The scenarios, which `SITUATIONS` explains.
 
     def absent(self) -> None:
-        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
+        rng = self.rng
+        at = self.rng.uniform(2.0, 6.0)
         while at + LAST_S < self._seconds:
             who = rng.choice(self._inside)
             how = "partition" if self._links else rng.choice(("partition", "pause", "kill"))
@@ -117,7 +120,8 @@ class _Stage(Script):
             self._round += 1
 
     def follower(self) -> None:
-        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
+        rng = self.rng
+        at = self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds:
             who = rng.choice(self._inside)
             self._fault(at, "latency", (who,), 8.0, 0.15 * 5.0 ** rng.random())
@@ -128,7 +132,8 @@ class _Stage(Script):
             self._round += 1
 
     def rivals(self) -> None:
-        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
+        rng = self.rng
+        at = self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds:
             inside = rng.sample(self._inside, len(self._inside))
             half = inside[: len(inside) // 2]
@@ -154,7 +159,8 @@ class _Stage(Script):
 
         The fallback must redirect its hints to the new owners.
         """
-        rng, at = self.rng, self.rng.uniform(2.0, 4.0)
+        rng = self.rng
+        at = self.rng.uniform(2.0, 4.0)
         # With more members, it is more likely that some are not affected when one leaves.
         self._change(at, self._inside, ("join",) if self._outside else ())
         at += 8.0
@@ -203,7 +209,8 @@ class _Stage(Script):
         The member cannot announce its decided change, so others must learn it from the acceptors.
         Its writes use the old ring and arrive late.
         """
-        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
+        rng = self.rng
+        at = self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds and len(self._inside) > STAYING_MIN:
             who, other = rng.sample(self._inside, 2)
             self._fault(at, "disk_stalled", (who,), rng.uniform(3.0, 4.5))
@@ -223,7 +230,8 @@ class _Stage(Script):
             self._round += 1
 
     def returning(self) -> None:
-        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
+        rng = self.rng
+        at = self.rng.uniform(2.0, 6.0)
         count = rng.choice((1, 1, 2)) if len(self._inside) > 3 else 1
         away = rng.sample(self._inside, count)
         rest = [name for name in self._inside if name not in away]
@@ -301,14 +309,16 @@ class _Stage(Script):
         for _ in range(count):
             key = f"{KNOWN}away{rng.randrange(KEYS)}"
             kind = rng.choice(("create", "create", "delete"))
-            then, entry = at + rng.uniform(0.0, span), rng.choice(entries)
+            then = at + rng.uniform(0.0, span)
+            entry = rng.choice(entries)
             self._do(then, kind, entry, ("single", "plain", "plain", "fast"), key)
 
     def _reads(self, at: float, span: float, count: int, entries: Sequence[str]) -> None:
         rng = self.rng
         for _ in range(count):
             key = f"{KNOWN}{self._round}scene{rng.randrange(KEYS)}"
-            then, entry = at + rng.uniform(0.0, span), rng.choice(entries)
+            then = at + rng.uniform(0.0, span)
+            entry = rng.choice(entries)
             self._do(then, "get", entry, ALL, key, options={"r": "1"})
 
     def _do(

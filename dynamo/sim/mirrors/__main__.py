@@ -19,7 +19,8 @@ def main() -> int:
     given = parser.parse_args()
     node_logs.silence()
     seeds = range(given.start, given.start + given.seeds) if given.seed is None else [given.seed]
-    failed, happened = 0, Counter[str]()
+    failed = 0
+    happened = Counter[str]()
     for seed in seeds:
         days = MirrorRun(seed, say=None if given.seed is None else print)
         try:

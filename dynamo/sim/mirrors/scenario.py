@@ -57,7 +57,8 @@ class MirrorRun:
 
     def __init__(self, seed: int, say: Callable[[str], object] | None = None) -> None:
         self.rng = rng = Random(f"{seed}:mirrors")
-        size, way = rng.choice((1, 1, 1, 3)), rng.choice(("offers", "labels") * 2 + ("both ways",))
+        size = rng.choice((1, 1, 1, 3))
+        way = rng.choice(("offers", "labels") * 2 + ("both ways",))
         # S3 shows only one sibling, and rolling back several nodes may create more.
         kinds = ("plain", "plain", "versions") + ("siblings",) * (size == 1 and way != "both ways")
         self.setup = Setup(size, way, rng.choice(kinds))
@@ -86,7 +87,9 @@ class MirrorRun:
                 raise MirrorViolation(tally.violations[0].text)
 
     def _play(self) -> None:
-        here, there, rng = self.here, self.there, self.rng
+        here = self.here
+        there = self.there
+        rng = self.rng
         self._log_step(str(self.setup))
         for site in (here, there):
             site.start()
@@ -135,15 +138,19 @@ class MirrorRun:
             self.world.run_for(self.rng.choice((0.0, 0.05, 0.4)))
 
     def _change(self, site: MirrorSite) -> None:
-        rng, has_versions = self.rng, self.setup.bucket == "versions"
-        key, roll = rng.choice(KEYS), rng.random()
+        rng = self.rng
+        has_versions = self.setup.bucket == "versions"
+        key = rng.choice(KEYS)
+        roll = rng.random()
         versions = [each for each in site.list_versions(key) if each[0] == key]
         self.happened["changes"] += 1
-        text, path = f"content {self.happened['changes']}", f"/{BUCKET}/{key}"
+        text = f"content {self.happened['changes']}"
+        path = f"/{BUCKET}/{key}"
         if has_versions and versions and roll < 0.2:
             _, version_id, etag = rng.choice(versions)
             self._release(lambda owed: owed == etag)
-            method, path = "DELETE", f"{path}?versionId={version_id}"
+            method = "DELETE"
+            path = f"{path}?versionId={version_id}"
         else:
             method = "DELETE" if roll > 0.8 else "PUT"
             if not has_versions:
@@ -151,7 +158,8 @@ class MirrorRun:
         body = text.encode() if method == "PUT" else b""
         answer = site.ask(method, path, body, at=rng.choice(site.names))
         self._log_step(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
-        now, other = self.world.schedule.now, self.there if site is self.here else self.here
+        now = self.world.schedule.now
+        other = self.there if site is self.here else self.here
         is_tie = now - self._changed.get((other, key), 0.0) < SKEW_S and not has_versions
         self._changed[site, key] = now
         if method == "PUT" and answer.status == 200 and not is_tie:

@@ -19,7 +19,10 @@ class Checks:
     """Compares the drives with the client's files and with the cluster's reports."""
 
     def __init__(self, cluster: OperatedCluster, files: ClientFiles, tally: Tally) -> None:
-        self._cluster, self._world, self._files, self._tally = cluster, cluster.world, files, tally
+        self._cluster = cluster
+        self._world = cluster.world
+        self._files = files
+        self._tally = tally
         self.truth = Truth(cluster.drives)
         self.excused: Counter[str] = Counter()
         self._checked: object = None
@@ -65,14 +68,17 @@ class Checks:
 
         The report is not atomic, so it may match the drives' state before or after the request.
         """
-        world, host = self._world, self._cluster.pick_host()
+        world = self._world
+        host = self._cluster.pick_host()
         if (node := world.hosts[host].node) is None:
             return False
-        before, began = self.truth.apparent(world.running()), world.elapsed()
+        before = self.truth.apparent(world.running())
+        began = world.elapsed()
         hosts = len(node.view.ring.hosts)
         if not (report := self._cluster.read(host, "/v1/redundancy?partitions=true")):
             return False
-        after, ring = self.truth.apparent(world.running()), node.view.ring
+        after = self.truth.apparent(world.running())
+        ring = node.view.ring
         ids = {bucket.name: bucket_id for bucket_id, bucket in node.buckets.by_id.items()}
         for file in self._files.having("stored", "damaged"):
             if file.stored_at > began - REPLICATION_S or file.bucket.name not in ids:
@@ -118,7 +124,8 @@ class Checks:
             self._check_copies(rest, f"{member} has left with")
             return
         # The data-loss check cannot know about latent corruption.
-        written, intact = self.truth.written(rest), self.truth.intact(rest)
+        written = self.truth.written(rest)
+        intact = self.truth.intact(rest)
         for file in self._files.having("stored"):
             if is_recoverable(file, written) and not is_recoverable(file, intact):
                 self._excuse(file)
@@ -135,5 +142,6 @@ class Checks:
 
     def _excuse(self, file: File) -> None:
         self._world.trace.add("sim", f"corruption has destroyed {file}")
-        file.state, file.was_damaged = "damaged", True
+        file.state = "damaged"
+        file.was_damaged = True
         self.excused["last copy corrupt"] += 1

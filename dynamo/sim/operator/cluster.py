@@ -138,7 +138,8 @@ class OperatedCluster:
             self.world.node(name).features.disks.folders = self.folders[name]
 
     def _follow_list(self, host: str) -> None:
-        world, folders = self.world, self.folders[host]
+        world = self.world
+        folders = self.folders[host]
         for disk in folders.listed.disks:
             name = member_name(host, disk.index)
             if name in world.absent and disk.state == "stays":

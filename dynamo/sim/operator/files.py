@@ -16,7 +16,8 @@ from dynamo.sim.operator.cluster import OperatedCluster
 from dynamo.sim.operator.plan import CHUNK_BYTES
 from dynamo.sim.world.plan import PlannedBucket
 
-INLINE_SHARE, INLINE_BYTES = 0.15, 100
+INLINE_SHARE = 0.15
+INLINE_BYTES = 100
 CHUNKS_MAX = 4
 
 
@@ -49,7 +50,8 @@ class ClientFiles:
     """Tracks all files of a run, and sends the requests for them."""
 
     def __init__(self, cluster: OperatedCluster, buckets: Sequence[PlannedBucket]) -> None:
-        self._cluster, self.buckets = cluster, buckets
+        self._cluster = cluster
+        self.buckets = buckets
         self._rng = Random(f"{cluster.world.seed}:files")
         self.all: list[File] = []
         self.answers: Counter[str] = Counter()
@@ -78,7 +80,8 @@ class ClientFiles:
 
     async def act(self) -> None:
         """Store, read or delete a random file."""
-        stored, choice = self.having("stored"), self._rng.random()
+        stored = self.having("stored")
+        choice = self._rng.random()
         if choice < 0.6 or not stored:
             await self.put(self._rng.choice(self.buckets))
         elif choice < 0.8:
@@ -88,7 +91,8 @@ class ClientFiles:
 
     async def request(self, method: str, file: File) -> Response:
         """Send a request for a file to a random host."""
-        cluster, body = self._cluster, file.body if method == "PUT" else b""
+        cluster = self._cluster
+        body = file.body if method == "PUT" else b""
         host = cluster.pick_host()
         headers = (
             [(b"X-Dynamo-Context", file.context.encode())]

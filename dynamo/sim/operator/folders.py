@@ -35,5 +35,6 @@ class SimulatedFolders:
         self._labels[folder] = label
 
     def probe_in_thread(self, folder: str, tell: Callable[[DiskProbe], object]) -> None:
-        label, size = self._labels.get(folder), AMPLE_BYTES
+        label = self._labels.get(folder)
+        size = AMPLE_BYTES
         tell(DiskProbe(label=label, is_empty=not label, file_system=folder, size=size, free=size))

@@ -125,7 +125,8 @@ class _Episodes:
 
     def add_episode(self) -> None:
         rng = self.rng
-        host, disk = rng.choice(self.hosts + 3 * self.with_disks), rng.random()
+        host = rng.choice(self.hosts + 3 * self.with_disks)
+        disk = rng.random()
         for _ in range(rng.choice((0, 1, 1, 2))):
             self._add_fault(host, disk)
         self._add_command(host, disk)
@@ -154,7 +155,8 @@ class _Episodes:
     def _add_fault(self, host: str, disk: float) -> None:
         rng = self.rng
         if rng.random() < 0.35:
-            host, disk = rng.choice(self.hosts), rng.random()
+            host = rng.choice(self.hosts)
+            disk = rng.random()
         kinds = ["read_errors", "pause_tasks"] * 3 + ["corrupt", "host_down", "empty_disk", "fill"]
         kind = rng.choice(kinds + ["disk_down"] * (host in self.with_disks))
         seconds = rng.choice((UNTIL_FIXED, rng.uniform(1, 25)))
@@ -170,7 +172,8 @@ class _Episodes:
                 self.add("scrub", [host])
 
     def _add_command(self, host: str, disk: float) -> None:
-        rng, count = self.rng, len(self.hosts)
+        rng = self.rng
+        count = len(self.hosts)
         kinds = ["join"] + ["set_code"] * (count >= 3) + ["leave", "remove", "remove"] * (count > 3)
         if host in self.with_disks:
             kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 3

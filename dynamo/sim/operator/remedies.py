@@ -49,8 +49,10 @@ class Remedies:
 
     def finish_changes(self) -> bool:
         """Follow the cluster's advice until no change is left. Return False if one is stuck."""
-        cluster, world = self.cluster, self.cluster.world
-        since, end = world.elapsed(), world.elapsed() + 8 * STUCK_S
+        cluster = self.cluster
+        world = self.cluster.world
+        since = world.elapsed()
+        end = world.elapsed() + 8 * STUCK_S
         while not world.run_until(lambda: not cluster.why_changing(), 0.5, POLL_S):
             self.checks.check_report()
             advice = self._read_advice(is_stalled=world.elapsed() - since >= STALLED_S)
@@ -121,7 +123,8 @@ class Remedies:
 
     def _list_full(self) -> list[str]:
         """Return the running members on which the largest file may not fit."""
-        least, drives = (CHUNKS_MAX + 1) * CHUNK_BYTES, self.cluster.drives
+        least = (CHUNKS_MAX + 1) * CHUNK_BYTES
+        drives = self.cluster.drives
         return [name for name in self.cluster.world.running() if drives[name].bytes_free < least]
 
     def _describe_unfreed(self) -> str:

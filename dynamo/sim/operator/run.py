@@ -25,14 +25,17 @@ SETTINGS: dict[str, dict[str, Any]] = {
 }
 
 FILES_PER_BUCKET = 8
-READY_S, RECOVERY_S = 60.0, 300.0
+READY_S = 60.0
+RECOVERY_S = 300.0
 REPORT_S = 4.0
 """Longest time between two checks of the reported redundancy."""
 
 
 class OperatorRun:
     def __init__(self, plan: Plan, world: World, tally: Tally) -> None:
-        self._plan, self._world, self._tally = plan, world, tally
+        self._plan = plan
+        self._world = world
+        self._tally = tally
         self._rng = Random(f"{plan.seed}:pace")
         self._cluster = OperatedCluster(world, plan.chunk_bytes)
         self._files = ClientFiles(self._cluster, plan.operator_buckets)
@@ -60,7 +63,8 @@ class OperatorRun:
         )
 
     def _prepare(self) -> bool:
-        world, buckets = self._world, self._files.buckets
+        world = self._world
+        buckets = self._files.buckets
 
         def is_ready() -> bool:
             return not self._cluster.why_changing() and all(map(self._make_bucket, buckets))
@@ -76,7 +80,8 @@ class OperatorRun:
         return True
 
     def _make_bucket(self, bucket: PlannedBucket) -> bool:
-        path, body = f"/v1/buckets/{bucket.name}", dict[str, object]()
+        path = f"/v1/buckets/{bucket.name}"
+        body = dict[str, object]()
         if bucket.n < 3:
             body |= {"n": bucket.n}
         if bucket.is_strict:
@@ -110,7 +115,9 @@ class OperatorRun:
 
     def _recover(self) -> None:
         """End all faults. The cluster must become healthy, and serve every file."""
-        cluster, checks, world = self._cluster, self._checks, self._world
+        cluster = self._cluster
+        checks = self._checks
+        world = self._world
         checks.check_report()
 
         def is_healthy() -> bool:

@@ -47,7 +47,8 @@ class Steps:
     # Faults.
 
     def _read_errors(self, host: str, step: PlannedFault) -> bool:
-        drive, rng = self.cluster.drives[self._member(host, step)], self._dice(step)
+        drive = self.cluster.drives[self._member(host, step)]
+        rng = self._dice(step)
         share = rng.choice((0.2, 1.0))
         drive.unreadable.update(d for d in sorted(drive.chunks_written) if rng.random() < share)
         self._end_later(step, drive.end_read_errors)
@@ -101,7 +102,8 @@ class Steps:
         return True
 
     def _empty_disk(self, host: str, step: PlannedFault) -> bool:
-        cluster, name = self.cluster, self._member(host, step)
+        cluster = self.cluster
+        name = self._member(host, step)
         is_calm = not cluster.why_changing() and cluster.world.running() == cluster.members()
         if is_possible := is_calm and self.checks.is_dispensable(name):
             cluster.erase(name)

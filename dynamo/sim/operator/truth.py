@@ -67,7 +67,8 @@ class Truth:
     def _read(self, name: str) -> Contents:
         drive = self.drives[name]
         if name not in self._cache or self._cache[name][0] != drive.revision:
-            view, found = drive.view(), Contents(name, set(), {}, set(drive.chunks_written))
+            view = drive.view()
+            found = Contents(name, set(), {}, set(drive.chunks_written))
             for table in record_rows.TABLES:
                 for row, data in view.scan(table, b""):
                     versions = record_rows.decode(table, row, data).record.versions
@@ -94,7 +95,8 @@ def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
     fragments = [each for drive in drives for each in drive.fragments.get(file.key.encode(), ())]
 
     def can_compute(position: int, k: int) -> bool:
-        stripe, scheme = position // k, [each for each in fragments if each.k == k]
+        stripe = position // k
+        scheme = [each for each in fragments if each.k == k]
         data = scheme[0].data_chunks[stripe * k : (stripe + 1) * k]
         parity = {each.index for each in scheme if each.parity and exists(each.parity[stripe])}
         return sum(map(exists, data)) + len(parity) >= len(data)
@@ -116,7 +118,8 @@ def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
 
 def describe(file: File, drives: Sequence[Contents]) -> str:
     """Describe which parts of a file each drive stores."""
-    key, found = file.key.encode(), []
+    key = file.key.encode()
+    found = []
     for drive in drives:
         parts = ["the record"] * (key in drive.records)
         parts += [f"fragment {each.index} of k={each.k}" for each in drive.fragments.get(key, ())]

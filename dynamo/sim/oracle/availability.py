@@ -35,7 +35,8 @@ class AvailabilityChecks:
         """Poll node readiness and ring changes."""
         world = self.world
         for name in world.running():
-            node, starts = world.node(name), world.hosts[name].starts
+            node = world.node(name)
+            starts = world.hosts[name].starts
             if node.view.second_ring is not None:
                 self._ring_changed_at = world.schedule.now
             is_known = name in self._ready and self._ready[name][0] == starts

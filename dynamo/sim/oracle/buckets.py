@@ -36,7 +36,8 @@ class BucketChecks(FinalChecks):
         must_be = not last.deletes or (any(there.values()) and self._is_used(last))
         for host, is_there in there.items():
             if is_there != must_be:
-                change, now = "deleted" if last.deletes else "made", "there" if is_there else "gone"
+                change = "deleted" if last.deletes else "made"
+                now = "there" if is_there else "gone"
                 self.broken(
                     "I4",
                     f"bucket {last.bucket} was {change} by its last change, acknowledged at "

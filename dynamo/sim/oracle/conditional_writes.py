@@ -20,7 +20,8 @@ class LinearizabilityChecks(FinalChecks):
 
     def check(self) -> None:
         """Read each file through every node, write it once more, and check its whole history."""
-        history, nodes = self.history, self.world.running()
+        history = self.history
+        nodes = self.world.running()
         files = sorted(file for file in history.at if file[0] in EXACT)
         self.rest.reads([(node, file, 0) for file in files for node in nodes])
         for number, file in enumerate(files):
@@ -34,7 +35,8 @@ class LinearizabilityChecks(FinalChecks):
 
     def check_idempotency(self) -> None:
         """Check that a resent write does not undo a later one (I24)."""
-        nodes, first = self.world.running(), LAST_WRITES - 3
+        nodes = self.world.running()
+        first = LAST_WRITES - 3
         for number, kind in enumerate(("put", "put", "repeat"), first):
             node = nodes[number % len(nodes)]
             self.clients.complete(number, kind, node, ("strict", "f/repeated"), of=first)

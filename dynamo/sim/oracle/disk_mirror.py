@@ -71,7 +71,8 @@ class Mirror:
 
         Use only the resulting context: the merge ignores the bucket's conflict resolution mode.
         """
-        owned, held = self.records.get(row), self.held.get(row)
+        owned = self.records.get(row)
+        held = self.held.get(row)
         if owned is None:
             return held or EMPTY
         return owned if held is None else owned.merge(held)

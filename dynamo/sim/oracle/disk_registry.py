@@ -52,7 +52,8 @@ class DiskRegistry:
         self._history = history
         self._tally = tally
         self.held = tally.held
-        self.now, self.drives = now, drives
+        self.now = now
+        self.drives = drives
         self.mirrors: dict[str, Mirror] = {}
         self.versions: dict[Dot, Version] = {}
         """Every version that was ever on a drive, without its content."""
@@ -419,7 +420,8 @@ class DiskRegistry:
     def reread(self, name: str, view: Any) -> bool:
         """Reload a shadow copy from `view` after a disk fault. Return True if a row is corrupt."""
         before = self.mirrors[name]
-        now, has_corrupt_row = Mirror(), False
+        now = Mirror()
+        has_corrupt_row = False
         tables = ("records", before.records, now.records), ("held", before.held, now.held)
         for table, had, kept in tables:
             for row, data in view.scan(table, b""):
@@ -444,8 +446,11 @@ class DiskRegistry:
         self.noted.forget(name)
         # Update in place, since the callback from `watch` references this object.
         old = Mirror(before.records, before.held, before.hints, before.buckets)
-        before.records, before.held = now.records, now.held
-        before.hints, before.buckets, before.rotten = now.hints, now.buckets, now.rotten
+        before.records = now.records
+        before.held = now.held
+        before.hints = now.hints
+        before.buckets = now.buckets
+        before.rotten = now.rotten
         self._before_loss[name] = old
         old.fragments = before.fragments
         self.coded.reread(name, old, before, view)

@@ -34,9 +34,11 @@ class ErasureCodingChecks(FinalChecks):
 
     def faults(self) -> Iterator[str]:
         """Describe each missing, surplus or corrupt fragment, and each replica not yet encoded."""
-        coded, allowed = self.registry.coded, dict[RowContent, set[Place]]()
+        coded = self.registry.coded
+        allowed = dict[RowContent, set[Place]]()
         for name, row, plan, key, version in self._large_versions():
-            content, label = (row, content_id(version.chunks)), self.registry.told(row)
+            content = (row, content_id(version.chunks))
+            label = self.registry.told(row)
             allowed[content], places = _wanted(plan, key), coded.places.get(content, set())
             if content in coded.revived and not coded.survives(content, 0):
                 allowed[content] = places
@@ -68,7 +70,8 @@ class ErasureCodingChecks(FinalChecks):
 
     def _plan_of(self, row: bytes) -> tuple[CodePlan, bytes] | None:
         """Return a row's fragment placement and key, or None if its bucket is deleted."""
-        found, rings = self.registry.locate(row), self.rest.rings
+        found = self.registry.locate(row)
+        rings = self.rest.rings
         if found is None or self.registry.is_gone(row):
             return None
         bucket = self.registry.buckets[found.file[0]][found.bucket.generation]
@@ -82,10 +85,8 @@ class ErasureCodingChecks(FinalChecks):
 
     def _damaged(self) -> Iterator[str]:
         for name, mirror in self.registry.mirrors.items():
-            stored, is_spoiled = (
-                self.world.hosts[name].drive.chunks_durable,
-                name in self.live.spoiled,
-            )
+            stored = self.world.hosts[name].drive.chunks_durable
+            is_spoiled = name in self.live.spoiled
             for row, fragment in mirror.fragments.items():
                 content = content_of(row, fragment)
                 for digest in () if content in self.registry.coded.revived else fragment.own_chunks:

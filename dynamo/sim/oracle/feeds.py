@@ -20,7 +20,8 @@ class FeedChecks(FinalChecks):
     def check(self, readers: Sequence[SimulatedReader]) -> None:
         """Let each reader catch up, and compare its view with a bucket listing."""
         for reader in readers:
-            bucket, node = reader.planned.bucket, self.world.running()[0]
+            bucket = reader.planned.bucket
+            node = self.world.running()[0]
             if not self._catch_up(reader):
                 continue
             listed = self.world.schedule.wait(ListingChecks(self.rest).list_bucket(node, bucket))
@@ -33,7 +34,8 @@ class FeedChecks(FinalChecks):
 
     def _catch_up(self, reader: SimulatedReader) -> bool:
         """Read to the end of the feed, through all nodes in turn. Return False if that fails."""
-        schedule, nodes = self.world.schedule, self.world.running()
+        schedule = self.world.schedule
+        nodes = self.world.running()
         schedule.run_while(lambda: reader.is_busy, schedule.now + 60.0)
         for turn in range(PAGES_MAX):
             node = nodes[turn % len(nodes)]
@@ -51,11 +53,13 @@ class FeedChecks(FinalChecks):
         self, reader: SimulatedReader, file: FileId, reports: list[ReceivedChange], etag: str
     ) -> None:
         """Check the changes that a reader received for a file against its listed `etag`."""
-        live, by_etag = self.live, self.history.by_etag
+        live = self.live
+        by_etag = self.history.by_etag
         writes = [by_etag.get(report.etag) for report in reports if report.etag]
         told = [write for write in writes if write is not None and write.file == file]
         known = max(reports, key=lambda report: report.order).etag if reports else ""
-        wrong, concerned = "", list[Write | None]()
+        wrong = ""
+        concerned = list[Write | None]()
         if len(told) < len(writes):
             self._broken(reader, f"received a version of {path(file)} that nobody wrote")
         elif known != etag and (reports or self._is_owed(reader, by_etag.get(etag))):

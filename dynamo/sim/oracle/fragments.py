@@ -132,7 +132,8 @@ class FragmentChecks:
         Even a stale replica counts, since the superseding write may yet be lost, unless the replica
         is on a member that was removed while down.
         """
-        row, mirrors = content[0], self.registry.mirrors
+        row = content[0]
+        mirrors = self.registry.mirrors
         return any(
             name not in self.given_up or not self._is_replaced(row, version)
             for name, mirror in mirrors.items()
@@ -156,13 +157,15 @@ class FragmentChecks:
 
     def _lose(self, name: str, mirror: Mirror, *, is_excused: bool) -> None:
         for row, fragment in mirror.fragments.items():
-            content, place = content_of(row, fragment), (name, fragment.k, fragment.index)
+            content = content_of(row, fragment)
+            place = (name, fragment.k, fragment.index)
             self.places[content].discard(place)
             if is_excused:
                 self.gone.setdefault(content, set()).add(place)
 
     def _check(self, content: RowContent, what: str) -> None:
-        registry, row = self.registry, content[0]
+        registry = self.registry
+        row = content[0]
         if content in self.revived or not self._is_needed(content) or registry.is_gone(row):
             return
         found = registry.locate(row)

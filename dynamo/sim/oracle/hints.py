@@ -127,7 +127,8 @@ class HintChecks:
 
         If `target` no longer owns the key, each owner must store the write or have a pending hint.
         """
-        registry, owners = self.registry, self.registry.owners(row)
+        registry = self.registry
+        owners = self.registry.owners(row)
         if registry.losses.was_lost(row, context) or covers(self._known(target, row), context):
             return ""
         if target in owners:

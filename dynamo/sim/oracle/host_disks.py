@@ -26,7 +26,8 @@ def unasked_changes(world: World, before: Layout, layout: Layout) -> Iterator[st
     """Describe each way in which a new layout contradicts the configured disk lists."""
     members = {member.name: member for member in layout.next_members}
     for host in dict.fromkeys(map(host_of, members)):
-        listed, own = world.disks[host].listed, on_host(layout.next_members, host)
+        listed = world.disks[host].listed
+        own = on_host(layout.next_members, host)
         if listed and not before.knows(host) and not any(member.size for member in own):
             yield f"{host} has disks, but enters the ring without sizes: {own}"
         for disk in listed:

@@ -83,7 +83,8 @@ def find_contradiction(
     """Return None if the history of an initially absent file is linearizable."""
     search = _Search(list(calls))
     best = _Prefix(0, 0, ABSENT)
-    stack, is_proven = [best], False
+    stack = [best]
+    is_proven = False
     for _ in range(steps_max):
         prefix = stack.pop()
         if _first_missing(prefix.answered) == len(search.answered):
@@ -115,7 +116,8 @@ class _Search:
         """Yield the extensions of a partial linearization by one operation, most promising
         first."""
         first = _first_missing(prefix.answered)
-        until, writes = self.answered[first].ended, []
+        until = self.answered[first].ended
+        writes = []
         for number in range(first, len(self.answered)):
             if self._earliest[number] > until:
                 break

@@ -62,7 +62,9 @@ class TreeChecks:
     def _of(self, name: str) -> MerkleIndex | None:
         """Return a node's Merkle index, or None if it is incomplete or the node is impaired."""
         host = self.rings.world.hosts[name]
-        node, machine, drive = host.node, host.machine, host.drive
+        node = host.node
+        machine = host.machine
+        drive = host.drive
         if node is None or machine.paused or machine.burden or drive.stalled or drive.slow > 1.0:
             return None
         if not node.view.joined or node.view.layout != self.rings.latest:

@@ -64,7 +64,9 @@ class Oracle:
         *,
         hints_only: bool = False,
     ) -> None:
-        self.world, self._clients, self._nodes = world, clients, NodeViews(world)
+        self.world = world
+        self._clients = clients
+        self._nodes = NodeViews(world)
         drives = {name: host.drive for name, host in world.hosts.items()}
         self.registry = DiskRegistry(history, tally, world.elapsed, drives)
         self.live = history.watcher = OperationChecks(
@@ -78,9 +80,12 @@ class Oracle:
             world, self.live, clients, rings=self.rings, hints_only=hints_only
         )
         self._codes = ErasureCodingChecks(self._rest)
-        self.registry.adopted, self.registry.cleared = self.rings.adopted, self.rings.cleared
-        self.registry.owners, self.registry.away = self.rings.owners, self._nodes.is_away
-        self.live.owners, self.live.by_all_rings = self.rings.all_owners, self.rings.by_all_rings
+        self.registry.adopted = self.rings.adopted
+        self.registry.cleared = self.rings.cleared
+        self.registry.owners = self.rings.owners
+        self.registry.away = self._nodes.is_away
+        self.live.owners = self.rings.all_owners
+        self.live.by_all_rings = self.rings.by_all_rings
         self.live.tokens = ContextTokens([None], self)
         self.checks_read_repair = True
         """True if `settle` tests read repair. Otherwise it avoids reads that would mask failures of
@@ -204,13 +209,15 @@ class Oracle:
         `release` is called after the checks that need pending hints, to unblock hinted handoff.
         `rot` is called later, to corrupt unread data that the scrub must repair.
         """
-        rest, repair = self._rest, RepairChecks(self._rest)
+        rest = self._rest
+        repair = RepairChecks(self._rest)
         if self.checks_read_repair:
             # Hints and anti-entropy would repair the keys before the reads could.
             repair.pause()
         self.world.run_until(self._nodes.is_whole, SOON_S, LIVENESS_TIMEOUT_S)
         if self._nodes.is_whole() and not self.rings.why_not_steady():
-            returned, rows = PendingHintChecks(rest), self._unequal_now()
+            returned = PendingHintChecks(rest)
+            rows = self._unequal_now()
             # When testing anti-entropy, leave some keys untouched by read repair.
             returned.readable(rows if self.checks_read_repair else returned.hinted(rows))
         release()

@@ -110,7 +110,8 @@ class OwnershipTransferChecks:
 
     def check_read_switch(self, coming: Layout, away: set[str]) -> None:
         """Check that the new owners have all data. Defer the check for the down nodes in `away`."""
-        rings, live = self.rings, self.rings.live
+        rings = self.rings
+        live = self.rings.live
         for v, dot in self._owed():
             now = rings.owners_by(coming.members, dot[0])
             then = rings.owners_by(coming.second_members, dot[0])
@@ -192,7 +193,9 @@ class OwnershipTransferChecks:
 
     def _collect(self, member: str, debt: MissedWrite) -> None:
         """Check that a node has a write that it missed while it was down."""
-        rings, registry, row = self.rings, self.rings.live.registry, debt.dot[0]
+        rings = self.rings
+        registry = self.rings.live.registry
+        row = debt.dot[0]
         spoiled = (
             rings.live.spoiled.get(member, -1.0) > 0 or debt.write.id in registry.losses.lost_writes
         )

@@ -69,7 +69,8 @@ class PendingHintChecks(FinalChecks):
 
     def _check_current(self, shown: Shown, known_of: set[str]) -> None:
         """Check that a response has all required versions, and no superseded one."""
-        file, r = shown.file, shown.r
+        file = shown.file
+        r = shown.r
         lacking = self._lacking(shown, lambda v: self._quorums_overlap(v, r) or v.id in known_of)
         if lacking:
             self._lost(lacking, shown, "as soon as all nodes were back")
@@ -104,7 +105,8 @@ class PendingHintChecks(FinalChecks):
         if v.ended + IN_FLIGHT_MAX_S > self.world.schedule.now:
             return False
         for dot in sorted(self.registry.dots.get(v.id, ())):
-            have, owners = self.registry.holders(dot), self.rest.owners(dot[0])
+            have = self.registry.holders(dot)
+            owners = self.rest.owners(dot[0])
             if owners and all(o in have or self.registry.missed(dot, o) for o in owners):
                 return True
         return False
@@ -137,7 +139,8 @@ class PendingHintChecks(FinalChecks):
         """
         if v.ended + IN_FLIGHT_MAX_S > began:
             return False
-        arrivals, spoiled = self.registry.arrivals, self.live.spoiled
+        arrivals = self.registry.arrivals
+        spoiled = self.live.spoiled
         for dot in sorted(self.registry.dots.get(v.id, ())):
             owners = [(owner,) for owner in self.rest.owners(dot[0]) if owner not in away]
             lacking = sum(not arrivals.everywhere(dot, one, began, spoiled) for one in owners)

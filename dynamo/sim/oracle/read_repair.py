@@ -80,7 +80,8 @@ class RepairChecks(FinalChecks):
         found = self.registry.locate(row)
         if found is not None and versioning_of(found.bucket.properties):
             return False
-        owners, world = self.rest.owners(row), self.world
+        owners = self.rest.owners(row)
+        world = self.world
         mirrors = [self.registry.mirrors.get(owner) for owner in owners]
         if any(mirror is None or row in mirror.held for mirror in mirrors):
             return False
@@ -91,8 +92,10 @@ class RepairChecks(FinalChecks):
 
     def _asked(self, row: bytes, node: str) -> Asked:
         """Prepare a read, capturing the owners' current records."""
-        registry, owners = self.registry, self.rest.owners(row)
-        known, latest = EMPTY, registry.is_latest(row)
+        registry = self.registry
+        owners = self.rest.owners(row)
+        known = EMPTY
+        latest = registry.is_latest(row)
         for owner in owners:
             known = known.merge(registry.mirrors[owner].records.get(row, EMPTY), latest=latest)
         return Asked(row, node, owners, known)

@@ -90,7 +90,8 @@ class RingChecks:
             self.live.tally.held("I16")
         if layout.order > self.latest.order:
             before, self.latest = self.latest, layout
-            waited_s, self.latest_at = self.adopted_at - self.latest_at, self.adopted_at
+            waited_s = self.adopted_at - self.latest_at
+            self.latest_at = self.adopted_at
             self.world.members = tuple(m.name for m in layout.members)
             self._changed(before, layout, waited_s)
 
@@ -173,7 +174,8 @@ class RingChecks:
     def _ring(self, members: tuple[RingMember, ...]) -> Ring:
         if members not in self._rings:
             config = self.world.hosts[self.world.names[0]].config
-            partitions, copies = config.cluster.partitions, config.replication.n
+            partitions = config.cluster.partitions
+            copies = config.replication.n
             self._rings[members] = Ring(members, partitions, copies)
         return self._rings[members]
 
@@ -183,7 +185,8 @@ class RingChecks:
         All nodes must use the same steady layout, matching each host's configured weight, processes
         and disks.
         """
-        latest, world = self.latest, self.world
+        latest = self.latest
+        world = self.world
         if latest.stage != "steady":
             return f"The last layout is {latest}."
         behind = [n for n in world.present() if self._held.get(n) != latest]
@@ -257,7 +260,8 @@ class RingChecks:
 
     def _pulled(self, coming: Layout) -> None:
         """Check that fully replicated writes have reached all live new owners when reads switch."""
-        now, then = self._ring(coming.members), self._ring(coming.second_members)
+        now = self._ring(coming.members)
+        then = self._ring(coming.second_members)
         away = {*self._unseen, *self.live.spoiled}
         for file, writes in self.live.history.at.items():
             if not keeps_siblings(file[0]):
@@ -283,9 +287,11 @@ class RingChecks:
 
     def _is_with(self, v: Write, ring: Ring, r: int) -> None:
         """Check that every set of R owners in `ring` includes a replica of the write."""
-        registry, live = self._registry, self.live
+        registry = self._registry
+        live = self.live
         for row in sorted({dot[0] for dot in registry.dots.get(v.id, ())}):
-            owners, holders = self._owners(ring, row), live.holders(v) or ()
+            owners = self._owners(ring, row)
+            holders = live.holders(v) or ()
             have = [owner for owner in owners if owner in holders]
             if not owners or v.id in registry.losses.lost_writes:
                 continue
@@ -310,7 +316,8 @@ class RingChecks:
 
     def departed(self, gone: str, *, is_removed: bool = False) -> None:
         """Stop tracking a node that has left the ring, and check that its data exists elsewhere."""
-        registry, world = self._registry, self.world
+        registry = self._registry
+        world = self.world
         excused = is_removed and gone in self._unseen
         world.absent[gone] = None
         world.since.pop(gone, None)
@@ -355,7 +362,8 @@ class RingChecks:
         A corrupt row counts with its original value, since it will be repaired. A cleanup in
         progress may finish under the previous layout until the node acknowledges the new one.
         """
-        layouts, node = [self._held.get(drive, NONE)], self.world.hosts[drive].node
+        layouts = [self._held.get(drive, NONE)]
+        node = self.world.hosts[drive].node
         if node is not None and node.view.layouts.acked_version < layouts[0].version:
             layouts.append(self._before.get(drive, NONE))
         return any(self._is_cleared_under(layout, drive, row, old) for layout in layouts)
@@ -363,7 +371,8 @@ class RingChecks:
     def _is_cleared_under(self, layout: Layout, drive: str, row: bytes, old: Record) -> bool:
         if layout.stage == "going" or not layout.version:
             return False
-        registry, owners = self._registry, list(self.owners_by(layout.members, row))
+        registry = self._registry
+        owners = list(self.owners_by(layout.members, row))
         pending = self.owners_by(layout.next_members, row)
         if not owners or drive in (*owners, *pending):
             return False

@@ -34,7 +34,8 @@ class VersionChecks(FinalChecks):
             found = self.registry.locate(dot[0])
             if found is None or found.file[0] != listing.file[0]:
                 continue
-            key, version_id = found.file[1].partition("\0")[0], version_id_of(found.file[1])
+            key = found.file[1].partition("\0")[0]
+            version_id = version_id_of(found.file[1])
             if key != listing.file[1] or version_id in (NULL, *named):
                 continue
             if version_id in listing.etags:

@@ -114,7 +114,8 @@ class UndeleteRun:
             world.run_for(self.rng.uniform(0, 5))
 
     def _race(self, bucket: str, before: dict[str, object]) -> None:
-        world, rng = self.world, self.rng
+        world = self.world
+        rng = self.rng
         bucket_id = world.node(world.running()[0]).buckets.get(bucket).bucket_id
         self._ask("DELETE", f"/v1/buckets/{bucket}")
         sent = {}
@@ -145,7 +146,8 @@ class UndeleteRun:
 
     def _read_all(self, bucket: str) -> dict[str, object]:
         """Return the responses for the settings, and for every file, sibling and version."""
-        base, found = f"/v1/buckets/{bucket}", dict[str, object]()
+        base = f"/v1/buckets/{bucket}"
+        found = dict[str, object]()
         paths = [f"{base}/settings", *(f"{base}/objects/{key}" for key in KEYS)]
         paths += [
             f"/{bucket}/{each.findtext('Key')}?versionId={each.findtext('VersionId')}"

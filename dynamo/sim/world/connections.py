@@ -24,7 +24,10 @@ class Connector:
 
     def __init__(self, reactor: SocketOwner, host: str, port: int, factory: Any, timeout: float):
         self.reactor: Any = reactor
-        self._host, self._port, self._factory, self._timeout_s = host, port, factory, timeout
+        self._host = host
+        self._port = port
+        self._factory = factory
+        self._timeout_s = timeout
         self._transport: Any = None
         self._timer: IDelayedCall | None = None
         """The connect timeout; None when no attempt is in progress."""
@@ -120,7 +123,8 @@ class _Handshake:
         return not path.cut and not path.stalled
 
     def _arrive(self) -> None:
-        near, there = self._near, self._there
+        near = self._near
+        there = self._there
         if self._waits(near.machine, there, self._arrive):
             return
         firewall = self._network.path(near.machine.ip, there.ip).firewall

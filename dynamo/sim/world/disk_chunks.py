@@ -304,7 +304,8 @@ class SimChunks:
     def _stage(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
         growth = len(data) - len(self._shelves.live.get(digest, b""))
         self._check_free_space(growth, uses_reserve)
-        temp, temps = f"{digest.hex()}.{next(self._temps)}", self._shelves.temps
+        temp = f"{digest.hex()}.{next(self._temps)}"
+        temps = self._shelves.temps
         temps[temp] = None
         yield self._process.pace.draw()
         try:

@@ -33,7 +33,8 @@ class SimEngine(DriveReader):
         room: Callable[[], int | None],
         has_reserve: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._store, self._has_reserve = store, has_reserve
+        self._store = store
+        self._has_reserve = has_reserve
         self._room = room
         self._holding = False
         self._changes: ChangedRows | None = None
@@ -142,7 +143,8 @@ class MemoryEngine(SimEngine):
         self, tables: dict[str, Table] | None = None, *, bytes_max: int | None = None
     ) -> None:
         super().__init__(Store(tables), self._room_left)
-        self.tables, self.bytes_max = self._store.tables, bytes_max
+        self.tables = self._store.tables
+        self.bytes_max = bytes_max
 
     def _room_left(self) -> int | None:
         return None if self.bytes_max is None else max(0, self.bytes_max - self.bytes_used())

@@ -173,7 +173,8 @@ class StoreView:
                 return
             key = held.keys[at]
             yield key, held.values[key]
-            at, start = at + 1, key + b"\0"
+            at = at + 1
+            start = key + b"\0"
         # A commit has changed the table, so `at` may point to another row now.
         for row in held.scan_below(self.replaced[table], start, stop):
             self._check_open()

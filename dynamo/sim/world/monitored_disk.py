@@ -29,7 +29,9 @@ class MonitoredDrive(SimulatedDrive):
         self, scheduler: Scheduler, rng: random.Random, name: str, chunk_bytes: int
     ) -> None:
         super().__init__(scheduler, rng)
-        self.name, self.seconds, self._chunk_bytes = name, scheduler.seconds, chunk_bytes
+        self.name = name
+        self.seconds = scheduler.seconds
+        self._chunk_bytes = chunk_bytes
         self.unreadable: set[bytes] = set()
         """The chunks that are intact, but whose reads fail."""
         self.failed_reads: set[bytes] = set()
@@ -73,7 +75,8 @@ class _MonitoredDisk(SimDisk):
         health = DiskHealth(drive.seconds)
         health.space = drive.measure_space()
         super().__init__(process, engine, _MonitoredChunks(drive, process, health))
-        self._drive, self.health = drive, health
+        self._drive = drive
+        self.health = health
         self.run = health.watch("store", self.writer.run)
 
     def check(self) -> Deferred[None]:

@@ -165,7 +165,10 @@ class Script:
     """A builder for part of a plan. Its operations are numbered from `first`."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int = 1) -> None:
-        self.rng, self.names, self.clients, self._first = rng, names, clients, first
+        self.rng = rng
+        self.names = names
+        self.clients = clients
+        self._first = first
         self.operations: list[Operation] = []
         self.faults: list[PlannedFault] = []
 

@@ -44,7 +44,8 @@ class TcpEndpoint:
         self.machine: Machine = reactor.machine
         self.network = self.machine.network
         self.far_machine = self.network.machines[there.host]
-        self._here, self._there = here, there
+        self._here = here
+        self._there = there
         self.protocol: Any = None
         self.connector: Any = None
         self.connected = False
@@ -72,7 +73,8 @@ class TcpEndpoint:
         self.out = Pipe(self.network, self, far)
 
     def open(self, protocol: Any) -> None:
-        self.connected, self.accepted = True, False
+        self.connected = True
+        self.accepted = False
         self.protocol = protocol
         self.machine.ends[self] = None
         protocol.makeConnection(self)
@@ -109,7 +111,8 @@ class TcpEndpoint:
         if producer is not None:
             producer.stopProducing()
         if self.network.trace.on:
-            here, there = self._here, self._there
+            here = self._here
+            there = self._there
             text = f"tcp {here.host}:{here.port}-{there.host}:{there.port} is over for this side"
             self.network.trace.add(self.machine.name, f"{text}: {type(error).__name__}")
         # Twisted also informs the protocol first, and then the connector.

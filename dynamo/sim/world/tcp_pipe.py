@@ -97,7 +97,8 @@ class Pipe:
         self._flying = False
         if not self.queue:
             return
-        network, path = self.network, self.path
+        network = self.network
+        path = self.path
         is_blocked = path.cut or (path.firewall and self.sink.is_server)
         if is_blocked or path.stalled or not self.sink.machine.up:
             self._wait()
@@ -106,7 +107,8 @@ class Pipe:
         # This segment is complete. Bytes that are written now form a new one.
         self._turn = -1
         if isinstance(what, list):
-            data, room = what[0] if len(what) == 1 else b"".join(what), self.sink.room()
+            data = what[0] if len(what) == 1 else b"".join(what)
+            room = self.sink.room()
             if room <= 0:
                 self._shut = True
                 return

@@ -49,7 +49,8 @@ class DatagramPort:
 
     def write(self, packet: bytes, addr: tuple[str, int] | None = None) -> None:
         assert addr is not None
-        network, host = self._network, addr[0]
+        network = self._network
+        host = addr[0]
         if len(packet) > PAYLOAD_MAX:
             raise OSError("message too long")
         if not isinstance(addr[1], int) or not 0 < addr[1] < 65536:

@@ -41,7 +41,9 @@ from dynamo.sim.world.schedule import START_S, Schedule, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
 from dynamo.sim.world.trace import Trace
 
-API_PORT, S3_PORT, CLUSTER_PORT = 8001, 9001, 7001
+API_PORT = 8001
+S3_PORT = 9001
+CLUSTER_PORT = 7001
 
 READ_ODDS = 0.3
 """Fraction of machines whose store does not fit into the page cache."""
@@ -92,14 +94,16 @@ class World:
         disks: Mapping[str, Sequence[int]] | None = None,
         chunk_bytes: int = 0,
     ) -> None:
-        self.seed, self._chunk_bytes = seed, chunk_bytes
+        self.seed = seed
+        self._chunk_bytes = chunk_bytes
         self.schedule = Schedule()
         self.trace = Trace(self.schedule.seconds, write, on=traced)
         self.network = Network(self.schedule, Random(f"{seed}:network"), self.trace)
         self.hosts: dict[str, Host] = {}
         self.calm_since: float | None = self.schedule.now
         """When the last fault ended, or None while one is active."""
-        self._settings, self._founders = settings or {}, founders or size
+        self._settings = settings or {}
+        self._founders = founders or size
         self.only_crashes_since: float | None = float("-inf")
         """When the last fault other than a crash or restart ended, or None while one is active."""
         hosts = [f"n{number}" for number in range(1, size + 1)]
@@ -238,7 +242,8 @@ class World:
             current[0] = ""
         if self._chunk_bytes:
             bodies = node.coordinator.bodies
-            bodies.inline_max, bodies.chunk_bytes = self._chunk_bytes - 1, self._chunk_bytes
+            bodies.inline_max = self._chunk_bytes - 1
+            bodies.chunk_bytes = self._chunk_bytes
         return True
 
     def _left(self, name: str, node: OpenNode) -> None:

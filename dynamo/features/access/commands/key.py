@@ -109,7 +109,8 @@ def make(
 ) -> None:
     """Create an access key and print it. NAME is a display name."""
     end = None if expires is None else _read_end(expires, session.timing.wall())
-    client, wanted = session.client(), list(_read_grants(rights))
+    client = session.client()
+    wanted = list(_read_grants(rights))
     _check_new(client, name, key_id, [place for place, _ in wanted])
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
     more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
@@ -198,7 +199,8 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     secret and its presigned URLs stop working immediately.
     """
     client = session.client()
-    found, when = find_key(client, key), f"after {span(overlap)}" if overlap else "immediately"
+    found = find_key(client, key)
+    when = f"after {span(overlap)}" if overlap else "immediately"
     if not overlap:
         confirm(f"Rotate the key {_name_and_id(found)}? Its old secret expires {when}.", yes)
     body = {"secret": secret, "overlap": overlap or 0}
@@ -213,7 +215,8 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
                 "To avoid an outage, move its clients to a new key from `dynamo key make`."
             )
         raise
-    made, stored = answer.json(), read_login()
+    made = answer.json()
+    stored = read_login()
     if session.as_json:
         session.print_answer(answer)
     else:
@@ -250,7 +253,8 @@ def disallow(session: Session, key: str, place: str) -> None:
     With a prefix, remove only the grants for that prefix. '*' removes the grants that apply to all
     buckets.
     """
-    client, where = session.client(), read_path(place)
+    client = session.client()
+    where = read_path(place)
     query = {"prefix": where.key} if where.key else None
     key_id = find_key(client, key)["id"]
     client.ask("DELETE", _grants_path(client, where.bucket, key_id), query)
@@ -275,7 +279,8 @@ def revoke(session: Session, key: str, yes: bool) -> None:
     confirm(f"Revoke the key {_name_and_id(found)}? Its clients will lose access.", yes)
     # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
     answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
-    revoked, text = answer.json(), ""
+    revoked = answer.json()
+    text = ""
     if answer.status == 200:
         members = revoked.get("known_to", ())
         verb = "rejects" if len(members) == 1 else "reject"

@@ -41,7 +41,8 @@ class ExportedKey:
 
     def refuse(self, why: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
-        self.policies, self.session_policy = {"import-refused": _everything("Deny")}, ""
+        self.policies = {"import-refused": _everything("Deny")}
+        self.session_policy = ""
         self.problems = [f"{why} The key is denied everything until it gets another policy."]
 
 

@@ -125,7 +125,8 @@ def _is_accepted(session: Session, place: Login, token: str) -> bool:
 
 def _renew_login(session: Session, token: str) -> None:
     """Update the saved CLI login if it is for this cluster. Warn if the old token still works."""
-    stored, old = read_login(), session.login.admin_token
+    stored = read_login()
+    old = session.login.admin_token
     if stored.admin_token and _is_accepted(session, stored, token):
         store_login(stored._replace(admin_token=token))
         click.echo("Your saved login now uses the new token.", err=True)

@@ -365,7 +365,8 @@ def owner_of_upload(table: AccessTable, upload: AccessOperation) -> str | None:
 
     "" means an anonymous client: the bucket owner owns the upload, but the client may set its ACL.
     """
-    bucket, key_id = upload.bucket, upload.key_id
+    bucket = upload.bucket
+    key_id = upload.key_id
     if not rules_of(bucket).has_acls or table.allows(key_id, bucket, "write", upload.key):
         return None
     if is_imported(table, key_id) or _evaluate_key_policy(table, upload).verdict == "allow":

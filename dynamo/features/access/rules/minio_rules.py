@@ -102,7 +102,8 @@ def _statement(found: Mapping[str, Any], number: int) -> Statement:
 
 def adapt_request(question: PolicyRequest, user: str) -> PolicyRequest:
     """Translate a policy check into the one that MinIO would make for `user`."""
-    action, resource = _UNVERSIONED.get(question.action, question.action), question.resource
+    action = _UNVERSIONED.get(question.action, question.action)
+    resource = question.resource
     if question.operation == "PutObject":
         action = _OF_UPLOADS.get(action, action)
     if _WITHOUT_ACTION.search(action):

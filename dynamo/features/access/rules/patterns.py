@@ -88,7 +88,8 @@ def _join(
 
     `write_value` converts each value, and `write` the text between variables.
     """
-    made, end = "", 0
+    made = ""
+    end = 0
     for found in _VARIABLE.finditer(text):
         value = found[1] if found[1] in _SIGNS else _value(found, values)
         if value is None:

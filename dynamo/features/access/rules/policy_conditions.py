@@ -210,7 +210,8 @@ def _equals_in_any_case(wanted: str, value: str) -> bool:
 
 def _matches_arn(wanted: str, value: str) -> bool:
     """Match an ARN against a pattern, one colon-separated component at a time."""
-    patterns, parts = wanted.split(":", 5), value.split(":", 5)
+    patterns = wanted.split(":", 5)
+    parts = value.split(":", 5)
     return len(patterns) == len(parts) and all(map(matches_pattern, patterns, parts))
 
 

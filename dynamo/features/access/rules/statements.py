@@ -295,7 +295,8 @@ def _covers_prefix(pattern: str, question: PolicyRequest) -> bool:
 
 def _may_overlap(pattern: str, question: PolicyRequest) -> bool:
     """Return False only if the pattern cannot match any resource under the requested prefix."""
-    filled, prefix = fill(pattern, question.values), question.resource
+    filled = fill(pattern, question.values)
+    prefix = question.resource
     if filled is None:
         # Other variables may have a value in the actual request, but a missing claim has none.
         others = set(filterfalse(is_claim_key, list_variables(pattern)))

@@ -102,10 +102,13 @@ def check(session: Session, path: Path, as_json: bool) -> None:
 
     This needs no cluster. The next `dynamo backup make` rewrites the blobs that are found damaged.
     """
-    now, warnings = session.timing.wall(), Warnings()
-    damaged, incomplete = set[int](), set[int]()
+    now = session.timing.wall()
+    warnings = Warnings()
+    damaged = set[int]()
+    incomplete = set[int]()
     with open_to_read(path, ask_passphrase) as folder, Bar(session.timing, in_bytes=True) as bar:
-        times, progress = require_snapshots(folder), BackupProgress(bar)
+        times = require_snapshots(folder)
+        progress = BackupProgress(bar)
         verify_blobs(folder, progress)
         for time_ms, is_damage, text in find_faults(folder, times[::-1]):
             (damaged if is_damage else incomplete).add(time_ms)
@@ -172,7 +175,8 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
         if not is_dry_run and (missing := folder.list_missing()):
             confirm(f"{describe_missing(folder, missing)} Delete their data permanently?", yes)
             folder.delete_snapshots(missing)
-        newest, pruner = folder.read_newest(), Pruner(folder, int(session.timing.wall() * 1000))
+        newest = folder.read_newest()
+        pruner = Pruner(folder, int(session.timing.wall() * 1000))
         usual_ms = KEEP_MS if newest is None else newest.keep_ms
         pruner.prune(keep * 1000 if keep else usual_ms, usual_ms, approve)
         if is_dry_run:

@@ -162,14 +162,16 @@ class _Job:
 
     def run(self) -> BackupState:
         folder = self.folder
-        previous, has_garbage = folder.read_newest(), folder.is_dirty()
+        previous = folder.read_newest()
+        has_garbage = folder.is_dirty()
         self._check_setup()
         try:
             snapshot = self._save()
         except Failure as failure:
             if failure.code != DISK_FULL or not has_garbage or not self._collect_garbage():
                 raise
-            folder.added, has_garbage = 0, False
+            folder.added = 0
+            has_garbage = False
             snapshot = self._save()
         require_intact(folder, snapshot.time_ms)
         if previous is not None:
@@ -185,7 +187,8 @@ class _Job:
         return snapshot
 
     def _check_setup(self) -> None:
-        path, times = self.folder.path.resolve(), self.folder.list_snapshots()
+        path = self.folder.path.resolve()
+        times = self.folder.list_snapshots()
         if missing := self.folder.list_missing(times):
             self.warnings.add(describe_missing(self.folder, missing))
         elif not times:

@@ -103,7 +103,8 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
         else:
             confirm(f"{text} Continue?", yes)
 
-    snapshots, access = run.snapshots, run.access
+    snapshots = run.snapshots
+    access = run.access
     if snapshots.unreadable:
         warn(
             "Revocations that only a damaged snapshot records are not applied. Check `dynamo key "
@@ -143,7 +144,9 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
 
     Return an error message if the selected snapshot has none of the requested files, else "".
     """
-    prefix, has_any, is_elsewhere = options.prefix, False, False
+    prefix = options.prefix
+    has_any = False
+    is_elsewhere = False
     saved = {each.bucket.name: each for each in snapshots.chosen.buckets}
     every = sorted({*saved, *snapshots.list_earlier_buckets()})
     for name in [options.bucket] if options.bucket else every:
@@ -151,7 +154,8 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
             # A restore that changes nothing has probably missed the files that the user wants.
             share = 0.5 if has_restored else 0
             found, lost = snapshots.find_lost(saved[name], prefix, share) or (None, 0)
-            has_any, files = True, format_count(lost, "file")
+            has_any = True
+            files = format_count(lost, "file")
             text = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
         else:
             text = f"This snapshot has no current file in {name}/{prefix}, but another one does."
@@ -216,7 +220,8 @@ def _choose_snapshot(
     folder: BackupRepository, as_of: str | None, options: RestoreOptions, now: float
 ) -> BackupState:
     """Select the snapshot to restore, and print which one it is."""
-    times, bucket = require_snapshots(folder), options.bucket
+    times = require_snapshots(folder)
+    bucket = options.bucket
     if as_of is not None:
         try:
             last_ms = read_moment(as_of, now, is_local=True)[1]
@@ -230,7 +235,8 @@ def _choose_snapshot(
         if last_ms < times[0]:
             raise Failure(f"The oldest snapshot is from {name_time(times[0], now)}.", NOT_THERE)
         times = [time_ms for time_ms in times if time_ms <= last_ms]
-    newest, why = name_time(times[-1], now), ""
+    newest = name_time(times[-1], now)
+    why = ""
     for time_ms in reversed(times):
         try:
             state = folder.read_snapshot(time_ms)

@@ -133,7 +133,8 @@ class BucketSaver:
 
     def _save_page(self, listed: _Listed) -> PageEntry | None:
         """Store a page with its contents. Return None if all its files were deleted meanwhile."""
-        records, last = listed.records, listed.records[-1].name
+        records = listed.records
+        last = listed.records[-1].name
         kept = [r for each in records if (r := _reuse(each, listed.earlier)) is not None]
         thin = snapshots.thin_bundles(kept)
         done = {r.name: r for r in kept if not thin or thin.isdisjoint(blobs_of([r]))}
@@ -184,7 +185,8 @@ class BucketSaver:
 
     def _save_chunks(self, record: SavedRecord, version: SavedVersion) -> None:
         """Download the chunks that the backup lacks, with one request per contiguous run."""
-        start, coming = 0, set[StoredPiece]()
+        start = 0
+        coming = set[StoredPiece]()
 
         def is_new(chunk: StoredPiece) -> bool:
             is_repeated = chunk in coming
@@ -210,7 +212,8 @@ class BucketSaver:
             nonlocal taken, at
             if self.folder.put(data) != chunk:
                 raise Failure("The downloaded content failed its checksum.")
-            taken, at = taken + 1, at + chunk.size
+            taken = taken + 1
+            at = at + chunk.size
             self.progress.advance(chunk.size)
 
         names = self.bucket.name, self.bucket.id, record.key, record.version_id

@@ -106,7 +106,8 @@ class BucketRestorer:
             and missing_versions(record.versions, held[record.name]) is not None
         ]
         unreadable = self._find_unreadable(present) if self.verifies else {}
-        small, read_bundle = [], lru_cache(maxsize=4)(self.snapshots.folder.get)
+        small = []
+        read_bundle = lru_cache(maxsize=4)(self.snapshots.folder.get)
         for record in wanted.values():
             if not self._is_to_send(record, held.get(record.name, ()), record.name in unreadable):
                 continue
@@ -147,7 +148,8 @@ class BucketRestorer:
     ) -> dict[str, SavedRecord]:
         """Return records without the grants that a later snapshot or the cluster has removed."""
         later = self.snapshots.find_later_versions(self.saved.bucket, list(records.values()))
-        owner, found = (self.target or self.saved.bucket).properties.get("owner", ""), {}
+        owner = (self.target or self.saved.bucket).properties.get("owner", "")
+        found = {}
         for name, record in records.items():
             others = later[name] + [each for listed in listings for each in listed.get(name, ())]
             versions = tuple(restrict_acl(each, others, owner) for each in record.versions)
@@ -220,7 +222,8 @@ class BucketRestorer:
         self, records: list[SavedRecord], repairs: dict[str, list[int]]
     ) -> list[RecordOutcome]:
         assert self.target is not None
-        sent, spans = [], list[tuple[SavedVersion, int]]()
+        sent = []
+        spans = list[tuple[SavedVersion, int]]()
         for record in records:
             versions = []
             for version in record.versions:

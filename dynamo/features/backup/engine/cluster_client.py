@@ -99,7 +99,8 @@ class BackupClient:
         if answer.status != 404:
             raise self._client.failure(answer)
         # Release 0.4 lacks that route, so the range is downloaded.
-        whole, arrived = StoredPiece(b"", wanted.stop - wanted.start), list[StoredPiece]()
+        whole = StoredPiece(b"", wanted.stop - wanted.start)
+        arrived = list[StoredPiece]()
         self.read_content(wanted, [whole], lambda piece, _: arrived.append(piece))
         return bool(arrived)
 

@@ -77,7 +77,8 @@ class BackupRun:
     def _begin(
         self, base: BackupState | None, now_ms: int, keep_ms: int | None, is_new_cluster: bool
     ) -> None:
-        catalog, timing = self.catalog, self.link.timing
+        catalog = self.catalog
+        timing = self.link.timing
         if base is not None:
             self._buckets = {each.bucket.name: each for each in base.buckets}
             if set(base.catalog.births).isdisjoint(catalog.births):
@@ -161,7 +162,8 @@ class BackupRun:
         is_due = self.compares_all or self._state.time_ms > base.compared_ms + COMPARE_MS
         # Changed bucket properties can expose different versions without a feed event.
         is_same = (base.bucket.id, base.bucket.properties) == (bucket.id, bucket.properties)
-        position, changed = base.position if is_same and not is_due else "", list[str]()
+        position = base.position if is_same and not is_due else ""
+        changed = list[str]()
         with suppress(Failure):
             while position and len(changed) <= min(bucket.versions * CHANGES_SHARE, CHANGES_MAX):
                 page = read(position)

@@ -16,7 +16,8 @@ def describe_losses(folder: BackupRepository, old: BackupState, new: BackupState
     """Describe each bucket that lost most of its data. New files do not offset deleted ones."""
     present = {each.bucket.name: each for each in new.buckets}
     for before in old.buckets:
-        name, totals = before.bucket.name, pages.add_up(folder, [before])
+        name = before.bucket.name
+        totals = pages.add_up(folder, [before])
         after = present.get(name)
         if after is None or after.bucket.created_ms != before.bucket.created_ms:
             yield f"the bucket {name}" + " (a new one has its name)" * (after is not None)
@@ -24,7 +25,8 @@ def describe_losses(folder: BackupRepository, old: BackupState, new: BackupState
         files = size = 0
         with suppress(BackupFileDamaged):
             for record in _find_deleted(folder, before, after):
-                files, size = files + len(record.versions), size + record.size
+                files = files + len(record.versions)
+                size = size + record.size
         if 2 * files > totals.versions or 2 * size > totals.size:
             yield f"{files:,} of {format_count(totals.versions, 'file')} in {name}"
 

@@ -57,7 +57,8 @@ def split_indexes(
     folder: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> tuple[tuple[StoredPiece, ...], list[str]]:
     """Return the intact indexes, and the paths of the damaged ones."""
-    intact, damaged = [], []
+    intact = []
+    damaged = []
     for index in indexes:
         try:
             folder.get(index)
@@ -72,7 +73,9 @@ def add_up(folder: BackupRepository, buckets: Iterable[BucketState]) -> SavedTot
     versions = size = gaps = 0
     for bucket in buckets:
         for _, page in list_pages(folder, split_indexes(folder, bucket.indexes)[0]):
-            versions, size, gaps = versions + page.versions, size + page.size, gaps + page.gaps
+            versions = versions + page.versions
+            size = size + page.size
+            gaps = gaps + page.gaps
     return SavedTotals(versions, size, gaps)
 
 

@@ -21,7 +21,8 @@ class BackupProgress:
     """Thread-safe progress counters."""
 
     def __init__(self, bar: Bar) -> None:
-        self._bar, self._lock = bar, Lock()
+        self._bar = bar
+        self._lock = Lock()
         self.counts = Counter[str]()
 
     def begin(self, text: str) -> None:
@@ -31,7 +32,8 @@ class BackupProgress:
 
     def expect(self, size: int) -> None:
         """Reset the progress bar with an estimated total in bytes."""
-        self._bar.done, self._bar.total = 0, size
+        self._bar.done = 0
+        self._bar.total = size
 
     def advance(self, size: int) -> None:
         with self._lock:

@@ -131,7 +131,8 @@ class _References:
     """The blobs that snapshots reference. Shared indexes and pages are read only once."""
 
     def __init__(self, folder: BackupRepository) -> None:
-        self._folder, self._content_size = folder, 0
+        self._folder = folder
+        self._content_size = 0
         self.kept, self._expired, self._visited = (pages.NameSet() for _ in range(3))
 
     def close(self) -> None:
@@ -156,7 +157,8 @@ class _References:
         return usages
 
     def _mark(self, time_ms: int, marked: pages.NameSet) -> SnapshotUsage:
-        snapshot, size = self._folder.read_snapshot(time_ms), 0
+        snapshot = self._folder.read_snapshot(time_ms)
+        size = 0
         for blob, is_content in self._list_references(snapshot):
             name = self._folder.file_of(blob)
             if name not in self.kept and marked.add(name) and is_content:

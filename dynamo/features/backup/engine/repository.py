@@ -26,9 +26,14 @@ from dynamo.runtime.atomic_file import is_leftover, replace_file, sync_directory
 from dynamo.runtime.paths import exists, is_dir, list_matching
 
 HEADERS = ("backup.json", "backup.json.copy")
-PIECES, STATES, DAMAGED, TEMPORARY = "pieces", "states", "damaged", "tmp"
-WRITERS, READERS = "writers.lock", "readers.lock"
-UNFINISHED, DIRTY = "unfinished", "dirty"
+PIECES = "pieces"
+STATES = "states"
+DAMAGED = "damaged"
+TEMPORARY = "tmp"
+WRITERS = "writers.lock"
+READERS = "readers.lock"
+UNFINISHED = "unfinished"
+DIRTY = "dirty"
 EXPECTED = "expected"
 """A directory with an empty file for each snapshot that has not been pruned."""
 
@@ -38,7 +43,8 @@ DROPPED = ".dropped"
 DISK_FULL = "backup_disk_full"
 """The code of the `Failure` for a full disk or an exceeded quota."""
 
-FSTAB, MOUNTS = Path("/etc/fstab"), Path("/proc/self/mounts")
+FSTAB = Path("/etc/fstab")
+MOUNTS = Path("/proc/self/mounts")
 
 _IGNORED_ENTRIES = {
     "lost+found",
@@ -64,7 +70,8 @@ class BackupRepository:
     """An open backup repository. It is thread-safe."""
 
     def __init__(self, path: Path, keys: cipher.BackupCipher) -> None:
-        self.path, self._cipher = path, keys
+        self.path = path
+        self._cipher = keys
         self.added = 0
         """Bytes of new blobs written."""
 
@@ -338,7 +345,8 @@ def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
     """Unlock or initialize a backup, creating any missing directories and header copies."""
     intact = _read_headers(path)
     if _has_header(path):
-        keys, header = _unlock(path, ask), _read(path / min(intact, default=""))
+        keys = _unlock(path, ask)
+        header = _read(path / min(intact, default=""))
     else:
         header, keys = cipher.make_header(ask(True), secrets.token_bytes)
     (path / TEMPORARY).mkdir(exist_ok=True)
@@ -357,7 +365,8 @@ def _has_header(path: Path) -> bool:
 
 def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
     """Return the intact copies of the header, by file name."""
-    found, newer = {}, None
+    found = {}
+    newer = None
     for name in HEADERS:
         try:
             if (header := cipher.read_header(_read(path / name))) is not None:

@@ -118,7 +118,8 @@ class RestoreRun:
 
         `replaced` lists existing empty buckets to replace with saved ones of the same name.
         """
-        chosen, folder = self._choose(), self.snapshots.folder
+        chosen = self._choose()
+        folder = self.snapshots.folder
         with Bar(self.link.timing, in_bytes=True) as bar:
             self.progress = self.access.progress = BackupProgress(bar)
             self.progress.expect(pages.add_up(folder, [saved for saved, _ in chosen]).size)
@@ -156,7 +157,8 @@ class RestoreRun:
 
     def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
         """Return (saved state, destination bucket) for each bucket to restore."""
-        first_key, chosen = self.snapshots.chosen.catalog.first_key, []
+        first_key = self.snapshots.chosen.catalog.first_key
+        chosen = []
         for saved in self.snapshots.chosen.buckets:
             if self.options.bucket in ("", saved.bucket.name):
                 wanted = restoring.renamed(saved.bucket, self.options.new_name or saved.bucket.name)
@@ -183,7 +185,8 @@ class RestoreRun:
         )
 
     def _restore_bucket(self, saved: BucketState, wanted: SavedBucket, replaces: bool) -> None:
-        options, counts = self.options, self.progress.counts
+        options = self.options
+        counts = self.progress.counts
         target = None if replaces else self._existing.get(wanted.name)
         if target is not None:
             _require_compatible(wanted, target)
@@ -220,7 +223,8 @@ class RestoreRun:
     def _check_visibility(
         self, saved: BucketState, name: str, target: SavedBucket | None, lifecycle: str
     ) -> None:
-        prefix, has_hidden = self.options.prefix, False
+        prefix = self.options.prefix
+        has_hidden = False
         listed = self.link.list_records(target, prefix[:-1], None) if target else ()
         held = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listed)
         records = self.snapshots.list_records(saved.indexes, prefix)

@@ -85,8 +85,11 @@ class AccessRestore:
         is_whole: bool,
         is_dry_run: bool,
     ) -> None:
-        self._link, self._history, self._cluster = link, history, PermissionIndex(cluster)
-        self._is_whole, self._is_dry_run = is_whole, is_dry_run
+        self._link = link
+        self._history = history
+        self._cluster = PermissionIndex(cluster)
+        self._is_whole = is_whole
+        self._is_dry_run = is_dry_run
         self._keys: dict[str, KeyPlan] = {}
         for key_id, key in history.keys.items():
             held = self._cluster.entries[b""].get(key_entry_name(key_id))
@@ -168,7 +171,9 @@ class AccessRestore:
                 return
 
     def _restore_key(self, key_id: str, plan: KeyPlan) -> None:
-        saved, held, wanted = self._history.keys[key_id].saved, plan.held, plan.wanted
+        saved = self._history.keys[key_id].saved
+        held = plan.held
+        wanted = plan.wanted
         if wanted is not None:
             if not self._apply([EntryChange(wanted, held.stamp if held else 0)]):
                 self._keys[key_id] = KeyPlan("conflict", held)
@@ -195,7 +200,8 @@ class AccessRestore:
 
     def _compare_keys(self, first: EntryState, second: EntryState) -> str:
         """List the fields that differ between two states of an access key."""
-        old, new = decode_key(first.content), decode_key(second.content)
+        old = decode_key(first.content)
+        new = decode_key(second.content)
         found = [word for f, word in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
         return names(["secret"] * (self._secret_of(first) != self._secret_of(second)) + found)
 
@@ -213,7 +219,8 @@ class AccessRestore:
 
     def _apply(self, changes: Iterable[EntryChange]) -> bool:
         """Send changes to the cluster. Return True if it has accepted all of them."""
-        waiting, is_done = tuple(changes), True
+        waiting = tuple(changes)
+        is_done = True
         for at in range(0, len(waiting), ENTRIES_MAX):
             batch = waiting[at : at + ENTRIES_MAX]
             for change, outcome in zip(batch, self._send(batch), strict=True):
@@ -222,7 +229,8 @@ class AccessRestore:
                     stored = replace(entry, restored=entry.stamp)
                     self._cluster.entries[entry.bucket_id][entry.name] = stored
                     continue
-                is_done, right = False, right_of(entry.name)
+                is_done = False
+                right = right_of(entry.name)
                 what = (
                     f"A permission of the key {right.key_id}" if right else _name_entry(entry.name)
                 )
@@ -268,7 +276,8 @@ class AccessRestore:
         )
         for plan in plans:
             if text := _GRANT_OUTCOMES.get(plan.outcome):
-                right, report = plan.right, self._fail if plan.outcome == "conflict" else warn
+                right = plan.right
+                report = self._fail if plan.outcome == "conflict" else warn
                 place = f"{where}/{right.prefix}" if right.prefix else where
                 report(f"The {right.right} permission of key {right.key_id} in {place} {text}")
 
@@ -313,7 +322,8 @@ class AccessRestore:
 
         Raises `PolicyError`.
         """
-        target_id, cluster = target and target.id, self._cluster
+        target_id = target and target.id
+        cluster = self._cluster
         chosen = self._history.chosen
         if saved.id == target_id and cluster.is_of(chosen.catalog.births):
             return settings.settings_of(saved), AccessOrigin()
@@ -387,8 +397,10 @@ class AccessRestore:
         self, saved: SavedBucket, target: SavedBucket, wanted: Settings, origin: AccessOrigin
     ) -> None:
         """Restore a bucket's access settings and grants. Raises `Failure` and `PolicyError`."""
-        name, present = target.name, settings.settings_of(target)
-        is_copy, held = name != saved.name, self._cluster.buckets.get(target.id)
+        name = target.name
+        present = settings.settings_of(target)
+        is_copy = name != saved.name
+        held = self._cluster.buckets.get(target.id)
         change: AccessChange | None = AccessChange(wanted, wanted, origin)
         if held is not None:
             change = settings.plan_access(held, wanted, origin, is_copy=is_copy)

@@ -32,7 +32,9 @@ class Snapshots:
     """The snapshot being restored, with lookups in all other snapshots."""
 
     def __init__(self, folder: BackupRepository, chosen: BackupState, now: float) -> None:
-        self.folder, self.chosen, self._now = folder, chosen, now
+        self.folder = folder
+        self.chosen = chosen
+        self._now = now
         self.unreadable: list[int] = []
         """The times of the damaged snapshots, from the chosen one on."""
         self._added: Container[StoredPiece] = ()
@@ -159,17 +161,21 @@ class Snapshots:
         Their fraction must exceed `share`. Return the snapshot's time and the number of such files.
         The search stops after `_COMPARED_MAX` files.
         """
-        compared, seen = 0, {saved.indexes}
+        compared = 0
+        seen = {saved.indexes}
         for time_ms, (_, indexes) in reversed(self._buckets[saved.bucket.name].items()):
             if time_ms > self.chosen.time_ms or indexes in seen or compared > _COMPARED_MAX:
                 continue
             seen.add(indexes)
-            present, total, lost = self._list_files(saved.indexes, prefix), 0, 0
+            present = self._list_files(saved.indexes, prefix)
+            total = 0
+            lost = 0
             other = next(present, None)
             for key in self._list_files(indexes, prefix):
                 while other is not None and other < key:
                     other = next(present, None)
-                total, lost = total + 1, lost + (other != key)
+                total = total + 1
+                lost = lost + (other != key)
             if lost > share * total:
                 return time_ms, lost
             compared += total

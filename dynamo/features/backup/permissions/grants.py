@@ -58,7 +58,8 @@ class GrantPlanner:
     def _plan_grant(
         self, right: Right, saved: EntryState | None, revoked: int, target: GrantScope
     ) -> Iterator[GrantPlan]:
-        name, key = right.entry_name, self.keys[right.key_id]
+        name = right.entry_name
+        key = self.keys[right.key_id]
         held = self.cluster.entries[target.id].get(name)
         seen = held.stamp if held else 0
         is_held = held is not None and not held.is_deleted

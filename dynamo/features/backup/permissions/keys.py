@@ -56,7 +56,8 @@ class KeyHistory:
         if not is_related and self.latest is not None:
             self.revoked = max(self.revoked, entry.made - 1)
         if self.latest is None or entry.is_local or entry.stamp > self.latest.stamp:
-            self.latest, self.latest_secret = entry, secret
+            self.latest = entry
+            self.latest_secret = secret
         self.revoked = max(self.revoked, entry.revoked)
         self.births.update(entry.births)
         self.contents.add(entry.content)
@@ -64,7 +65,9 @@ class KeyHistory:
 
     def choose(self, entry: EntryState, secret: str) -> None:
         """Record this revision of the access key as the one in the snapshot being restored."""
-        self.saved, self.latest, self.latest_secret = entry, entry, secret
+        self.saved = entry
+        self.latest = entry
+        self.latest_secret = secret
         self.revoked = min(self.revoked, entry.made - 1)
         self.births.update(entry.births)
         self.contents.add(entry.content)
@@ -108,7 +111,8 @@ def plan_key(history: KeyHistory, held: EntryState | None, secret: str, *, adds:
 
     A missing key is created only if `adds` is set.
     """
-    saved, latest = history.saved, history.latest
+    saved = history.saved
+    latest = history.latest
     if latest is None or (held is not None and held.is_deleted and held.is_local):
         return KeyPlan("revoked", held)
     revoked = max(history.revoked, held.revoked if held else 0)

@@ -128,7 +128,8 @@ def plan_access(
 def _intersect_acls(first: str, second: str) -> str:
     if not first or first == second:
         return first
-    acl, other = decode_acl(first), decode_acl(second)
+    acl = decode_acl(first)
+    other = decode_acl(second)
     grants = [
         grant
         for one, limit in ((acl, other), (other, acl))

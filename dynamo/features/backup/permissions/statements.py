@@ -181,9 +181,11 @@ def confine_key(key_id: str, policy: KeyPolicy, old: str, new: str) -> list[Stat
 
     Return None if its identity policy treats the old and new bucket names alike.
     """
-    principal, user = {"Principal": {"AWS": key_id}}, policy.minio_user or key_id
+    principal = {"Principal": {"AWS": key_id}}
+    user = policy.minio_user or key_id
     locked_out: list[Statement] = [{**_DENY_ALL, **principal}]
-    added, differs = [], False
+    added = []
+    differs = False
     try:
         for statement in (*_read_documents(policy), *_read_session(policy)):
             before, after = _paths(statement, old, user), _paths(statement, new, user)

@@ -134,7 +134,8 @@ class PermissionTable:
 
     async def change_entry(self, change: EntryChange) -> Literal["restored", "differs"]:
         """Store a key, grant, issuer, trust rule or tombstone with its original timestamps."""
-        buckets, wanted = self.buckets, change.wanted
+        buckets = self.buckets
+        wanted = change.wanted
         name = name_in(wanted.name, wanted.bucket_id)
         right = right_of(name)
         is_trust = name.startswith(IDENTITY_PREFIXES)

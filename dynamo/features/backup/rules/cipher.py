@@ -29,7 +29,9 @@ release reads all earlier formats."""
 COST = 17
 """log2 of scrypt's N for new backups. This uses 128 MiB, the OWASP minimum."""
 
-KEY_BYTES, NONCE_BYTES, TAG_BYTES = 32, 12, 16
+KEY_BYTES = 32
+NONCE_BYTES = 12
+TAG_BYTES = 16
 SEAL_BYTES = NONCE_BYTES + TAG_BYTES
 """Encryption overhead per file."""
 
@@ -78,7 +80,8 @@ class BackupCipher:
 
 def make_header(passphrase: str, random_bytes: RandomBytes) -> tuple[bytes, BackupCipher]:
     """Return the header of a new backup, and its keys."""
-    master_key, salt = random_bytes(KEY_BYTES), random_bytes(16)
+    master_key = random_bytes(KEY_BYTES)
+    salt = random_bytes(16)
     key = _seal(_stretch(passphrase, salt, COST), master_key, "key", random_bytes)
     header = BackupHeader(FIRST_FORMAT, COST, salt, key)
     return encode_header(header), BackupCipher(master_key, random_bytes)

@@ -58,7 +58,8 @@ class CurrentFile(NamedTuple):
 
     def as_version(self) -> Version:
         """Convert to a `Version` without content, for the lifecycle and versioning logic."""
-        saved, notes = self.version, load_documents(self.version.notes)
+        saved = self.version
+        notes = load_documents(self.version.notes)
         return Version(
             "saved", 0, saved.stamp, b"", saved.size, saved.etag, meta=saved.meta, notes=notes
         )
@@ -78,7 +79,8 @@ def missing_versions(
 
     Return None if restoring them would replace different siblings.
     """
-    left, missing = [_visible_fields(version) for version in held], []
+    left = [_visible_fields(version) for version in held]
+    missing = []
     for number, version in enumerate(saved):
         if left and (seen := _visible_fields(version)) in left:
             left.remove(seen)
@@ -132,7 +134,8 @@ def other_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     names = {name for bucket in both for name in bucket.properties}
     differing = [n for n in names if saved.properties.get(n) != existing.properties.get(n)]
     for name in {name for bucket in both for name, _, _ in bucket.documents}:
-        old, new = saved.document(name), existing.document(name)
+        old = saved.document(name)
+        new = existing.document(name)
         # Webhook and mirror configuration includes start times, so compare only its presence.
         if bool(old) != bool(new) if name in (NOTIFICATION, REPLICATION) else old != new:
             differing.append(name)

@@ -104,15 +104,19 @@ def snapshot_time(name: str) -> int | None:
 def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
     """Group records into pages. Full pages are split in half to leave space for growth."""
     page: list[SavedRecord] = []
-    filled, half, half_filled = 0.0, 0, 0.0
+    filled = 0.0
+    half = 0
+    half_filled = 0.0
     for record in records:
         page.append(record)
         filled += _share_of_page(record)
         if not half and filled >= 0.5:
-            half, half_filled = len(page), filled
+            half = len(page)
+            half_filled = filled
         if filled >= 1:
             yield page[:half]
-            page, filled = page[half:], filled - half_filled
+            page = page[half:]
+            filled = filled - half_filled
             half, half_filled = (len(page), filled) if filled >= 0.5 else (0, 0.0)
     if page:
         yield page

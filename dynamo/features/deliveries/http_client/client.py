@@ -55,7 +55,8 @@ class HttpClients:
     def __init__(
         self, reactor: Any, own_ports: Iterable[tuple[str, int]], proxies: Proxies = _NO_PROXIES
     ) -> None:
-        self.reactor, self.proxies = reactor, proxies
+        self.reactor = reactor
+        self.proxies = proxies
         self.tcp = TcpConnector(reactor, own_ports)
         self._pools: WeakKeyDictionary[_Pool, None] = WeakKeyDictionary()
 
@@ -84,7 +85,9 @@ class TargetClient:
         self, http: HttpClients, pool: _Pool, url: TargetUrl, ca: str, timeout_s: float
     ) -> None:
         self.url = url
-        self._http, self._pool, self._timeout_s = http, pool, timeout_s
+        self._http = http
+        self._pool = pool
+        self._timeout_s = timeout_s
         self._tls_creator = TlsCreator(url.host, ca) if url.scheme == "https" else None
         self._connector: TargetConnector | None = None
 

@@ -100,7 +100,8 @@ class LimitedRequest(Protocol):
     """Enforces the limits on one request, and collects the response body."""
 
     def __init__(self, clock: IReactorTime, limits: RequestLimits) -> None:
-        self._clock, self.limits = clock, limits
+        self._clock = clock
+        self.limits = limits
         self.is_on_old_connection = False
         self._done: Deferred[TargetResponse] = Deferred(lambda _: self._end(closes=True))
         self._is_over = False
@@ -221,7 +222,8 @@ class _Upload:
         self, exchange: LimitedRequest, body: bytes | AsyncIterable[bytes], length: int
     ) -> None:
         self.length = length
-        self._exchange, self._body = exchange, body
+        self._exchange = exchange
+        self._body = body
         self._is_stopped = False
         self._writing: Deferred[None] | None = None
         self._resumed: Deferred[None] | None = None

@@ -19,7 +19,8 @@ class OwnPorts:
     view: ClusterView
 
     def __iter__(self) -> Iterator[Address]:
-        listen, advertise = self.settings.listen, self.settings.advertise
+        listen = self.settings.listen
+        advertise = self.settings.advertise
         yield from filter(None, (listen.api, listen.cluster, listen.s3, listen.admin, advertise.s3))
         for member in self.view.members():
             for text in filter(None, (member.api, member.cluster, member.s3)):

@@ -39,7 +39,8 @@ class TcpConnector:
     """Opens outbound TCP connections to any address except `own_ports`."""
 
     def __init__(self, reactor: Any, own_ports: Iterable[tuple[str, int]]) -> None:
-        self._reactor, self._own_ports = reactor, own_ports
+        self._reactor = reactor
+        self._own_ports = own_ports
         self._look_ups: dict[str, _DnsLookup] = {}
 
     async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:

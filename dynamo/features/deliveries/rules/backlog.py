@@ -117,7 +117,8 @@ class Backlog:
         files."""
         self.position, self.since_ms = position, since_ms
         """The feed position to checkpoint, and its `ChangePage.since_ms`."""
-        self._new, self._again = _Queue(PAUSE_REFUSED_S), _Queue(PAUSE_REFUSED_S)
+        self._new = _Queue(PAUSE_REFUSED_S)
+        self._again = _Queue(PAUSE_REFUSED_S)
         self._refused = _Queue(PAUSE_MAX_S)
         self._rested = _Queue(0.0)
         self._lanes = (self._again, self._refused, self._rested, self._new)
@@ -126,10 +127,12 @@ class Backlog:
         self._pages: deque[_Page] = deque()
         self._successes = 0
         self._files = {each.key: _File(each, self._again, None, 0, 1) for each in set_aside}
-        self._set_aside, self._refused_count = len(self._files), 0
+        self._set_aside = len(self._files)
+        self._refused_count = 0
         for at, file in enumerate(self._files.values()):
             if at < refused:
-                file.lane, file.tries = self._rested, len(QUICK_RETRIES_S)
+                file.lane = self._rested
+                file.tries = len(QUICK_RETRIES_S)
                 self._set_rejected(file, is_refused=True)
             file.lane.waiting.append(file)
 
@@ -178,7 +181,8 @@ class Backlog:
         pages = self._pages
         while len(pages) > 1 and not pages[-1].open:
             done = pages.pop()  # Merge finished pages, so they do not pile up behind a slow file.
-            pages[-1].next, pages[-1].since_ms = done.next, done.since_ms
+            pages[-1].next = done.next
+            pages[-1].since_ms = done.since_ms
         page = _Page(position, since_ms, 1)
         pages.append(page)
         for change in changes:
@@ -234,7 +238,8 @@ class Backlog:
         """Record that the target accepted a batch from `take`."""
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
-        lane.failures, lane.not_before = 0, -inf
+        lane.failures = 0
+        lane.not_before = -inf
         self._successes += 1
         for change in changes:
             self._accept(self._files[change.key])
@@ -247,7 +252,8 @@ class Backlog:
         A size of None marks a local failure. Return the number of rejected files that were dropped
         because the retry list has reached its capacity, `room`.
         """
-        lane, dropped = self._files[changes[0].key].lane, 0
+        lane = self._files[changes[0].key].lane
+        dropped = 0
         for change in changes:
             file = self._files[change.key]
             if change.key not in sizes:
@@ -266,7 +272,8 @@ class Backlog:
             if lane is self._refused and len(sizes) == len(changes):
                 self._count_failure(lane, now, lane.pause_max_s)
             else:
-                lane.failures, lane.not_before = 0, -inf
+                lane.failures = 0
+                lane.not_before = -inf
         return dropped
 
     def fail(self, changes: Sequence[Change], now: float, *, is_down: bool, room: int) -> bool:
@@ -298,7 +305,8 @@ class Backlog:
         file.is_sending = file.has_changed = False
         if file.newer is not None:
             (newer, page), file.newer = file.newer, None
-            file.change, file.has_changed = _join(file.change, newer), True
+            file.change = _join(file.change, newer)
+            file.has_changed = True
             self._release(page)
 
     def _accept(self, file: _File) -> None:
@@ -347,7 +355,8 @@ class Backlog:
             self._end_backoff(file)
         elif file.lane is self._refused:
             file.lane.waiting.remove(file)
-            file.lane, file.tries = self._again, 1
+            file.lane = self._again
+            file.tries = 1
             self._set_rejected(file, is_refused=False)
             file.lane.waiting.append(file)
 
@@ -382,7 +391,8 @@ class Backlog:
         page.open -= 1
         while self._pages and not self._pages[0].open:
             done = self._pages.popleft()
-            self.position, self.since_ms = done.next, done.since_ms
+            self.position = done.next
+            self.since_ms = done.since_ms
 
 
 def _join(older: Change, newer: Change) -> Change:

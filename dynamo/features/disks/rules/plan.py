@@ -60,7 +60,8 @@ def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, 
 
     `plain` is the logical size of the replicated files.
     """
-    load, total = coded.load(ring), plain + coded.size
+    load = coded.load(ring)
+    total = plain + coded.size
     copied = plain / total if total else 1.0
     return {
         name: copied * ring.partitions_owned(name) / ring.partitions + load[name] / max(total, 1)

@@ -68,7 +68,8 @@ class PartsDecryptor:
         self._crypt: Crypt = bytes
 
     def __call__(self, data: bytes) -> bytes:
-        pieces, at = [], 0
+        pieces = []
+        at = 0
         while at < len(data):
             while not self._left:
                 self._next_part()

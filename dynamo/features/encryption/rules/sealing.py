@@ -26,7 +26,8 @@ def seal(sealing_key: bytes, key_id: str, secret: str, nonce: bytes) -> bytes:
 
 def unseal(sealing_key: bytes, key_id: str, sealed: bytes) -> str | None:
     """Decrypt a secret. Return None if the sealing key or `key_id` does not match."""
-    nonce, text = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
+    nonce = sealed[:NONCE_BYTES]
+    text = sealed[NONCE_BYTES:]
     try:
         return ChaCha20Poly1305(sealing_key).decrypt(nonce, text, key_id.encode()).decode()
     except (InvalidTag, ValueError):
@@ -45,7 +46,8 @@ def unwrap(stored: bytes, cluster_secrets: Sequence[str | None]) -> tuple[bytes,
     """Return the sealing key and the secret that wrapped it (if any), or None if none matches."""
     if stored[:1] == _OPEN and len(stored) == 1 + SEALING_KEY_BYTES:
         return stored[1:], None
-    nonce, text = stored[1 : 1 + NONCE_BYTES], stored[1 + NONCE_BYTES :]
+    nonce = stored[1 : 1 + NONCE_BYTES]
+    text = stored[1 + NONCE_BYTES :]
     for secret in filter(None, cluster_secrets):
         try:
             return ChaCha20Poly1305(_wrapping_key(secret)).decrypt(nonce, text, None), secret

@@ -15,7 +15,8 @@ def describe_code(plan: CodePlan) -> str:
 
 
 def _why_smaller(plan: CodePlan) -> Iterator[str]:
-    asked, nodes = plan.setting, len(plan.ring.hosts)
+    asked = plan.setting
+    nodes = len(plan.ring.hosts)
     if plan.k == asked.k:
         return
     if plan.k == max(nodes - asked.m, 1):
@@ -58,7 +59,8 @@ def describe_zones(plan: CodePlan) -> Iterator[str]:
 
 def describe_risk(plan: CodePlan) -> str:
     """Explain why a scheme is less fault-tolerant than replication."""
-    asked, copies = plan.setting, plan.copies
+    asked = plan.setting
+    copies = plan.copies
     if asked.m >= copies - 1:
         return " ".join(describe_zones(plan))
     return (

@@ -69,7 +69,9 @@ class CodedFilesForecast(Forecast):
         return _load((group.now, group.size) for group in self._groups(ring, ring))
 
     def plan_change(self, before: Ring, after: Ring, whole: Collection[str]) -> FragmentMoves:
-        groups, notes, warnings = self._groups(before, after), list[str](), list[str]()
+        groups = self._groups(before, after)
+        notes = list[str]()
+        warnings = list[str]()
         received: dict[str, float] = defaultdict(float)
         for group in groups:
             for name, share in _arrivals(group.now, group.then).items():
@@ -88,7 +90,8 @@ class CodedFilesForecast(Forecast):
             warnings.append(waits)
         overflow = self._describe_overflow(groups)
         warnings += filter(None, [overflow])
-        total, largest = sum(received.values()), max(received.values(), default=0)
+        total = sum(received.values())
+        largest = max(received.values(), default=0)
         return FragmentMoves(
             round(total), round(largest), tuple(notes), tuple(warnings), not overflow
         )
@@ -177,7 +180,8 @@ def _arrivals(now: CodePlan, then: CodePlan) -> dict[str, float]:
 
 
 def _describe_new_code(group: _Group) -> Iterator[str]:
-    now, then = group.now, group.then
+    now = group.now
+    then = group.then
     if now.in_use != then.in_use:
         old, new = ("replicas" if each.in_use == OFF else each.in_use for each in (now, then))
         more = group.size * (then.disk_per_byte - now.disk_per_byte)

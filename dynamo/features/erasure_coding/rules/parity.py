@@ -15,7 +15,8 @@ def _times(a: int, b: int) -> int:
     product = 0
     while b:
         product ^= a if b & 1 else 0
-        a, b = (a << 1) ^ (0x11D if a & 0x80 else 0), b >> 1
+        a = (a << 1) ^ (0x11D if a & 0x80 else 0)
+        b = b >> 1
     return product
 
 

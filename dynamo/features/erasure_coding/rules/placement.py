@@ -74,7 +74,8 @@ class CodePlan:
     def make(cls, bucket: Bucket, default_copies: int, layout: int, ring: Ring) -> CodePlan:
         """Return the plan under the layout with this version. `ring` places the fragments."""
         properties = bucket.properties
-        setting, copies = setting_of(properties), properties.n or default_copies
+        setting = setting_of(properties)
+        copies = properties.n or default_copies
         changed = [each.stamp for each in properties.documents if each.name == CODE]
         stamps = (bucket.made, bucket.stamp, *changed)
         terms = Terms(layout, ring.version, stamps, *fit_code(setting, ring, copies))

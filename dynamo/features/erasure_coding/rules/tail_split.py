@@ -30,7 +30,8 @@ def may_cut(k: int, stripes: int) -> bool:
 
 def longest_chunk(k: int, stripes: int, sizes: Sequence[int]) -> int:
     """Return the length of the parity of a last stripe whose chunks have these `sizes`."""
-    longest, total = max(sizes), sum(sizes)
+    longest = max(sizes)
+    total = sum(sizes)
     file_bytes = (stripes - 1) * k * longest + total
     is_cut = may_cut(k, stripes) and k * longest - total > PADDING_MAX * file_bytes
     return -(-total // k) if is_cut else longest
@@ -52,9 +53,12 @@ def cut_stripe(
 
 def locate(cut: Cut, digest: bytes, start: int = 0, stop: int | None = None) -> list[ChunkSpan]:
     """Map a byte range of an original chunk to spans of the tail chunks."""
-    at, length, spans = cut.chunks.index(digest), cut.piece_bytes, []
+    at = cut.chunks.index(digest)
+    length = cut.piece_bytes
+    spans = []
     begins = sum(cut.sizes[:at])
-    start, stop = begins + start, begins + (cut.sizes[at] if stop is None else stop)
+    start = begins + start
+    stop = begins + (cut.sizes[at] if stop is None else stop)
     for number in range(start // length, -(-stop // length)):
         offset = number * length
         size = min(length, sum(cut.sizes) - offset)

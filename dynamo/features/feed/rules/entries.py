@@ -82,7 +82,8 @@ def weigh_change(old: Record | None, new: Record) -> Weight:
         return "major"
     if not old.versions and new.versions:
         return "major"
-    before, after = old.siblings(), new.siblings()
+    before = old.siblings()
+    after = new.siblings()
     if after and [v.place for v in before] == [v.place for v in after]:
         if [v.notes for v in before] != [v.notes for v in after]:
             return "minor"

@@ -92,7 +92,10 @@ class PageBuilder:
         self._skips_deleted = not with_minor
         # Mirrors compare each change with their target, so duplicates are harmless.
         self._takes_repeats = with_minor
-        self._before, self._news, self._members, self._remaining = position, news, members, limit
+        self._before = position
+        self._news = news
+        self._members = members
+        self._remaining = limit
         self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
         """The logs that can be resumed at the consumer's position."""
         self._passing = [name for name in self.logs if tag_of(name) in position.passing]
@@ -122,7 +125,8 @@ class PageBuilder:
         """Merge all logs by time, so that the entries for one write are adjacent."""
         steps = []
         for name, log in self.logs.items():
-            pulled, void = set(log.pulled), set(log.void)
+            pulled = set(log.pulled)
+            void = set(log.void)
             for number, file, is_minor in log.entries:
                 steps.append(_Step(number, name, file, is_minor))
                 self.holders[file].add(name)
@@ -282,7 +286,8 @@ class PageBuilder:
 
     def finish(self, order: int, now_ms: int) -> tuple[Position, bool]:
         """Return the position after the page, and whether more is available immediately."""
-        before, unread = self._before, dict(self._unread)
+        before = self._before
+        unread = dict(self._unread)
         for step in self._steps:
             unread.setdefault(step.member, step)
         tags = {tag_of(name) for name in self._members if name not in self._news}
@@ -293,11 +298,15 @@ class PageBuilder:
             read[tag_of(name)] = self._last_before(unread[name]) if name in unread else log.last
             if name in unread or not log.is_at_end:
                 times.append((unread[name].number if name in unread else log.last) // NUMBERS_A_MS)
-        passing, passed, is_first = self._passing, self._passed, before.is_first_pass
+        passing = self._passing
+        passed = self._passed
+        is_first = before.is_first_pass
         if _FULL_SCAN not in unread and not any(
             self._news[name].has_more_files for name in passing
         ):
-            passing, passed, is_first = self.strangers, b"", False
+            passing = self.strangers
+            passed = b""
+            is_first = False
             read.update({tag_of(name): self._news[name].log.last for name in passing})
         for name in sorted(self._members):
             ahead = before.read.get(ahead_tag_of(name), 0)

@@ -115,7 +115,8 @@ def decode_position(text: str, scope: Scope) -> Position:
             "bad_position",
             "after must be 0, or `next` from an earlier response with the same prefix.",
         ) from None
-    read, tags = _unpack(done + passing), frozenset(_unpack(passing))
+    read = _unpack(done + passing)
+    tags = frozenset(_unpack(passing))
     times = [read.pop(tag, 0) for tag in _TIMES]
     return Position(bucket_id, began, since_ms, order, read, tags, passed, is_first, *times)
 

@@ -120,7 +120,8 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
 
 
 def merge_records(copies: Sequence[FileRecords], *, latest: bool) -> FileRecords:
-    own, versions = EMPTY, dict[str, Record]()
+    own = EMPTY
+    versions = dict[str, Record]()
     for copy in copies:
         own = own.merge(copy.own, latest=latest)
         for name, record in copy.versions:

@@ -66,7 +66,8 @@ def append_changes(
         pulled: list[int] = []
         void: list[int] = []
         for (_, key, old, new), is_pulled in some:
-            file, weight = file_of(key), weigh_change(old, new)
+            file = file_of(key)
+            weight = weigh_change(old, new)
             if file and weight != "none":
                 if weight == "minor" or _is_old_version_deleted(txn, bucket_id, key, old, new):
                     minor.append(len(files))
@@ -105,7 +106,8 @@ def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
 def _append(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
     previous = _last_number(txn, bucket_id)
     number = max(previous, now_ms * NUMBERS_A_MS) + max(len(entries.files), 1)
-    row, head = _row(bucket_id, number), bucket_id + _HEAD
+    row = _row(bucket_id, number)
+    head = bucket_id + _HEAD
     txn.put(FEEDS, row, FEED_ROW.encode(row, replace(entries, previous=previous)))
     txn.put(FEEDS, head, FEED_ROW.encode(head, LogRow(number)))
     return number
@@ -154,7 +156,8 @@ def read_log(
     Return None if there may be a gap, because entries expired, are corrupt or were lost with a
     disk.
     """
-    end, last = _last_number(view, bucket_id), after
+    end = _last_number(view, bucket_id)
+    last = after
     if not after or after > end:
         return None
     entries: list[Entry] = []
@@ -173,9 +176,11 @@ def read_log(
         first = number - len(row.files) + 1
         if last != row.previous and not first <= last < number:
             return None
-        were_pulled, were_void = set(row.pulled), set(row.void)
+        were_pulled = set(row.pulled)
+        were_void = set(row.void)
         for at in range(max(last + 1 - first, 0), len(row.files)):
-            file, is_minor = row.files[at], at in row.minor
+            file = row.files[at]
+            is_minor = at in row.minor
             if file.startswith(scope.prefix) and (scope.with_minor or not is_minor):
                 entries.append((first + at, file, is_minor))
                 if at in were_pulled:

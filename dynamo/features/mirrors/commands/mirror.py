@@ -81,14 +81,16 @@ def add(
     if no_deletes and deletes not in (None, "none"):
         raise click.UsageError("Give either --no-deletes or --deletes.")
     deletes = "none" if no_deletes else deletes
-    client, source = session.client(ADD_S), read_path(place)
+    client = session.client(ADD_S)
+    source = read_path(place)
     found = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
     if found is None:
         raise click.UsageError(
             "The target must be a URL or remote, optionally with /BUCKET. A target prefix is not "
             "supported."
         )
-    remote, target_bucket = found[1], found[3] or source.bucket
+    remote = found[1]
+    target_bucket = found[3] or source.bucket
     if found[2]:
         client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
         wanted = {**read_remote(remote, **options), "prefix": source.key}
@@ -234,8 +236,10 @@ def verify(
     Exits with status 1 if differences remain. Files still being replicated may be listed. --repair
     shows how many files it would overwrite or delete, and asks for confirmation.
     """
-    client, sums = session.client(PAGE_S), VerificationTotals()
-    mirrors, depth = _choose(client, bucket, mirror_id), "content" if content else "headers"
+    client = session.client(PAGE_S)
+    sums = VerificationTotals()
+    mirrors = _choose(client, bucket, mirror_id)
+    depth = "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
             click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
@@ -264,7 +268,8 @@ def verify(
 @with_cluster
 def wait(session: Session, bucket: str, timeout: float) -> None:
     """Wait until all mirrors, or those of BUCKET, have caught up."""
-    timing, client = session.timing, session.client()
+    timing = session.timing
+    client = session.client()
     began = busy_at = timing.now()
     samples: list[tuple[Json, list[Json]]] = []
     with Bar(timing) as bar:
@@ -272,7 +277,8 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             mirrors = [each for each in _choose(client, bucket, "") if each["enabled"]]
             states = _read_states(client, mirrors)
             reasons = [_waits_for(each, states.get(_name(each))) for each in mirrors]
-            why, now = next(filter(None, reasons), ""), timing.now()
+            why = next(filter(None, reasons), "")
+            now = timing.now()
             busy_at = now if why else busy_at
             if now - busy_at >= QUIET_S:
                 if samples:
@@ -303,7 +309,8 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
     """Compare the first page of the source and target listings, and return the differences."""
     # Release 0.3 returns 400, and a key without read permission gets 403.
-    path, body = f"{path_of(mirror)}/verify", {"depth": "listing"}
+    path = f"{path_of(mirror)}/verify"
+    body = {"depth": "listing"}
     return list(
         client.ask("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
     )

@@ -34,7 +34,8 @@ def compare(
     session: Session, client: NodeClient, mirror: Json, depth: str, *, repair: bool = False
 ) -> Iterator[Json]:
     """Yield the result pages of a verification while showing a progress bar."""
-    path, files = f"{path_of(mirror)}/verify", 0
+    path = f"{path_of(mirror)}/verify"
+    files = 0
     body = {"after": "", "repair": repair} | ({} if depth == "headers" else {"depth": depth})
     pages = paginate(lambda at: client.ask("POST", path, body=body | at), parameter="after")
     with Bar(session.timing, hidden=session.as_json) as bar:
@@ -53,7 +54,8 @@ def explain_difference(found: Json) -> str:
 
 def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
     """Return the confirmation prompt for a repair, or "" if it would only add files."""
-    counts, files = Counter[str](), 0
+    counts = Counter[str]()
+    files = 0
     for page in compare(session, client, mirror, "headers"):
         files += page["files"]
         counts.update(
@@ -76,7 +78,9 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
         for each in page["differences"]
         if each[field]
     )
-    both, target_only, url = counts[False], counts[True], printable(mirror["url"] or "")
+    both = counts[False]
+    target_only = counts[True]
+    url = printable(mirror["url"] or "")
     if not counts:
         return ""
     if decision == "fetch":

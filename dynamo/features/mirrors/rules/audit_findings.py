@@ -82,4 +82,5 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
                 spots.append(spot)
             elif last is not None:
                 spots.append(replace(spot, checked=max(spot.checked, last)))
-        self.spots, self.cursor = tuple(spots), last or ""
+        self.spots = tuple(spots)
+        self.cursor = last or ""

@@ -152,7 +152,8 @@ class OverwriteGuard:
         return "foreign" if since_ms is not None and since_ms <= copy.arrived_ms else ""
 
     def _weigh_ours(self, copy: Copy, source: KnownState, spots: list[BlindSpot]) -> Risk:
-        written_ms, since_ms = wall_ms_of(copy.stamp), self.remembered_after_ms
+        written_ms = wall_ms_of(copy.stamp)
+        since_ms = self.remembered_after_ms
         if source.stamp is None:
             if since_ms is not None and written_ms > since_ms:
                 return "lost"

@@ -166,7 +166,8 @@ def judge(held: Version | None, offer: Offer, sender: str) -> Step:
     """
     if held is None:
         return "replace"
-    mine, its = _rank(held), (offer.stamp, offer.etag, offer.is_deleted)
+    mine = _rank(held)
+    its = (offer.stamp, offer.etag, offer.is_deleted)
     if offer.is_forced and offer.over == held.stamp:
         return "replace"
     if mine == its:

@@ -39,7 +39,8 @@ def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
 
 
 def _holds(delivery: DeliveryStatus) -> Problem:
-    target, command = delivery.title or delivery.target, _resume_command(delivery)
+    target = delivery.title or delivery.target
+    command = _resume_command(delivery)
     what = "has stopped" if delivery.is_stopped else "is skipping files"
     return Problem(
         "mirror_stopped" if delivery.is_stopped else "mirror_holds",

@@ -35,7 +35,8 @@ def fit_markers(source: Sequence[str], target: Sequence[str], *, has_tried: bool
     Some providers drop markers that precede all versions or follow another marker. `has_tried` is
     True once the trailing markers have been sent.
     """
-    target_runs, fitted = dict(_runs(target)), list[str]()
+    target_runs = dict(_runs(target))
+    fitted = list[str]()
     for at, (above, count) in enumerate(_runs(source)):
         kept = target_runs.get(above) if above is not None or has_tried else None
         fitted += [MARKER] * (count if kept is None else min(count, max(kept, at > 0)))

@@ -52,7 +52,9 @@ async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
 
 async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
     """Return a sentence for each feature that a plain S3 target cannot replicate."""
-    limits, probes, key = [], StoreProbes(target), f"{target.prefix}{_PROBE_NAME}"
+    limits = []
+    probes = StoreProbes(target)
+    key = f"{target.prefix}{_PROBE_NAME}"
     if versioning_of(source.properties) and not has_versions:
         limits.append(f"Only current versions are copied. {await _explain_versioning(target)}")
     if can_lock(source.properties):
@@ -91,7 +93,8 @@ async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
     where = f"<LocationConstraint>{region}</LocationConstraint>"
     text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
     locks = {LOCKS: b"true"} if can_lock(source.properties) else {}
-    ask, send = partial(target.ask, "PUT", accept=(409,)), Workarounds(target).send
+    ask = partial(target.ask, "PUT", accept=(409,))
+    send = Workarounds(target).send
     try:
         body = make_payload(b"" if region == DEFAULT_REGION else text.encode())
         await send("make", partial(ask, body=body), locks)

@@ -80,7 +80,8 @@ class StoreRefused(DeliveryFailed):
         super().__init__(f"{text} {self._advise()}".strip(), is_down=is_busy or is_of_all)
 
     def _advise(self) -> str:
-        code, asked = self.store_code, self.asked
+        code = self.store_code
+        asked = self.asked
         if code in _TOKEN_CODES or (code == "InvalidAccessKeyId" and asked.is_temporary):
             if not asked.is_temporary:
                 return "The access key is temporary, so its session token is required."
@@ -116,7 +117,8 @@ def is_error(body: bytes) -> bool:
 
 
 def _describe_missing_permission(asked: StoreRequest) -> str:
-    method, query = asked.method, asked.query
+    method = asked.method
+    query = asked.query
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
     if asked.key:
         action = verb + "Object" + "Version" * ("versionId" in query)

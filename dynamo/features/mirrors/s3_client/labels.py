@@ -89,7 +89,8 @@ def _without_directive(headers: Headers) -> dict[bytes, bytes]:
 
 def is_copy_of(original: Original, head: TargetResponse) -> bool:
     """Return True if a HEAD response matches this source version, ignoring tags."""
-    version, size = original.version, b"%d" % original.version.size
+    version = original.version
+    size = b"%d" % original.version.size
     if label_in(head) == label_of(original):
         return head.headers.get(b"content-length", size) == size
     return etag_in(head) == version.etag and not differing_headers(original, head)
@@ -97,7 +98,8 @@ def is_copy_of(original: Original, head: TargetResponse) -> bool:
 
 def differing_headers(original: Original, head: TargetResponse) -> list[str]:
     """Return the names of the headers that are changed, missing or extra on the target."""
-    source, target = headers_of(original.version), _without_directive(head.headers)
+    source = headers_of(original.version)
+    target = _without_directive(head.headers)
     extra = {name for name in target if name.startswith(META) or name in STORED} - {LABEL, *source}
     # On a copy of another version, an apparent provider default may have been set explicitly.
     if label_in(head) in ("", label_of(original)):

@@ -71,7 +71,9 @@ async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> Async
     """
     reservation = memory.try_spare(2 * size) if size <= BUFFERED_BYTES_MAX else None
     with reservation or nullcontext():
-        md5, sha256, buffered = hashlib.md5(usedforsecurity=False), hashlib.sha256(), []
+        md5 = hashlib.md5(usedforsecurity=False)
+        sha256 = hashlib.sha256()
+        buffered = []
         async with aclosing(pieces()) as stream:
             async for piece in stream:
                 md5.update(piece)
@@ -178,7 +180,8 @@ class RemoteBucket:
             fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
         if takes_packed:  # Unsigned, because Cloudflare rewrites this header.
             fields[b"accept-encoding"] = b"gzip, br, zstd"
-        pieces, is_quick = self._throttled(body), not (self.remote.bytes_per_s and body.size)
+        pieces = self._throttled(body)
+        is_quick = not (self.remote.bytes_per_s and body.size)
         is_completion = method == b"POST" and "uploadId" in asked.query
         try:
             return await self.client.request(
@@ -202,7 +205,8 @@ class RemoteBucket:
             async for piece in pieces:
                 step = rate // _SLICES_PER_S or body.size or 1
                 for at in range(0, len(piece), step):
-                    some, now = piece[at : at + step], self.clock.seconds()
+                    some = piece[at : at + step]
+                    now = self.clock.seconds()
                     if rate:
                         # Give credit for the time spent reading the file.
                         earliest = max(self._free_at, now - 1 / _SLICES_PER_S)

@@ -137,7 +137,8 @@ class Workarounds:
         """
         now = self.target.clock.seconds()
         usual = frozenset(each for each in _WORKAROUNDS if self._until.get((kind, each), 0) > now)
-        waiting, seen = [usual], [_apply(usual, headers)]
+        waiting = [usual]
+        seen = [_apply(usual, headers)]
         errors: list[StoreRefused] = []
         while waiting and len(errors) < ATTEMPTS_MAX:
             made = waiting.pop(0)

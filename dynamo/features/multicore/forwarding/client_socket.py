@@ -22,7 +22,8 @@ class ClientSocket:
     """Wraps a non-blocking socket descriptor. The caller must `close` it."""
 
     def __init__(self, handle: int, reactor: Any) -> None:
-        self._handle, self._reactor = handle, reactor
+        self._handle = handle
+        self._reactor = reactor
         self._is_broken = self._has_waited = False
         self._waiting: tuple[Callable[[bool], None], IDelayedCall] | None = None
 

@@ -39,7 +39,8 @@ _HANDLES_BYTES = socket.CMSG_SPACE((PASSED_MAX + 1) * array("i").itemsize)
 _LOST_HANDLES = int(socket.MSG_CTRUNC)
 """The flag for descriptors that were dropped because this process hit its open file limit."""
 
-_LENGTH, _CREDENTIALS = struct.Struct("!I"), struct.Struct("iII")
+_LENGTH = struct.Struct("!I")
+_CREDENTIALS = struct.Struct("iII")
 
 
 class LinkMessage(msgspec.Struct, array_like=True, tag=True):
@@ -138,12 +139,16 @@ class WorkerConnection:
         lost: Callable[[], None],
     ) -> None:
         connected.setblocking(False)
-        self._socket, self._reactor, self._budget = connected, reactor, budget
-        self._receive, self._lost = receive, lost
+        self._socket = connected
+        self._reactor = reactor
+        self._budget = budget
+        self._receive = receive
+        self._lost = lost
         self._messages: list[LinkMessage] = []
         self._handles: list[int] = []
         """Descriptors to send with the next write, and then close."""
-        self._unsent, self._unread = bytearray(), bytearray()
+        self._unsent = bytearray()
+        self._unread = bytearray()
         self._counted = 0
         self._will_flush = False
         self.handles: deque[int] = deque()
@@ -172,7 +177,8 @@ class WorkerConnection:
                 del self._unsent[: self._socket.send(self._unsent)]
 
     def _pack(self) -> None:
-        data, self._messages = _encode(self._messages), []
+        data = _encode(self._messages)
+        self._messages = []
         self._unsent += _LENGTH.pack(len(data))
         self._unsent += data
 
@@ -202,7 +208,8 @@ class WorkerConnection:
             self._count(len(self._unsent))
 
     def _count(self, size: int) -> None:
-        change, self._counted = size - self._counted, size
+        change = size - self._counted
+        self._counted = size
         self._budget.add(change)
 
     @timed
@@ -212,13 +219,16 @@ class WorkerConnection:
         except BlockingIOError:
             return
         except OSError:
-            size, parts, flags = 0, [], 0
+            size = 0
+            parts = []
+            flags = 0
         for _, _, handles in parts:
             self.handles += array("i", handles)
         if not size or flags & _LOST_HANDLES:
             self.connectionLost()
             return
-        unread, messages = self._unread, []
+        unread = self._unread
+        messages = []
         unread += _BUFFER[:size]
         while len(unread) >= _LENGTH.size:
             end = _LENGTH.size + _LENGTH.unpack_from(unread)[0]

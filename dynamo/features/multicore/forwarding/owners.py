@@ -32,7 +32,8 @@ class OwnerFinder:
         if head.method not in METHODS:
             return None
         bucket, key = self._read_s3(head) if is_s3 else self._read_api(head)
-        ring, me = self.view.ring, self.view.name
+        ring = self.view.ring
+        me = self.view.name
         if bucket is None or not key or not ring.members:
             return None
         partition = ring.partition(bucket.bucket_id, unquote_to_bytes(key) if b"%" in key else key)

@@ -34,7 +34,11 @@ class ForwardedChannel:
     is known before the client can disconnect.
     """
 
-    guest, is_busy, counted, key_id, factory = False, True, 0, "", None
+    guest = False
+    is_busy = True
+    counted = 0
+    key_id = ""
+    factory = None
 
     _socket: ClientSocket | None = None
     _may_write = _has_asked = False
@@ -42,7 +46,9 @@ class ForwardedChannel:
     _writable: Deferred[None] | None = None
 
     def __init__(self, passed: links.Pass, site: Site, origin: Origin, handle: int | None) -> None:
-        self._passed, self.site, self._origin = passed, site, origin
+        self._passed = passed
+        self.site = site
+        self._origin = origin
         if handle is not None:
             self._socket = ClientSocket(handle, site.reactor)
 
@@ -144,7 +150,8 @@ class Origin:
     """An incoming connection from another process that forwards requests."""
 
     def __init__(self, connected: socket.socket, sites: Sequence[Site]) -> None:
-        self._sites, site = sites, sites[0]
+        self._sites = sites
+        site = sites[0]
         self.link = links.WorkerConnection(
             connected, site.reactor, site.budget, self._receive, self._lost
         )
@@ -211,7 +218,8 @@ class RequestReceiver:
     """The Unix socket listener for requests forwarded by other processes of this host."""
 
     def __init__(self, address: str, sites: Sequence[Site], reactor: Any) -> None:
-        self._sites, self._reactor = sites, reactor
+        self._sites = sites
+        self._reactor = reactor
         self._origins: list[Origin] = []
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.setblocking(False)

@@ -65,7 +65,9 @@ class Sibling:
         self, address: str, reactor: Any, budget: MemoryBudget, may_be_up: Callable[[], bool]
     ) -> None:
         self._is_there = may_be_up
-        self._address, self._reactor, self._budget = address, reactor, budget
+        self._address = address
+        self._reactor = reactor
+        self._budget = budget
         self._link: links.WorkerConnection | None = None
         self._passed: dict[int, Passed] = {}
         self._numbers = 0
@@ -89,7 +91,8 @@ class Sibling:
         now = self._reactor.seconds()
         if self._link is not None or now < self._next_attempt:
             return
-        self._next_attempt, made = now + RECONNECT_S, None
+        self._next_attempt = now + RECONNECT_S
+        made = None
         try:
             made = socket.socket(socket.AF_UNIX)
             made.setblocking(False)
@@ -114,7 +117,8 @@ class Sibling:
         """Forward a request, given callbacks to reroute it and to serve it locally."""
         assert self._link is not None
         assert isinstance(request.body, BufferedBody)
-        channel, client = request.channel, request.channel.getPeer()
+        channel = request.channel
+        client = request.channel.getPeer()
         number = self._numbers = self._numbers + 1
         now = self._reactor.seconds()
         handle = None if request.method in SAFE_METHODS else channel.find_socket().fileno()
@@ -137,7 +141,8 @@ class Sibling:
         if handle is not None and self._tickets is not None:
             self._tickets.add()
             self._last_ticket += 1
-            passed.ticket, passed.has_given_socket = self._last_ticket, True
+            passed.ticket = self._last_ticket
+            passed.has_given_socket = True
         request.running = Deferred(partial(self._withdraw, number))
         if not self._is_watched:
             self._is_watched = True
@@ -188,7 +193,8 @@ class Sibling:
                 passed.request.abort()
 
     def _answer(self, passed: Passed, piece: links.AnswerPiece) -> None:
-        request, channel = passed.request, passed.request.channel
+        request = passed.request
+        channel = passed.request.channel
         request.startedWriting = 1
         if piece.key_id:
             request.site.connections.assign(channel, piece.key_id)
@@ -196,7 +202,8 @@ class Sibling:
             channel.send(piece.data)
         if piece.is_last:
             self._passed.pop(passed.number, None)
-            request.running, channel.is_reported = None, True
+            request.running = None
+            channel.is_reported = True
             request.finish()
         elif channel.blocked:
             # The wait is cancelled if the client disconnects.
@@ -205,7 +212,8 @@ class Sibling:
             self._ask_more(passed)
 
     def _ask_more(self, passed: Passed) -> None:
-        link, request = self._link, passed.request
+        link = self._link
+        request = passed.request
         if link is None or passed.number not in self._passed:
             return
         may_write = request.channel.takes_direct_writes()
@@ -237,7 +245,8 @@ class Sibling:
             elif not self._is_there():
                 self._withdraw(passed.number)
                 # If the receiver resumes, it sees the closed connection and drops the write.
-                passed.request.running, passed.request.channel.persistent = None, False
+                passed.request.running = None
+                passed.request.channel.persistent = False
                 passed.request.answer_error(NotReady(UNRESPONSIVE))
 
     def _lost(self) -> None:
@@ -266,8 +275,11 @@ class RequestSender:
     def __init__(
         self, sites: Sequence[Site], s3: Site | None, finder: OwnerFinder, token: str, reactor: Any
     ) -> None:
-        self._sites, self._s3, self._finder = sites, s3, finder
-        self._token, self._reactor = token, reactor
+        self._sites = sites
+        self._s3 = s3
+        self._finder = finder
+        self._token = token
+        self._reactor = reactor
         self._siblings: dict[str, Sibling] = {}
         self.failing: Container[str] = ()
         """The processes whose disks have faults. They get no requests."""
@@ -276,7 +288,8 @@ class RequestSender:
 
     def serve(self, request: Request) -> None:
         """Forward a request to its file's owner, wait for that owner, or serve it locally."""
-        site, view = request.site, self._finder.view
+        site = request.site
+        view = self._finder.view
         if not self.keeps_clients:
             request.channel.persistent = False
         is_s3 = site is self._s3

@@ -56,9 +56,11 @@ def acl_answer(acl: Acl, users: Users) -> Answer:
 
 def _grantee(name: str, users: Users) -> str:
     if name in GROUPS:
-        kind, content = "Group", element("URI", _URIS[name])
+        kind = "Group"
+        content = element("URI", _URIS[name])
     else:
-        kind, content = "CanonicalUser", user_parts(users, name)
+        kind = "CanonicalUser"
+        content = user_parts(users, name)
     return f'<Grantee xmlns:xsi="{_SCHEMA}" xsi:type="{kind}">{content}</Grantee>'
 
 
@@ -107,7 +109,8 @@ def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) ->
 def _header_grantee(text: str, users: Users) -> str:
     # A regular expression that allows whitespace everywhere could backtrack for hours.
     kind, _, quoted = text.partition("=")
-    kind, value = kind.strip().lower(), quoted.strip().removeprefix('"').removesuffix('"')
+    kind = kind.strip().lower()
+    value = quoted.strip().removeprefix('"').removesuffix('"')
     if kind not in ("id", "uri", "emailaddress") or '"' in value:
         raise invalid_argument('A grantee must be id="…", uri="…" or emailAddress="…".')
     if kind == "uri":
@@ -118,14 +121,16 @@ def _header_grantee(text: str, users: Users) -> str:
 def acl_of_body(call: S3Call, data: bytes, owner: str, users: Users) -> Acl:
     """Parse an AccessControlPolicy document. Raise `S3Error` if it is invalid."""
     root = parse(data, "AccessControlPolicy", call, error="MalformedACLError")
-    listed, named = root.find("AccessControlList"), root.find("Owner")
+    listed = root.find("AccessControlList")
+    named = root.find("Owner")
     if listed is None or named is None:
         raise _malformed("The ACL needs an Owner and an AccessControlList.")
     if find_user(users, child_text(named, "ID") or "") != owner:
         raise S3Error(403, "AccessDenied", "An ACL cannot change the owner.")
     grants = []
     for grant in listed:
-        grantee, permission = grant.find("Grantee"), child_text(grant, "Permission")
+        grantee = grant.find("Grantee")
+        permission = child_text(grant, "Permission")
         if grantee is None or permission not in PERMISSIONS:
             raise _malformed("Each Grant needs a Grantee and a valid Permission.")
         grants.append(Grant(_xml_grantee(grantee, users), permission))

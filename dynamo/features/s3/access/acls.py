@@ -118,7 +118,8 @@ def _require_no_block(rules: BucketRules, acl: Acl) -> None:
 @operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)
 async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
     found, version = await find_allowed(store, call)
-    rights, rules = object_permissions(version), rules_of(found.bucket)
+    rights = object_permissions(version)
+    rules = rules_of(found.bucket)
     acl = None if rights is None or not rules.has_acls else rights.acl
     answer = acl_answer(acl or private_acl(found.bucket.properties.owner), store.users)
     answer.headers.extend(version_headers(found.version_id))
@@ -129,7 +130,8 @@ async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
 async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace an object's ACL without changing its owner."""
     found, version = await find_allowed(store, call)
-    rules, bucket_owner = rules_of(found.bucket), found.bucket.properties.owner
+    rules = rules_of(found.bucket)
+    bucket_owner = found.bucket.properties.owner
     rights = object_permissions(version)
     owner = bucket_owner if rights is None or rights.acl is None else rights.acl.owner
     acl = await _requested(store, call, owner, bucket_owner)
@@ -146,7 +148,8 @@ def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str
     owner = call.access.owner_of_upload(call.bucket, call.key)
     if owner is None and (not has_acl_headers(call) or call.access.ignores_acl_headers):
         return {}
-    rules, bucket_owner = rules_of(bucket), bucket.properties.owner
+    rules = rules_of(bucket)
+    bucket_owner = bucket.properties.owner
     if call.header(CANNED) == _OWNERS_ONLY and rules.ownership == "BucketOwnerPreferred":
         owner = None
     acl = acl_of_headers(call, owner or bucket_owner, bucket_owner, store.users)

@@ -30,7 +30,8 @@ operations = Operations()
 
 async def preflight(store: S3Store, call: S3Call) -> Answer:
     """Handle a CORS preflight (OPTIONS) request."""
-    origin, method = call.header("origin"), call.header("access-control-request-method")
+    origin = call.header("origin")
+    method = call.header("access-control-request-method")
     if origin is None:
         raise _incomplete("The Origin header is missing.")
     if method is None:
@@ -58,7 +59,8 @@ async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
     With open access, also reject other cross-origin writes: a malicious page could otherwise use a
     visitor's browser to reach a private node.
     """
-    request, is_allowed = call.request, False
+    request = call.request
+    is_allowed = False
     origin = call.header("origin")
     if origin is not None and call.bucket:
         rules = await _rules(store, call)

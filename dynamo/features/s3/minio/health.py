@@ -46,17 +46,20 @@ class ClusterHealth:
 
     async def check(self) -> HealthVerdict:
         """Return a verdict that is recent and reflects the current membership."""
-        clock, view = self.coordinator.clock, self.redundancy.view
+        clock = self.coordinator.clock
+        view = self.redundancy.view
         asked_at = clock.seconds()
         async with self._lock:
             reuse_s = REUSE_S if self._revision == view.revision else 0
             if asked_at >= self._checked_at + reuse_s:
                 self._verdict = self._judge(await self.redundancy.survey())
-                self._checked_at, self._revision = clock.seconds(), view.revision
+                self._checked_at = clock.seconds()
+                self._revision = view.revision
             return self._verdict
 
     def _judge(self, survey: Survey) -> HealthVerdict:
-        ring, cache = survey.ring, self.redundancy.availability
+        ring = survey.ring
+        cache = self.redundancy.availability
         if not ring.members:
             return HealthVerdict()
         default = cache.resolve_needs(BucketSettings(BucketProperties()), STRICT)
@@ -65,7 +68,8 @@ class ClusterHealth:
         def judge(absent: frozenset[str]) -> Iterator[Prospect]:
             return map(RingOutage(ring, self.redundancy.view.second_ring, absent).judge, needs)
 
-        absent, reports = survey.down | survey.silent, survey.reports.items()
+        absent = survey.down | survey.silent
+        reports = survey.reports.items()
         unwritable = absent | {name for name, report in reports if report.is_failing}
         host = ring.members_of(host_of(self.coordinator.name))
         filling = (name for name, report in reports if report.incomplete)

@@ -107,7 +107,8 @@ async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, s
         async with outcome.claiming(etag):
             written, part_keys = await _join_parts(store, call, asked, outcome)
         assert written.version is not None
-        made, version_id = written.version, written.version_id
+        made = written.version
+        version_id = written.version_id
     except (S3Error, PreconditionFailed):
         # Another attempt may already have completed the upload.
         done = await _find_completed_object(store, call)

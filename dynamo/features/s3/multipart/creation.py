@@ -34,7 +34,8 @@ operations = Operations()
 async def create(store: S3Store, call: S3Call) -> Answer:
     """Start a multipart upload. A retry of the same request returns the same upload id."""
     meta = authorize_creation(call)
-    key, chosen = read_key(call), _read_choice(call)
+    key = read_key(call)
+    chosen = _read_choice(call)
     bucket = call.known_bucket
     meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
     if chosen is not None:
@@ -80,7 +81,8 @@ async def create(store: S3Store, call: S3Call) -> Answer:
 
 def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
     """Return the checksum algorithm and type that the client requests, or None."""
-    name, kind = call.header("x-amz-checksum-algorithm"), call.header("x-amz-checksum-type")
+    name = call.header("x-amz-checksum-algorithm")
+    kind = call.header("x-amz-checksum-type")
     if name is None:
         if kind is not None:
             raise invalid_request("x-amz-checksum-type needs x-amz-checksum-algorithm as well.")

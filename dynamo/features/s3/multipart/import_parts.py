@@ -36,7 +36,9 @@ class ImportParts:
 
     async def resume(self, content_name: str, *, checks_quota: bool) -> tuple[str, list[int]]:
         """Find or start the upload for `content_name`. Return its id and stored part numbers."""
-        coordinator, name, key = self.coordinator, self.bucket.name, self.key
+        coordinator = self.coordinator
+        name = self.bucket.name
+        key = self.key
         for upload_id in await self.list_uploads():
             if upload_id.endswith(content_name):
                 parts = await find_parts(coordinator, name, key, upload_id)

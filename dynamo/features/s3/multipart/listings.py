@@ -76,7 +76,8 @@ def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, st
     They are identical, because an authorized access key acts for the bucket owner.
     """
     bucket = call.known_bucket
-    initiator_of, owner_of = owners_in(store, bucket, "Initiator"), owners_in(store, bucket)
+    initiator_of = owners_in(store, bucket, "Initiator")
+    owner_of = owners_in(store, bucket)
     return lambda notes: (initiator_of(notes), owner_of(notes))
 
 
@@ -100,7 +101,8 @@ def _number(part: ListEntry) -> int:
 @operations.route("GET /bucket?uploads", "ListBucketMultipartUploads")
 async def list_uploads(store: S3Store, call: S3Call) -> Answer:
     """List a bucket's incomplete multipart uploads."""
-    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
+    prefix = call.query.get("prefix", "")
+    delimiter = call.query.get("delimiter", "")
     call.access.require("write", call.bucket, prefix)
     key = call.query.get("key-marker", "")
     upload_id = call.query.get("upload-id-marker", "") if key else ""
@@ -115,7 +117,8 @@ async def list_uploads(store: S3Store, call: S3Call) -> Answer:
         if len(groups) + len(uploads) >= limit:
             is_truncated = limit > 0
             break
-        next_key, next_id = name, ""
+        next_key = name
+        next_id = ""
         if entry is None:
             groups.append(name)
         else:

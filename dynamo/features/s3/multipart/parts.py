@@ -93,7 +93,8 @@ async def _store(
 ) -> Version:
     """Store a part, encrypted if the upload is, and return its version."""
     await _require_fit(store, upload, number, part.body.length or 0)
-    meta, encrypt = {}, None
+    meta = {}
+    encrypt = None
     if KEY_META in upload.version.meta:
         content_key = store.encryption.content_key(upload.version, part.key)
         # Parts share a key, so every attempt to upload one needs a fresh nonce.

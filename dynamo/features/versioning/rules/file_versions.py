@@ -89,7 +89,8 @@ def version_id_after(base: FileVersion | None, ballot: int = 0) -> str:
     plain = make_id(0 if base is None else base.stamp, SALT_MAX)
     if base is not None and base.id != NULL:
         plain = base.id
-    head, tail = plain[:ID_LENGTH], plain[ID_LENGTH:]
+    head = plain[:ID_LENGTH]
+    tail = plain[ID_LENGTH:]
     if not tail:
         head = f"{int(head, 16) - 1:0{ID_LENGTH}x}"
     number = ballot or 1 + (STAMP_MAX - int(tail, 16) if tail else 0)
@@ -136,7 +137,9 @@ class VersionOrder:
         `is_latest` is False if newer versions were skipped. `latest_null` is the position assumed
         for an unreadable null version.
         """
-        self._key, self._null, self._is_latest = key, null, is_latest
+        self._key = key
+        self._null = null
+        self._is_latest = is_latest
         self._latest_null = latest_null
 
     @property
@@ -149,7 +152,8 @@ class VersionOrder:
         key, _, rest = record_key.partition("\0")
         found = self.finish() if key != self._key else []
         if key != self._key:
-            self._key, self._is_latest = key, True
+            self._key = key
+            self._is_latest = True
         version = next(iter(record.siblings()), None)
         if not rest:
             self._null = version

@@ -51,7 +51,8 @@ def with_history(draft: Version, newest: FileVersion | None) -> Version:
     """Add the history summary to a new version that follows `newest`."""
     history = EarlierVersions()
     if newest is not None:
-        before, previous_ms = read_history(newest.version), written_ms(newest)
+        before = read_history(newest.version)
+        previous_ms = written_ms(newest)
         first_ms = 0 if before is None else before.first_ms if before.previous_ms else previous_ms
         history = EarlierVersions(first_ms, previous_ms, newest.is_delete_marker)
         if before is not None and newest.version.write == draft.write:

@@ -78,7 +78,8 @@ class ConcurrencyLimit:
 
     def on_response(self, ticket: Ticket, now: float) -> None:
         """Adjust the limit according to a response's latency."""
-        took_s, self._answered = now - ticket.began, max(self._answered, ticket.began)
+        took_s = now - ticket.began
+        self._answered = max(self._answered, ticket.began)
         if ticket.running == 1:
             self._baseline_s = took_s
         # There is no baseline until the first request has completed.

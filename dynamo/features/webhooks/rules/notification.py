@@ -14,9 +14,12 @@ from dynamo.features.feed.rules.changes import Change
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
-PUT, MULTIPART = "ObjectCreated:Put", "ObjectCreated:CompleteMultipartUpload"
-DELETE, DELETE_MARKER = "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
-POST, COPY = "ObjectCreated:Post", "ObjectCreated:Copy"
+PUT = "ObjectCreated:Put"
+MULTIPART = "ObjectCreated:CompleteMultipartUpload"
+DELETE = "ObjectRemoved:Delete"
+DELETE_MARKER = "ObjectRemoved:DeleteMarkerCreated"
+POST = "ObjectCreated:Post"
+COPY = "ObjectCreated:Copy"
 EXPIRIES = {
     DELETE: "LifecycleExpiration:Delete",
     DELETE_MARKER: "LifecycleExpiration:DeleteMarkerCreated",

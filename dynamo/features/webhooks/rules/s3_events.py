@@ -69,7 +69,8 @@ class EventWriter:
     """Filters changes by a bucket's notification rules, and encodes them as events."""
 
     def __init__(self, bucket: Bucket, rules: Sequence[EventRule], sent: SentUploads) -> None:
-        self._name, self._sent = bucket.name, sent
+        self._name = bucket.name
+        self._sent = sent
         self._rules = {event: [rule for rule in rules if rule.is_for(event)] for event in EVENTS}
         about = {
             "name": bucket.name,
@@ -124,7 +125,8 @@ class EventWriter:
         return None
 
     def _write_record(self, change: Change, event: str, rule_id: str) -> bytes:
-        key, version = change.key, change.version
+        key = change.key
+        version = change.version
         about: dict[str, Any] = {"key": key if _is_plain(key) else quote_plus(key, "/")}
         if change.event == "stored" and version is not None:
             about["size"], about["eTag"] = version.size, etag_of(version.etag)

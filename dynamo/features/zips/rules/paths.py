@@ -51,7 +51,8 @@ class ZipPaths:
         """
         self._files = [*(file for file in self._files if key.startswith(file) and file != key), key]
         *folders, name = key.split("/")
-        path, end = "", -1
+        path = ""
+        end = -1
         for folder in folders:
             end += len(folder) + 1
             path += safe_name(folder, "folder" if key[:end] in self._files else "") + "/"

@@ -17,7 +17,8 @@ from datetime import UTC, datetime
 
 import attrs
 
-_MAX_16, _MAX_32 = 0xFFFF, 0xFFFFFFFF
+_MAX_16 = 0xFFFF
+_MAX_32 = 0xFFFFFFFF
 _END_MARK = b"PK\5\6"
 _END_MARKS_CUT_MAX = 16
 """Maximum end-of-archive signatures split per piece. Each costs time and five bytes."""
@@ -26,10 +27,14 @@ _PLAIN, _ZIP64 = 20, 45
 """Values of the "version needed to extract" field."""
 
 _MADE_ON_UNIX = 3 << 8 | _ZIP64
-_HAS_TRAILER, _UTF8 = 1 << 3, 1 << 11
-_STORED, _DEFLATED = 0, 8
-_FILE_MODE, _FOLDER_MODE = 0o100644 << 16, 0o40755 << 16 | 0x10
-_EMPTY_BLOCK, _LAST_BLOCK = b"\0\0\0\xff\xff", b"\1\0\0\xff\xff"
+_HAS_TRAILER = 1 << 3
+_UTF8 = 1 << 11
+_STORED = 0
+_DEFLATED = 8
+_FILE_MODE = 0o100644 << 16
+_FOLDER_MODE = 0o40755 << 16 | 0x10
+_EMPTY_BLOCK = b"\0\0\0\xff\xff"
+_LAST_BLOCK = b"\1\0\0\xff\xff"
 _FIRST_S, _LAST_S = 315_532_800, 2**32 - 1
 """The range that fits both DOS and Unix timestamps: 1980 to 2106."""
 
@@ -52,7 +57,8 @@ class ZipEntry:
 
     def header(self) -> bytes:
         """Return the local file header."""
-        name, is_large = self.path.encode(), self._is_large
+        name = self.path.encode()
+        is_large = self._is_large
         extra = self._extra([0, 0] if is_large else [])
         unknown = _MAX_32 if is_large else 0
         sizes = struct.pack("<3I2H", 0, unknown, unknown, len(name), len(extra))
@@ -83,7 +89,8 @@ class ZipEntry:
 
     def directory_record(self) -> bytes:
         """Return the entry's central directory record."""
-        name, numbers = self.path.encode(), [self.size, self._packed, self.offset]
+        name = self.path.encode()
+        numbers = [self.size, self._packed, self.offset]
         extra = self._extra(numbers if self._needs_zip64 else [])
         size, packed, offset = [_MAX_32] * 3 if self._needs_zip64 else numbers
         mode = _FOLDER_MODE if self._is_folder else _FILE_MODE

@@ -209,7 +209,8 @@ class ChunkFanOut(Poll[_RequestId, None]):
             return
         self._dispatch_group()
         await self._wait_for_quorum(lambda target: target.is_idle)
-        active, now = self._active.values(), self.clock.seconds()
+        active = self._active.values()
+        now = self.clock.seconds()
         left_s = min(self._timeout, STRAGGLE_S)
         if any(target.backlog for target in active):
             grace_s = min(left_s, max(GATHER_S, BACKLOG_WAIT_PART * (now - self._started_at)))
@@ -266,7 +267,9 @@ class ChunkFanOut(Poll[_RequestId, None]):
                 free_chunks(target.replica, self._unwanted, self.upload, self.clock)
 
     def on_response(self, name: _RequestId, answer: None) -> None:
-        target, request, clock = self._targets[name.target], self._requests[name], self.clock
+        target = self._targets[name.target]
+        request = self._requests[name]
+        clock = self.clock
         if self.is_complete:
             # The target may already have the record, with chunks from another node. Nothing
             # would then release these pins.
@@ -333,7 +336,8 @@ class ChunkFanOut(Poll[_RequestId, None]):
         return not budget.streams_waiting and budget.used <= SPARE_PART * budget.limit
 
     def _can_take_chunk(self, target: _Target) -> bool:
-        window, has_memory = target.window, self._has_spare_memory()
+        window = target.window
+        has_memory = self._has_spare_memory()
         limit = window.size if has_memory else GROUP_CHUNKS
         is_busy = self._budget.used - self._held_bytes >= BUSY_BYTES
         if not has_memory or (is_busy and not window.is_distant):
@@ -369,7 +373,9 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._release(group)
 
     def _send_backlog(self, target: _Target) -> None:
-        backlog, window, write = target.backlog, target.window, target.replica.write_chunk
+        backlog = target.backlog
+        window = target.window
+        write = target.replica.write_chunk
         while backlog and window.in_flight < window.size:
             # A group may overshoot a larger window, so that groups do not stay fragmented.
             limit = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
@@ -386,14 +392,16 @@ class ChunkFanOut(Poll[_RequestId, None]):
         sent: Deferred[Any],
     ) -> None:
         self._request_count += 1
-        name, window = _RequestId(target.replica.name, self._request_count), target.window
+        name = _RequestId(target.replica.name, self._request_count)
+        window = target.window
         self._requests[name] = _Request(digests, chunks, self.clock.seconds(), window.delivered)
         target.requests += 1
         window.in_flight += len(chunks)
         self.ask(name, sent)
 
     def _end_request(self, name: _RequestId) -> None:
-        target, request = self._targets[name.target], self._requests.pop(name)
+        target = self._targets[name.target]
+        request = self._requests.pop(name)
         self._response_count += 1
         target.requests -= 1
         target.window.in_flight -= len(request.chunks)
@@ -439,7 +447,8 @@ class ChunkFanOut(Poll[_RequestId, None]):
 
     def _drop(self, name: str, why: str) -> None:
         if (target := self._active.pop(name, None)) is not None:
-            self._faults[name], unsent = why, list(target.backlog)
+            self._faults[name] = why
+            unsent = list(target.backlog)
             target.backlog.clear()
             self._release(unsent)
 

@@ -64,7 +64,8 @@ class FileContents:
 
         `write` is the id of the write.
         """
-        body, targets = upload.body, partial(self.targets, bucket, key, quorum)
+        body = upload.body
+        targets = partial(self.targets, bucket, key, quorum)
         if type(body) is StoredBody:
             return await self.bodies.share(body, upload, targets(), write)
         if type(body) is StagedBody:
@@ -268,7 +269,8 @@ class FileContents:
 
     def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, Sequence[str]]:
         """Return where the chunks of a version come from, and the holders of its fragments."""
-        view, ring = self.replicas.view, self.replicas.view.ring
+        view = self.replicas.view
+        ring = self.replicas.view.ring
         ranking = ring.ranking(ring.partition(found.bucket.bucket_id, found.key.encode()))
         # Any node may have the chunks, because it was a fallback or owned the key before the ring
         # changed. Trying this node costs no request.

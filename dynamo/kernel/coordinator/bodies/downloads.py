@@ -304,7 +304,8 @@ async def send_spans(
     spans: ChunkSpans, origin: ChunkOrigin, lease: ChunkLease, budget: MemoryBudget
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of the spans in pieces, acquiring and releasing `lease`."""
-    count, pause = len(spans), PauseWatch(budget)
+    count = len(spans)
+    pause = PauseWatch(budget)
     if not count:
         return
     chunk = ahead = ChunkSender(budget, origin, spans[0], lease.acquire if count == 1 else None)
@@ -316,7 +317,8 @@ async def send_spans(
             for digest in (await lease.acquire())[:1]:
                 await origin.fetch(spans[spans.digests.index(digest)])
         for done in range(count):
-            lease.read, chunk = done, ahead
+            lease.read = done
+            chunk = ahead
             if done + 1 < count:
                 ahead = ChunkSender(budget, origin, spans[done + 1])
                 ahead.fetch_ahead()

@@ -119,7 +119,8 @@ class StreamedBody:
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end."""
-        found, left = [self._held[:size]], size - len(self._held[:size])
+        found = [self._held[:size]]
+        left = size - len(self._held[:size])
         self._held = self._held[size:]
         # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
         with suppress(StopAsyncIteration):
@@ -177,7 +178,8 @@ class BodyTransfer:
         self, upload: Upload, first: bytes, targets: ChunkTargets, write: bytes
     ) -> ReceivedBody:
         """Split a body into chunks and replicate them. `first` holds the bytes already read."""
-        fan_out, maker = self._fan_out(targets, write), ChunkMaker(upload)
+        fan_out = self._fan_out(targets, write)
+        maker = ChunkMaker(upload)
         chunks: list[bytes] = []
         size = 0
         try:
@@ -234,7 +236,8 @@ class BodyTransfer:
         """Send the chunks of a staged body to `targets`, for the write with the id `write`."""
         me = self.view.name
         names, needed, absent = targets
-        here, is_target = self.view.replica(me), me in names
+        here = self.view.replica(me)
+        is_target = me in names
         others = [name for name in names if name != me]
         fan_out = self._fan_out(ChunkTargets(others, needed.without(me), absent), write)
         sent = ReceivedBody(msgspec.structs.replace(draft, write=write), names, fan_out.upload)

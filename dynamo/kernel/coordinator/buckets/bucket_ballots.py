@@ -61,7 +61,8 @@ class BucketBallots:
         `read` rereads the state for a retry. Raises `NoSuchBucket` if the bucket is deleted
         meanwhile, and `QuorumNotMet` or `NotReady` at the deadline `until`.
         """
-        first, request = known, ""
+        first = known
+        request = ""
         sent: frozenset[str] = frozenset()
 
         async def follow(state: Bucket, stamp: int) -> Bucket:

@@ -426,7 +426,8 @@ class BucketCoordinator:
 
         The replicas that it recovers from would be cleaned up.
         """
-        before, after = known.properties.n or self.defaults.n, properties.n or self.defaults.n
+        before = known.properties.n or self.defaults.n
+        after = properties.n or self.defaults.n
         if after >= before:
             return
         await self.view.refresh()

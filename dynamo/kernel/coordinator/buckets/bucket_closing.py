@@ -35,7 +35,9 @@ class BucketClosing:
     """Deletes empty buckets, and rejects writes to them meanwhile."""
 
     def __init__(self, replicas: Replicas) -> None:
-        self.replicas, self.buckets, self.clock = replicas, replicas.buckets, replicas.clock
+        self.replicas = replicas
+        self.buckets = replicas.buckets
+        self.clock = replicas.clock
         self._blocked_since: dict[str, tuple[str, float]] = {}
         """By bucket name: the pending deletion's marker, and when it first blocked a local
         write."""

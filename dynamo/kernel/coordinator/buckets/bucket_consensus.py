@@ -37,7 +37,8 @@ class BucketConsensus:
         `derive` may raise, and must accept its own result. Raises `QuorumNotMet` or `NotReady` at
         the deadline `until`.
         """
-        register, clock = self.register, self.register.clock
+        register = self.register
+        clock = self.register.clock
         while True:
             ballot = (known.vote.promised[0] + 1, self.rng.randbytes(16))
             known = await register.spread(known.with_vote(BucketVote(ballot)), until)

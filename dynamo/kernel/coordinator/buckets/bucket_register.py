@@ -76,7 +76,9 @@ class BucketRegister:
         `queries_all` queries all members at once, so that an unresponsive one adds no delay. Raises
         `QuorumNotMet` at `until` or after `READ_S`.
         """
-        me, poll, until = self.view.name, _Poll(self.clock), min(until, self._now() + READ_S)
+        me = self.view.name
+        poll = _Poll(self.clock)
+        until = min(until, self._now() + READ_S)
         quorums = self._quorums()
         live = [n for n in self._members(name) if n != me and not self._is_down(n)]
         live.sort(key=self.view.is_healthy, reverse=True)
@@ -194,7 +196,8 @@ class BucketRegister:
         """
         # Store a bucket deletion locally last. Otherwise a coordinator that crashed before
         # replicating it would later delete files written meanwhile. System entries have no files.
-        me, is_last = self.view.name, bucket.deleted and not bucket.is_entry
+        me = self.view.name
+        is_last = bucket.deleted and not bucket.is_entry
 
         def is_met(*more: str) -> bool:
             return self._quorums().is_met({*poll.answers, *more})
@@ -255,7 +258,8 @@ class BucketRegister:
 
         Every second attempt is relayed through another member, in case the direct route is broken.
         """
-        attempts, timeout = 0, FIRST_ATTEMPT_S
+        attempts = 0
+        timeout = FIRST_ATTEMPT_S
         if pause:
             await deferLater(self.clock, pause)  # type: ignore[arg-type]
         while True:
@@ -270,7 +274,8 @@ class BucketRegister:
                 if self._is_down(name) or self._now() + RETRY_S >= until:
                     raise
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
-            attempts, timeout = attempts + 1, timeout * 2
+            attempts = attempts + 1
+            timeout = timeout * 2
 
     def _others(self) -> list[str]:
         """Return the other members that may be up, also those that are not in the ring yet."""

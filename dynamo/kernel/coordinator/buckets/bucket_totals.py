@@ -62,7 +62,8 @@ class BucketTotals:
         """Return the total of each bucket by name. If no member answers, the result is empty."""
         if self.clock.seconds() >= self._fresh_until:
             await self._refresh()
-        ring, sizes = self.view.ring, self._sizes
+        ring = self.view.ring
+        sizes = self._sizes
         if not sizes:
             return {}
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
@@ -74,14 +75,16 @@ class BucketTotals:
         for bucket in buckets:
             copies = min(bucket.properties.n or self.defaults.n, len(ring.hosts))
             found = [each.get(bucket.bucket_id, (0, 0)) for each in sizes.values()]
-            files, size = sum(f for f, _ in found), sum(s for _, s in found)
+            files = sum(f for f, _ in found)
+            size = sum(s for _, s in found)
             seen = max(copies * share, 1.0)
             total = BucketTotal(
                 round(files / seen), round(size / seen), is_settled and files % copies == 0
             )
             if has_versions(bucket.properties):
                 share_shown, is_counted = self._current_fraction(bucket.bucket_id)
-                shown, is_exact = round(files * share_shown / seen), total.exact and is_counted
+                shown = round(files * share_shown / seen)
+                is_exact = total.exact and is_counted
                 total = VersionedTotal(shown, total.bytes, is_exact, total.objects)
             totals[bucket.name] = total
         return totals
@@ -95,9 +98,11 @@ class BucketTotals:
         versions = hidden = 0
         is_exact = True
         for name, sizes in self._sizes.items():
-            owned, counted = sizes.get(bucket_id, (0, 0))[0], self._hidden[name].get(bucket_id)
+            owned = sizes.get(bucket_id, (0, 0))[0]
+            counted = self._hidden[name].get(bucket_id)
             if counted is not None:
-                versions, hidden = versions + owned, hidden + min(counted[0], owned)
+                versions = versions + owned
+                hidden = hidden + min(counted[0], owned)
             is_exact &= not owned or (counted is not None and counted[1])
         return 1 - hidden / max(versions, 1), is_exact
 

@@ -18,8 +18,10 @@ class BucketOperations:
     """The half of `Coordinator` that creates, changes, finds and deletes buckets."""
 
     def __init__(self, replicas: Replicas, locks: DeletionCheck | None) -> None:
-        self.replicas, self.locks = replicas, locks
-        self.buckets, self.totals = replicas.buckets, replicas.totals
+        self.replicas = replicas
+        self.locks = locks
+        self.buckets = replicas.buckets
+        self.totals = replicas.totals
         self.closing = BucketClosing(replicas)
         self.deleted_buckets = DeletedBuckets(replicas)
 

@@ -78,8 +78,10 @@ class Introductions:
 
     def hear(self, message: Message) -> None:
         """Apply a datagram's trusted updates, and challenge or drop the rest."""
-        local, origin = self._local, message.origin
-        is_member, cause = local.skips_verification or self.knows(origin), f"told by {origin.name}"
+        local = self._local
+        origin = message.origin
+        is_member = local.skips_verification or self.knows(origin)
+        cause = f"told by {origin.name}"
         for update in message.updates:
             # Without a secret, an unknown sender may report only its own record.
             if not is_member and update.member.name != origin.name:
@@ -113,7 +115,8 @@ class Introductions:
         `member`: a known member sent the record. `asked`: it is a response to this node's request.
         `stream`: the challenge may use TCP.
         """
-        heard, held = update.member, self._held(update.member.name)
+        heard = update.member
+        held = self._held(update.member.name)
         if held is not None:
             same = (heard.identity, heard.address) == (held.identity, held.address)
             if held is self._local.me:

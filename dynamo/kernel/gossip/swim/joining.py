@@ -84,7 +84,8 @@ class Joiner:
     def start(self, seeds: Iterable[str], remembered: RememberedMembers, is_complete: bool) -> None:
         """Start cluster discovery, or bootstrap a new cluster if there is nobody to contact."""
         local = self._local
-        self._wait, self._is_new = local.settings.seed_interval, not local.claimed
+        self._wait = local.settings.seed_interval
+        self._is_new = not local.claimed
         self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
         self._has_all_seeds = is_complete
         for member in remembered.presumed_down:
@@ -106,7 +107,8 @@ class Joiner:
 
     def update_seeds(self, seeds: Iterable[str], is_complete: bool) -> None:
         """Replace the seed list, and contact a few of the new seeds immediately."""
-        local, before = self._local, self._seeds
+        local = self._local
+        before = self._seeds
         self._seeds = {seed: before.get(seed, "") for seed in seeds if seed != local.me.address}
         self._has_all_seeds = is_complete
         new = [seed for seed in self._seeds if seed not in before]
@@ -241,7 +243,8 @@ class Joiner:
 
         Both may already have claimed their names after gossip about their predecessors.
         """
-        me, peer = self._local.me.name, remote.origin.name
+        me = self._local.me.name
+        peer = remote.origin.name
         if self.joined or not self._is_new or host_of(peer) != host_of(me):
             return False
         has_layout = any(member.name == peer and member.layout for member in remote.members)
@@ -270,7 +273,8 @@ class Joiner:
             is_own = member.name == remote.origin.name
             if is_own and (is_chosen or member.address == asked):
                 return True  # The peer has just answered at this address.
-            update, is_answer = Update(member, remote.origin.name), is_member and asked is not None
+            update = Update(member, remote.origin.name)
+            is_answer = is_member and asked is not None
             return (is_own or is_member) and self._introductions.accepts(
                 update, cause, member=is_member, asked=is_answer, stream=is_own or is_answer
             )
@@ -326,5 +330,6 @@ def _is_uninvited(node: MemberId, records: Iterable[MemberRecord]) -> bool:
 
 
 def _is_invited(name: str, records: Iterable[MemberRecord]) -> bool:
-    host, index = host_of(name), index_of(name)
+    host = host_of(name)
+    index = index_of(name)
     return any(record.name == host and index < record.invited for record in records)

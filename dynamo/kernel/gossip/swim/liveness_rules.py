@@ -63,7 +63,8 @@ class LivenessRules:
     def suspect(self, entry: Entry, *, refused: bool) -> None:
         """Suspect a member that did not answer this node's probe. `refused` is True if its port
         refused a connection."""
-        me, name = self._local.me.name, entry.member.name
+        me = self._local.me.name
+        name = entry.member.name
         if entry.member.liveness is Liveness.ALIVE:
             cause = "connection refused" if refused else "no answer"
             self._accept(entry, entry.member.with_liveness(Liveness.SUSPECT), me, cause)
@@ -105,7 +106,8 @@ class LivenessRules:
         If it has responded since the suspicion began, a refutation is probably in flight, so wait
         for the minimum timeout from that response.
         """
-        entry, running = self._table.get(name), self._suspicions.get(name)
+        entry = self._table.get(name)
+        running = self._suspicions.get(name)
         assert entry is not None, "a suspected member is in the table"
         assert running is not None, "each suspicion timer has a suspicion"
         again = min(entry.answered_at + running.low, running.start + running.high)
@@ -135,7 +137,8 @@ class LivenessRules:
 
         A stopped member still owns data, so its record never expires by age.
         """
-        settings, now = self._local.settings, self._local.now
+        settings = self._local.settings
+        now = self._local.now
         for liveness in (Liveness.LEFT, Liveness.DEAD):
             ended = [e for e in self._table if e.member.liveness is liveness]
             # Stopped members come last, so that they are the last to be forgotten.

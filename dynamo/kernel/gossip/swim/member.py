@@ -186,7 +186,8 @@ def is_address(text: str) -> bool:
 
 def validation_error(member: MemberRecord) -> str:
     """Return a one-word reason why a member record is invalid, or "" if it is valid."""
-    name, address = member.name, member.address
+    name = member.name
+    address = member.address
     if not name or not address:
         return "empty"
     if not (is_name(name) and is_address(address) and is_address(member.api)):

@@ -102,7 +102,8 @@ class MemberTable:
                 entry.since = now
             # A different node now has the name, so discard its predecessor's probe results.
             if entry.member.identity != member.identity:
-                entry.answered_at, entry.blocked = float("-inf"), False
+                entry.answered_at = float("-inf")
+                entry.blocked = False
             entry.member = member
         self._counts[member.liveness] += 1
         self._index_running(member.name, member.is_running)

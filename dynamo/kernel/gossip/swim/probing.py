@@ -94,7 +94,8 @@ class Prober:
 
     def probe(self, entry: Entry) -> None:
         """Ping a member, unless a probe of it is running."""
-        local, member = self._local, entry.member
+        local = self._local
+        member = entry.member
         busy = any(probe.member.name == member.name for probe in self._probes.values())
         if busy or len(self._probes) >= PROBES_MAX:
             return
@@ -117,7 +118,8 @@ class Prober:
     def confirm(self, entry: Entry) -> None:
         """Probe a suspect with a probability that yields enough confirmations across the
         cluster."""
-        settings, me = self._local.settings, self._local.me.name
+        settings = self._local.settings
+        me = self._local.me.name
         if not is_first(me):
             return  # A host confirms only once.
         # On average, 2 * `confirmations` hosts decide to probe the suspect.
@@ -146,7 +148,8 @@ class Prober:
     def _probe_indirectly(self, number: int) -> None:
         """Start indirect and TCP probes after a direct ping has timed out."""
         probe = self._probes[number]
-        local, member = self._local, probe.member
+        local = self._local
+        member = probe.member
         settings = local.settings
         timeout = local.awareness.scale(settings.probe_deadline - settings.probe_timeout)
         due = probe.began + local.patience_s * settings.probe_timeout / settings.probe_deadline
@@ -172,7 +175,8 @@ class Prober:
 
     def _choose_relays(self, target: str) -> list[Entry]:
         """Choose relays on hosts other than this one and the target's, or else on this host."""
-        me, count = self._local.me.name, self._local.settings.indirect_probes
+        me = self._local.me.name
+        count = self._local.settings.indirect_probes
         hosts = (host_of(me), host_of(target))
         chosen = self._table.sample(
             count,
@@ -213,7 +217,8 @@ class Prober:
             self._by_stream_only(probe)
             self._succeed(probe)
         elif outcome == "refused":
-            settings, local = self._local.settings, self._local
+            settings = self._local.settings
+            local = self._local
             # Still wait briefly for the relays, in case only this node is refused.
             rest = REFUSED_SHARE * (settings.probe_deadline - settings.probe_timeout)
             probe.refused = True

@@ -50,9 +50,11 @@ class HostMembers:
     def invited(self, layout: Layout) -> int:
         """Return how many of this host's processes may gossip, including those being drained."""
         if listed := self.disks.listed:
-            count, version = 1 + max(disk.index for disk in listed), DISK_SIZES
+            count = 1 + max(disk.index for disk in listed)
+            version = DISK_SIZES
         else:
-            count, version = self.count, HOSTS_AND_FEEDS
+            count = self.count
+            version = HOSTS_AND_FEEDS
         allowed = 1 if count == 1 or self._older_members(layout, version) else count
         return max([allowed, *(1 + index_of(name) for name in layout.members_of(self.me.name))])
 
@@ -142,7 +144,8 @@ class HostMembers:
 
     def why_fewer(self, layout: Layout) -> str:
         """Return why the ring has fewer members of this host than it is configured for, or ""."""
-        name, in_use = self.me.name, len(layout.members_of(self.me.name))
+        name = self.me.name
+        in_use = len(layout.members_of(self.me.name))
         if is_first(name) and self.disks.listed and layout.version:
             return self._why_fewer_disks(layout)
         if not is_first(name) or not 0 < in_use < self.count:
@@ -203,7 +206,8 @@ class HostMembers:
                 return layout.in_ring(name) and not layout.is_evicted(name)
             return not disk.index or self._is_ready(layout, name)
 
-        disks, present = self._disks_of(primary.name), on_host(layout.next_members, primary.name)
+        disks = self._disks_of(primary.name)
+        present = on_host(layout.next_members, primary.name)
         absent = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
         # The placement algorithm is chosen at bootstrap, because changing it would move data.
         is_new = not (layout.version or self._older_members(layout, BALANCED_FRAGMENTS))

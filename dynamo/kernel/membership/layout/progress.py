@@ -259,7 +259,9 @@ class LayoutProgress:
     def log_waiting(self, layout: Layout, now: float) -> None:
         """Log why a ring change is blocked, once the reason has persisted. Call periodically."""
         if self._checked[0] != layout.version:
-            self._checked, self._why, self._logged = (layout.version, now), "", ""
+            self._checked = (layout.version, now)
+            self._why = ""
+            self._logged = ""
         if now < self._checked[1] + LOG_AFTER_S:
             return
         self._checked = (layout.version, now)
@@ -275,7 +277,8 @@ class LayoutProgress:
         They may not know that reads have switched, so the old ring stays until enough have
         acknowledged.
         """
-        mine, going = self._mine, layout.stage == "going"
+        mine = self._mine
+        going = layout.stage == "going"
         if layout.stage == "steady" or mine.second_ring is None:
             return ()
         follows = frozenset(
@@ -327,7 +330,8 @@ class LayoutProgress:
             there = there and not self._host.blocker(name)
         elif name == self._me and self._follows_while_full(layout, name):
             return ""  # Otherwise each full member would wait for itself, and none would propose.
-        uses, synced = self.acked_layout(name), self.synced_layout(name)
+        uses = self.acked_layout(name)
+        synced = self.synced_layout(name)
         return missing_step(layout, name, there=there, uses=uses, synced=synced)
 
     def _owners_without_data(self, layout: Layout) -> tuple[str, ...]:
@@ -336,7 +340,8 @@ class LayoutProgress:
         mine = self._mine
         if layout.stage != "coming" or mine.second_ring is None:
             return ()
-        names, copy_counts = layout.names(), self._host.copy_counts()
+        names = layout.names()
+        copy_counts = self._host.copy_counts()
         synced = frozenset([n for n in names if self.synced_layout(n) >= layout.version])
         there = frozenset([n for n in names if self.is_awaited(layout, n)])
         full = frozenset([n for n in names if self._follows_while_full(layout, n)])

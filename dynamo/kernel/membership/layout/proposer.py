@@ -122,7 +122,8 @@ class BallotRound:
     async def run(self, op: LayoutPrepare | LayoutAccept) -> None:
         """Send a request to all acceptors. Return when enough have agreed, or all have answered."""
         self.faults.clear()
-        poll, proposal = Poll[str, None](self._proposer.clock), self._proposal
+        poll = Poll[str, None](self._proposer.clock)
+        proposal = self._proposal
         is_prepare = isinstance(op, LayoutPrepare)
 
         def is_over() -> bool:

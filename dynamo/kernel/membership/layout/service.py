@@ -274,7 +274,8 @@ class LayoutService:
     async def _adopt(self, layout: Layout) -> None:
         if layout.order > self.layout.order:
             await self.rings.prepare(layout)
-        old, me = self.layout, self.me.name
+        old = self.layout
+        me = self.me.name
         if layout.order <= old.order or self._stopped:
             return
         same = layout.continues(old)
@@ -367,7 +368,8 @@ class LayoutService:
 
     async def _propose(self, make: Make, make_for_vote: Make, timeout: float) -> Layout:
         """Retry ballots until the timeout. `make_for_vote` runs just before each accept phase."""
-        until, attempts = self._clock.seconds() + timeout, 0
+        until = self._clock.seconds() + timeout
+        attempts = 0
 
         def in_time(make: Make, base: Layout) -> Layout | None:
             if self._clock.seconds() >= until + LATE_S:
@@ -484,7 +486,8 @@ class LayoutService:
 
     def _wanted(self) -> Make | None:
         """Return the change that this node has to propose now, or None."""
-        layout, me = self.layout, self.me
+        layout = self.layout
+        me = self.me
         if not is_first(me.name):
             return None
         if not layout.version:
@@ -550,7 +553,8 @@ class LayoutService:
         Of several joining nodes, the first by name proposes for all. The others wait in case it
         fails.
         """
-        now, rank = self._clock.seconds(), 0
+        now = self._clock.seconds()
+        rank = 0
         joiners = {} if layout.knows(self.me.name) else self._host.peers.joiners(layout)
         if joiners:
             rank = 1 + sum(m.name < self.me.name for m, ready in joiners.items() if ready)
@@ -560,7 +564,8 @@ class LayoutService:
 
     def _is_next_proposer(self) -> bool:
         """Return True if it is this host's turn, by name order, to propose the next stage."""
-        now, version = self._clock.seconds(), self.layout.version
+        now = self._clock.seconds()
+        version = self.layout.version
         if self._ready_since[0] != version:
             self._ready_since = (version, now)
         live = [host for host in self.layout.hosts if self.is_awaited(host)]

@@ -125,7 +125,8 @@ def _distinct_chunks(shards: Iterable[Shard]) -> Iterator[int]:
 def _sources(shards: list[tuple[str, Shard, frozenset[int]]], chunk: int) -> ShardSet:
     """Return the shards that are intact in the stripe containing `chunk`. All must have the same
     k."""
-    k, count = shards[0][1].k, shards[0][1].data_chunks
+    k = shards[0][1].k
+    count = shards[0][1].data_chunks
     stripe = min(chunk, count - 1) // k
     needed = min(count - stripe * k, k)  # The last stripe may be short.
     intact = ((shard.index, name) for name, shard, damaged in shards if stripe not in damaged)

@@ -272,7 +272,8 @@ class Survey:
     def _grade_findings(self, gone: frozenset[str]) -> Iterator[tuple[PlacementFinding, Grade]]:
         up = {*self.reports, *self.silent, *self.older}
         for name, report in sorted(self.reports.items()):
-            vouched, has_seen_all = self._vouched[name] - gone, up <= report.inspected.keys()
+            vouched = self._vouched[name] - gone
+            has_seen_all = up <= report.inspected.keys()
             for finding in report.findings:
                 if finding.bucket_id in self.bucket_names:
                     lower, upper = (count_spare(finding.sets, each) for each in (vouched, up))
@@ -284,7 +285,8 @@ class Survey:
     # Data-loss check.
 
     def _replica_loss(self, gone: frozenset[str], is_strict: bool) -> str:
-        ring, lacking = self.ring, set[str]()
+        ring = self.ring
+        lacking = set[str]()
         usable = (self._verified | self.older.keys()) - gone
         for copies in sorted(self.copy_counts):
             groups = ((at, set(ring.owners(at, copies))) for at in range(ring.partitions))

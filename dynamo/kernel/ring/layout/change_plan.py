@@ -171,14 +171,16 @@ def plan(
     received: Counter[str] = Counter()
     lowest = before.copies
     for partition in range(before.partitions):
-        old, new = _owners(before, partition), _owners(after, partition)
+        old = _owners(before, partition)
+        new = _owners(after, partition)
         whole = sum(o in alive and o not in restoring for o in old[:copies_least])
         lowest = min(lowest, whole, sum(o in alive for o in new[:copies_least]))
         for source, target in _transfers(old, new, alive):
             received[target] += 1
             if len(listed) < limit:
                 listed.append(Move(partition, source, target, round(bytes_each)))
-    moved, largest = received.total(), max(received.values(), default=0)
+    moved = received.total()
+    largest = max(received.values(), default=0)
     copies = after.partitions * min(after.copies, len(after.hosts))
     # Members copy in parallel, so the one that receives most is the last to finish.
     seconds = largest * max(objects_each / rates.objects, bytes_each / rates.bytes)
@@ -380,7 +382,8 @@ def _transfers(
     if not targets:
         return
     there = [name for name in old if name in alive]
-    on_hosts, hosts = {host_of(name): name for name in there}, set(map(host_of, new))
+    on_hosts = {host_of(name): name for name in there}
+    hosts = set(map(host_of, new))
     sources = (name for name in there if host_of(name) not in hosts)
     for target in targets:
         yield on_hosts.get(host_of(target)) or next(sources, there[0] if there else None), target

@@ -138,7 +138,8 @@ def owners_without_data(
     either down and `removed`, or `full` and remains an owner.
     """
     for partition, copies in itertools.product(range(ring.partitions), sorted(set(copy_counts))):
-        old, new = ring.owners(partition, copies), coming.owners(partition, copies)
+        old = ring.owners(partition, copies)
+        new = coming.owners(partition, copies)
         if set(new) == set(old) or any(synced(name) for name in new):
             continue
         surviving = [name for name in old if name not in removed or there(name)]

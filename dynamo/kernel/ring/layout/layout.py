@@ -272,7 +272,8 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def _names(self) -> tuple[frozenset[str], frozenset[str]]:
         """The names in both rings. They are cached, because each gossip update looks them up."""
-        now, second = self.members, self.second_members
+        now = self.members
+        second = self.second_members
         return frozenset(m.name for m in now), frozenset(m.name for m in second)
 
     @cached_property

@@ -37,7 +37,8 @@ class OutOfRing(DynamoError):
 
     def __init__(self, why: str, layout: Layout, records: RecordReader) -> None:
         super().__init__(why)
-        self.layout, self.records = layout, records
+        self.layout = layout
+        self.records = records
 
 
 def check_directory(
@@ -70,7 +71,8 @@ def describe_replacement(config: Settings, successor: str) -> str:
 def check_owner(config: Settings, owner: str, cluster: str) -> None:
     """Raise `DynamoError` if the stored node or cluster name, when set, is not the configured
     one."""
-    where, name = config.node.data_dir, config.node.name
+    where = config.node.data_dir
+    name = config.node.name
     if owner not in ("", name):
         raise DynamoError(
             f"{where} has the data of node {owner}, but this node is named {name}. If it is the "
@@ -99,10 +101,12 @@ def detect_copied_directory(engine: Engine, where: str | os.PathLike[str], rng: 
         found = os.stat(os.path.join(where, "store", "data.mdb"))
     except ABSENT:
         return False  # The store is in memory.
-    file, known = b"%d" % found.st_ino, read_fact(engine.view(), FILE)
+    file = b"%d" % found.st_ino
+    known = read_fact(engine.view(), FILE)
     if known == file:
         return False
-    moved, actor_epoch = known is not None, random_epoch(rng)
+    moved = known is not None
+    actor_epoch = random_epoch(rng)
 
     def job(txn: Transaction) -> None:
         write_fact(txn, FILE, file)

@@ -154,7 +154,10 @@ class _Opening:
 
     def begin_run(self, disk: LocalDisk) -> None:
         """Write a new run id to both the store and the chunk directory's label."""
-        name, label, engine, chunks = self.config.node.name, self.label, disk.engine, disk.chunks
+        name = self.config.node.name
+        label = self.label
+        engine = disk.engine
+        chunks = disk.chunks
         store = self.found.fact(STORE).decode() or (label.store if label else self._random_text())
         run = self._random_text()
 
@@ -199,11 +202,13 @@ class _Opening:
 
     def _check_parts(self) -> None:
         """Raise `DynamoError` unless this node may use the store and the chunks together."""
-        found, label = self.found, self.label
+        found = self.found
+        label = self.label
         facts = [(row, found.meta[row]) for row in (ACTOR, IDENTITY) if row in found.meta]
         if format_in(found.meta) or not found.damage:
             check_format(format_in(found.meta), facts)
-        owner, store = node_of(found.fact(ACTOR).decode()), found.fact(STORE).decode()
+        owner = node_of(found.fact(ACTOR).decode())
+        store = found.fact(STORE).decode()
         if label is not None and (
             store not in ("", label.store) or (not store and owner not in ("", label.node))
         ):
@@ -252,7 +257,9 @@ class _Opening:
             )
 
     def _repair(self) -> None:
-        found, label, data = self.found, self.label, self.store / DATA_FILE
+        found = self.found
+        label = self.label
+        data = self.store / DATA_FILE
         if not found.damage:
             if found.missing_bytes:
                 log.warn("{file} was too short, but only lacked unused pages.", file=data)
@@ -293,7 +300,8 @@ class _Opening:
 
         Other processes on this host do not count, since they hold no replicas of these files.
         """
-        config, own = self.config, [self.config.node.host]
+        config = self.config
+        own = [self.config.node.host]
         if layout := self.found.fact(LAYOUT_ROW):
             return hosts_of(LAYOUT.decode(layout).names()) == own
         if members := self._members():

@@ -112,8 +112,10 @@ def read_range(
 
     Return None if the checksums are missing or wrong, so that the whole chunk must be verified.
     """
-    first, end_block = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
-    bounds, sums = list[int](), _stored_block_checksums(handle)
+    first = start // BLOCK_BYTES
+    end_block = -(-stop // BLOCK_BYTES)
+    bounds = list[int]()
+    sums = _stored_block_checksums(handle)
     if not sums:
         bounds, sums = _table(digest, bytes(pread(handle, _HEAD_BYTES_MAX, 0)))
     if not first < end_block <= len(sums):

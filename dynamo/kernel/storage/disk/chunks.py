@@ -241,7 +241,8 @@ class FileChunks:
 
     def doubt(self) -> None:
         """Request an audit at startup, and restore the chunks in `unclaimed/` for it."""
-        self.is_doubted, self.was_complete = True, False
+        self.is_doubted = True
+        self.was_complete = False
         self._directories.next_count = None
         with suppress(OSError):
             for name in os.listdir(self._unclaimed):
@@ -366,7 +367,8 @@ class FileChunks:
         """Stage a chunk unless it is stored. Return it if the writer must wait for its flush."""
         if not is_verified:
             verify(digest, data)
-        staging, path = self._staging, self._path(digest)
+        staging = self._staging
+        path = self._path(digest)
         with self._writing[digest[0]], _translating_write_errors():
             self.folders.check()
             chunk = staging.get(digest)
@@ -386,7 +388,8 @@ class FileChunks:
     def _stage(self, digest: bytes, data: bytes, uses_reserve: bool, replaced: int) -> StagedChunk:
         """Write a temporary file. It needs no free space for the `replaced` bytes of a bad copy."""
         compressed = chunk_files.compress(digest, data) if self._compresses else None
-        stored, fault_before = compressed or data, self._staging.last_fault
+        stored = compressed or data
+        fault_before = self._staging.last_fault
         path = f"{self._temp}/{digest.hex()}.{next(self._numbers)}"
         # If each file needs its own sync, the writers do those in parallel.
         chunk = StagedChunk(digest, path, len(stored), is_synced=not self._bulk.has_syncfs)

@@ -154,7 +154,8 @@ class LocalDisk:
         paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
         spaces = [disk_space(path) for path in paths if is_dir(path, if_unknown=False)]
         spaces = spaces or [disk_space(self._where)]
-        fuller, chunks = min(spaces, key=lambda space: space.free), spaces[-1]
+        fuller = min(spaces, key=lambda space: space.free)
+        chunks = spaces[-1]
         return replace(fuller, inodes=chunks.inodes, inodes_free=chunks.inodes_free)
 
     def _write_label(self) -> None:
@@ -165,7 +166,8 @@ class LocalDisk:
 
     def _check(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
         if self.chunks.folders.restored > self._restored:
-            self._restored, self.chunks.is_doubted = self.chunks.folders.restored, True
+            self._restored = self.chunks.folders.restored
+            self.chunks.is_doubted = True
         self._write_label()
         self.health.set_aside = find_quarantined_data(self._where)
         if store_fault is not None:

@@ -93,7 +93,8 @@ def bytes_free(path: str) -> int:
 def disk_space(path: str) -> DiskSpace:
     """Return a file system's capacity, and the free space available to unprivileged users."""
     disk = os.statvfs(path)
-    size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+    size = disk.f_blocks * disk.f_frsize
+    free = disk.f_bavail * disk.f_frsize
     name = _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}"
     return DiskSpace(size, free, name, inodes=disk.f_files, inodes_free=disk.f_favail)
 

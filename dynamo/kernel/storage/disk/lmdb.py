@@ -187,7 +187,10 @@ class LmdbEngine:
             return int(txn.stat(self._dbs[table])["leaf_pages"])
 
     def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
-        pages, used, last, stop = 0, 0, 0, b""
+        pages = 0
+        used = 0
+        last = 0
+        stop = b""
         available = self._page_bytes - PAGE_HEAD
         # A longer row has only its key and a page number in the pages of its table.
         longest = available // 2 - 4
@@ -201,7 +204,8 @@ class LmdbEngine:
                     if pages == count:
                         stop = bytes(key)
                         break
-                    pages, last = pages + 1, page
+                    pages = pages + 1
+                    last = page
                 size = ROW_HEAD + len(key) + len(value)
                 used += size if size <= longest else ROW_HEAD + len(key) + 8
         return PageRun(stop, used / (pages * available))

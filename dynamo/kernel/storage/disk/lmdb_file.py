@@ -105,7 +105,8 @@ class LmdbFile:
         Call this once per tree: a page that is visited twice counts as corrupt.
         """
         pad, flags, depth, _, _, _, count, root = TREE.unpack(tree)
-        known, found = len(gaps), 0
+        known = len(gaps)
+        found = 0
         # Free list keys are native integers, so they are not in byte order.
         is_sorted = not any(tree is head.free for head in self.heads)
         if (
@@ -215,14 +216,16 @@ class LmdbFile:
             or lower % 2
         ):
             raise corrupt
-        nodes, taken = [], 0
+        nodes = []
+        taken = 0
         for at in memoryview(page)[PAGE_HEAD:lower].cast("H"):
             if not upper <= at <= len(page) - NODE_HEAD:
                 raise corrupt
             size, flags, key_bytes = _NODE.unpack_from(page, at)
             start = end = at + NODE_HEAD + key_bytes
             if kind == BRANCH:
-                size, flags = size | flags << 32, 0
+                size = size | flags << 32
+                flags = 0
             else:
                 end += _NUMBER.size if flags == IS_LONG else size
             if end > len(page) or flags not in (0, IS_LONG, IS_TABLE):

@@ -123,7 +123,8 @@ class LmdbPages:
         if not (tree and self._can_touch):
             return TouchedPages(b"", 0, 0)
         _, _, depth, _, _, _, _, page = TREE.unpack(tree)
-        stop, numbers = b"", [page] if depth == 1 else []
+        stop = b""
+        numbers = [page] if depth == 1 else []
         for level in range(depth - 1, 0, -1):
             try:
                 at = page * PAGE_BYTES
@@ -136,7 +137,8 @@ class LmdbPages:
             behind = first + (count if level == 1 else 1)
             if behind < len(keys):
                 stop = keys[behind]
-            page, numbers = children[first], children[first:behind]
+            page = children[first]
+            numbers = children[first:behind]
         cached = [number for number in numbers if self.touch(number)]
         for number in cached:
             self.touch(number)  # A second access moves the page to Linux's active list.
@@ -180,10 +182,12 @@ class LmdbPages:
         while depth:
             depth -= 1
             pages = self._mapped(number)
-            shorts, base = self._shorts, number * PAGE_BYTES
+            shorts = self._shorts
+            base = number * PAGE_BYTES
             offsets = (base + PAGE_HEAD) // 2
             # The first key of a branch counts as lower than all others. LMDB leaves it empty.
-            low, high = min(depth, 1), (shorts[base // 2 + 6] - PAGE_HEAD) // 2
+            low = min(depth, 1)
+            high = (shorts[base // 2 + 6] - PAGE_HEAD) // 2
             while low < high:
                 middle = (low + high) // 2
                 start = base + shorts[offsets + middle] + NODE_HEAD
@@ -206,7 +210,8 @@ class LmdbPages:
 def _parse_branch(page: bytes) -> tuple[list[bytes], list[int]]:
     """Return a branch page's keys and child pages. Cached, because scans revisit branches."""
     shorts = memoryview(page).cast("H")
-    keys, children = [], []
+    keys = []
+    children = []
     for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:
         key = node + NODE_HEAD
         keys.append(page[key : key + shorts[node // 2 + 3]])

@@ -42,7 +42,8 @@ class Folders:
     """
 
     def __init__(self, root: str, names: tuple[str, ...]) -> None:
-        self._root, self._names = root, names
+        self._root = root
+        self._names = names
         self._making = threading.Lock()
         self.restored = 0
         """How often missing directories were recreated."""

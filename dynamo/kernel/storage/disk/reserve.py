@@ -29,7 +29,9 @@ class SpaceReserve:
     """Reserves `size` bytes for the file `path`, provided that `spare` bytes remain free."""
 
     def __init__(self, path: str, size: int, spare: int) -> None:
-        self._path, self._size, self._spare = path, size, spare
+        self._path = path
+        self._size = size
+        self._spare = spare
         self._folder = os.path.dirname(path)
         self._in_place = writes_in_place(self._folder)
         self._pieces = [f"{self._folder}/{BALLAST_FOLDER}/{n}" for n in range(size // PIECE_BYTES)]

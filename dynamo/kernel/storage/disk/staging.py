@@ -133,7 +133,8 @@ class StagingArea:
                 step()
         except StorageFault as fault:
             with self._changing:
-                self.last_fault, self.is_failing = fault, True
+                self.last_fault = fault
+                self.is_failing = True
                 for chunk in self._staged.values():
                     chunk.fault = fault
                     self._files.unlink(chunk)

@@ -9,7 +9,8 @@ import attrs
 SAMPLE_S = 2.0
 """The minimum interval between samples, so that one burst of writes cannot dominate."""
 
-SAMPLES_MIN, SAMPLES_MAX = 5, 12
+SAMPLES_MIN = 5
+SAMPLES_MAX = 12
 KEPT_S = 60.0
 
 DOUBTFUL_S = 0.08
@@ -28,7 +29,8 @@ class SyncTimes:
         """Call `sync`, and sample its duration."""
         began = self.seconds()
         sync()
-        now, samples = self.seconds(), self._samples
+        now = self.seconds()
+        samples = self._samples
         if not samples or now - samples[-1][0] >= SAMPLE_S:
             self._samples = (*samples[1 - SAMPLES_MAX :], (now, now - began))
 

@@ -62,7 +62,8 @@ def actor_epoch_of(view: View, actor: str) -> str:
 
 def highest_counter(view: View, actor: str, context: Context) -> int:
     """Return a context's highest counter for the current actor epoch, or 0."""
-    name, slots = current_actor(view, actor), actor_epoch_of(view, actor) + "~"
+    name = current_actor(view, actor)
+    slots = actor_epoch_of(view, actor) + "~"
     mine = [n for by, n in context.items() if by == name or by.startswith(slots)]
     return max(mine, default=0)
 

@@ -75,7 +75,8 @@ def count_change(
     objects, size = _extent(new)
     if old.versions:
         objects_before, size_before = _extent(old)
-        objects, size = objects - objects_before, size - size_before
+        objects = objects - objects_before
+        size = size - size_before
     if objects or size:
         files, companions, all_bytes = sizes.get(bucket_id, NO_FILES)
         if not is_companion(key):
@@ -112,7 +113,8 @@ def make_totals_agree(txn: Transaction, excess: tuple[int, int]) -> None:
 
 def disagreement(view: View) -> tuple[int, int]:
     """Return by how many objects and bytes the totals exceed the sizes of all buckets."""
-    (objects, size), sizes = totals(view), read_sizes(view).values()
+    (objects, size) = totals(view)
+    sizes = read_sizes(view).values()
     counted = sum(each.files + each.companions for each in sizes)
     return objects - counted, size - sum(each.size for each in sizes)
 

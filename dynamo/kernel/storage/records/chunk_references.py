@@ -85,13 +85,15 @@ def update_references(txn: Transaction, effects: CommitEffects, old: Record, new
         return
     if any(version.coded for version in new.versions):
         raise_format(txn, CODED_FILES)  # Earlier releases would report the chunks as lost.
-    was, now = old.chunk_lists(), new.chunk_lists()
+    was = old.chunk_lists()
+    now = new.chunk_lists()
     if was == now:
         return
     if _length(was) + _length(now) > AT_ONCE:
         _update_many(txn, effects, was, now)
         return
-    before, after = old.chunk_digests(), new.chunk_digests()
+    before = old.chunk_digests()
+    after = new.chunk_digests()
     _count(txn, effects, after - before, before - after)
 
 
@@ -99,7 +101,8 @@ def _update_many(
     txn: Transaction, effects: CommitEffects, was: ChunkLists, now: ChunkLists
 ) -> None:
     """Update the reference counts of a record with many chunks, using pending lists."""
-    pending, counted = effects.pending, []
+    pending = effects.pending
+    counted = []
     if pending is not None and all(chunks in now for chunks in pending.chunks):
         counted = [*pending.chunks] if delete_list(txn, pending.number) else []
     fresh: Collection[bytes] = ()
@@ -107,7 +110,8 @@ def _update_many(
     if counted != now:
         # The usual cases avoid this, because each of these sets may take a tenth of a second.
         before, after, paid = (set(chain(*lists)) for lists in (was, now, counted))
-        fresh, surplus = after - before - paid, [[*(before - after), *(before & paid)]]
+        fresh = after - before - paid
+        surplus = [[*(before - after), *(before & paid)]]
     if _length(surplus) > AT_ONCE:
         _count(txn, effects, fresh, ())
         effects.released = (*effects.released, add_list(txn, surplus, is_counted=True))

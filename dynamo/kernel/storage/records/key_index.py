@@ -148,7 +148,8 @@ def read_row(where: bytes, value: bytes) -> IndexEntry:
     if value[:_HEAD] != FORMAT or len(value) < _SHORT:
         raise Corrupt(f"A key index row has the unknown format {value[:_HEAD].hex() or 'none'}.")
     named = where[_POSITION:] if len(value) == _SHORT else value[_SHORT:]
-    bucket_id, key = named[: row_keys.BASE_BYTES], named[row_keys.BASE_BYTES :]
+    bucket_id = named[: row_keys.BASE_BYTES]
+    key = named[row_keys.BASE_BYTES :]
     return IndexEntry(bucket_id, key, int.from_bytes(value[_HEAD:_SHORT], "big"))
 
 
@@ -238,7 +239,8 @@ class KeyIndex:
     ) -> Iterator[tuple[bytes, IndexEntry]]:
         """Yield the index keys and entries of the ascending `leaves`, starting after `after`."""
         for first, last in _consecutive_runs(leaves):
-            start, stop = shape.bounds(partition, first)[0], shape.bounds(partition, last)[1]
+            start = shape.bounds(partition, first)[0]
+            stop = shape.bounds(partition, last)[1]
             start = max(start, after + b"\x00") if after else start
             if stop is None or start < stop:
                 yield from self._between(view, start, stop)
@@ -275,7 +277,8 @@ class KeyIndex:
 
         def took(is_done: bool) -> bool:
             if is_done:
-                self._deleted, self._swept = upto, None
+                self._deleted = upto
+                self._swept = None
             del self._sweep[-FLUSH_ROWS:]
             for where, entry in some:
                 if self.pending.get(where) is entry:  # Otherwise the key has changed again.

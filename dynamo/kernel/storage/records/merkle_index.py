@@ -113,11 +113,13 @@ class MerkleIndex:
         self._counted_as.clear()
         self._waiting.clear()
         self.has_begun, self._cursor, self._build = False, b"", self._build + 1
-        self._rebuilt, self.is_stored = None, False
+        self._rebuilt = None
+        self.is_stored = False
 
     async def begin(self, engine: Engine, run: Run, pending: Mapping[bytes, IndexEntry]) -> None:
         """Load the stored trees, or start a rebuild. `pending` is the live `KeyIndex.pending`."""
-        build, rows = self._build, sorted(pending)
+        build = self._build
+        rows = sorted(pending)
         stored = await run(lambda: self._read_stored(engine.view(), rows))
         if build != self._build:
             return
@@ -126,7 +128,8 @@ class MerkleIndex:
             view = engine.view()
             replaced = {where: key_index.stored_fingerprint(view, where) for where in pending}
             self._counted_as, self._trees = stored
-            self._cursor, self.is_stored = None, True
+            self._cursor = None
+            self.is_stored = True
         else:
             self._pending, self._rebuilt = frozenset(pending), TreeSums(self.shape)
         self.has_begun = True
@@ -154,7 +157,8 @@ class MerkleIndex:
 
     async def store(self, committer: GroupCommitter) -> None:
         """Save the result of a completed rebuild, if any. Call this before flushing the index."""
-        sums, default_copies = self._rebuilt, self.copies_of(b"")
+        sums = self._rebuilt
+        default_copies = self.copies_of(b"")
         if sums is None:
             return
 
@@ -165,11 +169,14 @@ class MerkleIndex:
 
         await committer.submit(job)
         if self._rebuilt is sums:
-            self._rebuilt, self.is_stored = None, True
+            self._rebuilt = None
+            self.is_stored = True
 
     async def count(self, engine: Engine, run: Run) -> bool:
         """Run one rebuild step. Return True when the trees are complete. Not reentrant."""
-        start, build, sums = self._cursor, self._build, self._rebuilt
+        start = self._cursor
+        build = self._build
+        sums = self._rebuilt
         if start is None or sums is None:
             return start is None
         found = await run(

@@ -154,7 +154,9 @@ def forget_bucket(
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
-        found, targets, size = [], hints.all_targets(txn), 0
+        found = []
+        targets = hints.all_targets(txn)
+        size = 0
         for key, data in row_keys.walk(txn, RECORDS, bucket_id):
             found.append((key, data))
             size += len(data)

@@ -162,7 +162,8 @@ class RecordReader:
         is_worth = preloader.looks_left > 0 and preloader.is_disk_read
         if not is_worth or preloader.is_needed or self.hints.has_any():
             return None
-        row, began = row_keys.row(bucket_id, key), preloader.seconds()
+        row = row_keys.row(bucket_id, key)
+        began = preloader.seconds()
         try:
             record = load_row(self.engine.view_in_place(), RECORDS, row, key, brief=True)
         except Corrupt:
@@ -192,7 +193,8 @@ class RecordReader:
             return True
         if not whole:
             return False
-        view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
+        view = self.engine.view_in_place()
+        row = row_keys.row(bucket_id, key)
         for table in self._tables():
             try:
                 record = load_row(view, table, row, key, brief=True)
@@ -236,7 +238,8 @@ class RecordReader:
 
         Raises `MissingChunks` if the version is not here, and `Corrupt`.
         """
-        view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
+        view = self.engine.view_in_place()
+        row = row_keys.row(bucket_id, key)
         for table in self._tables():
             data = view.get(table, row) or b""
             if outline := RECORD_ROWS[table].outline(row, data):
@@ -255,7 +258,8 @@ class RecordReader:
         try:
             return self.read(bucket_id, key, whole=whole), False
         except Corrupt:
-            view, record = self.engine.view(), EMPTY
+            view = self.engine.view()
+            record = EMPTY
             for table in TABLES:
                 kept = record_rows.read_verified(view, table, bucket_id, key)
                 if kept.is_corrupt and not kept.is_unrecoverable:
@@ -267,13 +271,16 @@ class RecordReader:
         self, bucket_id: bytes, key: bytes, *, whole: bool = True
     ) -> tuple[Record, Record, tuple[str, ...]]:
         """Return a key's owned record, fallback replica and hint targets. `whole` adds content."""
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
-        owned, held = load_row(view, RECORDS, row, key), load_row(view, HELD, row, key)
+        view = self.engine.view()
+        row = row_keys.row(bucket_id, key)
+        owned = load_row(view, RECORDS, row, key)
+        held = load_row(view, HELD, row, key)
         if whole:
             owned = bodies.join(view, RECORDS, row, owned)
             held = bodies.join(view, HELD, row, held)
         else:
-            owned, held = owned.strip(), held.strip()
+            owned = owned.strip()
+            held = held.strip()
         return owned, held, self.hints.targets_of(view, bucket_id, key)
 
     def scan(
@@ -298,7 +305,8 @@ class RecordReader:
             rows = row_keys.walk_tables(view, TABLES, bucket_id, start)
             decode = partial(self._join_rows, bucket_id)
         else:  # Fast path without fallback replicas.
-            rows, decode = row_keys.walk(view, RECORDS, bucket_id, start), _decode_owned
+            rows = row_keys.walk(view, RECORDS, bucket_id, start)
+            decode = _decode_owned
         found: Any
         for key, found in rows:
             if not key.startswith(prefix):
@@ -397,7 +405,8 @@ class RecordReader:
 
     def _load(self, bucket_id: bytes, key: bytes, whole: bool) -> int:
         """Read a record in the calling thread. Return the size of its versions."""
-        view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
+        view = self.engine.view_in_place()
+        row = row_keys.row(bucket_id, key)
         size = 0
         for table in self._tables():
             record = self.preloader.read_index(partial(load_row, view, table, row, key, brief=True))

@@ -180,7 +180,8 @@ def mark_coded(
     The file is logically unchanged, so indexes and hooks are not updated.
     """
     kept = look(txn, RECORDS, bucket_id, key)
-    old, replace = kept.record, msgspec.structs.replace
+    old = kept.record
+    replace = msgspec.structs.replace
     versions = [replace(v, coded=True) if v.id in ids and v.chunks else v for v in old.versions]
     new = old if kept.is_corrupt else replace(old, versions=tuple(versions))
     if new != old:

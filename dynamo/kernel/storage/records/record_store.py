@@ -167,7 +167,8 @@ class RecordStore(RecordReader):
         Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """
         self.watches.key_touched(bucket_id, key)
-        came, row = () if draft is None else (draft,), row_keys.row(bucket_id, key)
+        came = () if draft is None else (draft,)
+        row = row_keys.row(bucket_id, key)
         table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
@@ -363,7 +364,8 @@ class RecordStore(RecordReader):
 
         if self.preloader.is_needed:
             return self.preloader.call(look_up)
-        began, found = self.preloader.seconds(), maybeDeferred(look_up)
+        began = self.preloader.seconds()
+        found = maybeDeferred(look_up)
         self.preloader.note_read(began)
         return found
 

@@ -185,13 +185,15 @@ class _RangePass(_Pass):
         if not data:
             self._ranges.add(key)  # A marker row has no record.
         elif table == "records":
-            base, rest = key[: row_keys.BASE_BYTES], key[row_keys.BASE_BYTES :]
+            base = key[: row_keys.BASE_BYTES]
+            rest = key[row_keys.BASE_BYTES :]
             old, new = (EMPTY, record) if sign > 0 else (record, EMPTY)
             bucket_sizes.count_change(self._sizes, base, rest, old, new)
 
     def group_wrong_ranges(self) -> list[list[bytes]]:
         """Return the prefixes of the ranges with wrong counts, grouped into passes."""
-        passes, size = list[list[bytes]](), 0
+        passes = list[list[bytes]]()
+        size = 0
         for prefix in sorted(prefix for prefix, total in self._sums.items() if total):
             chunks = max(lengths[prefix] for lengths in self._lengths.values())
             if not passes or size + chunks > COUNTED_MAX:

@@ -26,7 +26,8 @@ MARK = b"\x00"
 def row(base: bytes, key: bytes) -> bytes:
     """Return the row key of `key` under `base`."""
     while len(key) > SEGMENT:
-        base, key = _range_of(base, key[:SEGMENT]), key[SEGMENT:]
+        base = _range_of(base, key[:SEGMENT])
+        key = key[SEGMENT:]
     return base + key
 
 
@@ -36,7 +37,8 @@ def mark(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
         marker = base + key[:SEGMENT] + MARK
         if txn.get(table, marker) is None:
             txn.put(table, marker, b"")
-        base, key = _range_of(base, key[:SEGMENT]), key[SEGMENT:]
+        base = _range_of(base, key[:SEGMENT])
+        key = key[SEGMENT:]
     return base + key
 
 
@@ -82,7 +84,8 @@ class Ranges:
 
     def add(self, marker: bytes) -> None:
         """Register the nested range that a marker row points to."""
-        base, head = marker[:BASE_BYTES], marker[BASE_BYTES : -len(MARK)]
+        base = marker[:BASE_BYTES]
+        head = marker[BASE_BYTES : -len(MARK)]
         self._heads[_range_of(base, head)] = base, head
 
     def origin(self, base: bytes) -> tuple[bytes, bytes]:

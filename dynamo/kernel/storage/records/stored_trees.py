@@ -124,7 +124,8 @@ def _add_sums(txn: Transaction, sums: TreeSums) -> None:
         else:
             txn.delete(TREES, row)
     for tree_id, deltas in sums.leaves.items():
-        row, leaves = _row(tree_id), deltas
+        row = _row(tree_id)
+        leaves = deltas
         if (data := txn.get(TREES, row)) is not None:
             leaves = _LEAVES.decode(row, data)
             for leaf, delta in deltas.items():

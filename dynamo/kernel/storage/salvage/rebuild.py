@@ -158,7 +158,8 @@ class Rebuild:
 
     def copy_tables(self) -> None:
         """Copy all reachable rows, and record the unreadable ranges. Raises `StorageFault`."""
-        file, trees = self.file, {}
+        file = self.file
+        trees = {}
         for head in file.heads if file else ():
             assert file is not None
             # LMDB keeps all pages of the commit before the last one.
@@ -222,7 +223,8 @@ class Rebuild:
         return is_equal and not self.gaps[CHANGES]
 
     def _salvage_bucket(self, txn: Transaction, row: bytes, data: bytes) -> None:
-        bucket, existing = STATE.decode(row, data), txn.get("buckets", row)
+        bucket = STATE.decode(row, data)
+        existing = txn.get("buckets", row)
         if self.is_alone:
             merged = bucket if existing is None else STATE.decode(row, existing).merge(bucket)
             txn.put("buckets", row, STATE.encode(row, merged))
@@ -243,7 +245,8 @@ class Rebuild:
     def _check_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
         """Identify a lost record from the key of its body row, unless that row is orphaned."""
         table, row = bodies.record_of(body_row)
-        bucket_id, key = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
+        bucket_id = row[: row_keys.BASE_BYTES]
+        key = row[row_keys.BASE_BYTES :]
         is_named = table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
         if (
             is_named
@@ -319,7 +322,8 @@ class Rebuild:
         self, txn: Transaction, bucket_id: bytes, key: bytes, kept: record_rows.StoredRecord
     ) -> bool:
         """Decide whether to keep an owned record, and report it if it is lost or uncertain."""
-        losses, is_only = self.losses, self._is_only_copy(bucket_id)
+        losses = self.losses
+        is_only = self._is_only_copy(bucket_id)
         is_lost = kept.is_corrupt
         if self.gaps["records"] and bucket_id not in self._buckets and not is_only:
             # The row may be the suffix of a long key whose prefix is lost.

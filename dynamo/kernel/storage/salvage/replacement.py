@@ -89,7 +89,8 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     Return the report for the operator, and whether data may be permanently lost. After a
     `StorageFault` or `OSError`, the store is unchanged.
     """
-    data, work = folder / DATA_FILE, folder / WORK_FOLDER
+    data = folder / DATA_FILE
+    work = folder / WORK_FOLDER
     aside = next(path for n in count(1) if not exists(path := folder / f"{DAMAGED}{n}"))
     facts = inputs.facts | {REBUILT_FROM: aside.name.encode()}
     shutil.rmtree(work, ignore_errors=True)

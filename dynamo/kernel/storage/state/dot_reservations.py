@@ -96,7 +96,8 @@ class DotReserver:
         if seen is None:
             seen = join_contexts(known.context, self.reservations.claims(record_id, write))
         stamp = max([stamp, *(version.stamp for version in known.versions)])
-        rest, made = known.without(seen, latest=latest), known.version_of(write)
+        rest = known.without(seen, latest=latest)
+        made = known.version_of(write)
         if made is not None or rest.versions:
             # Reread with bodies, since the reply will contain versions.
             known = self.records.read_replaced(*record_id)[0].merge(more or EMPTY, latest=latest)

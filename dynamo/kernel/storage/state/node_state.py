@@ -179,7 +179,8 @@ class NodeState:
             self._write_store_epoch(txn)
 
         def apply(_: None) -> None:
-            self.number, self.incarnation = number, incarnation
+            self.number = number
+            self.incarnation = incarnation
 
         return self.committer.submit(job, apply)
 
@@ -215,7 +216,9 @@ class NodeState:
                 actor_epochs.start_actor_epoch(txn, actor_epoch)
 
         def apply(_: None) -> None:
-            self.actor, self.cluster, self.refilling = actor, cluster, refill
+            self.actor = actor
+            self.cluster = cluster
+            self.refilling = refill
 
         return self.committer.submit(job, apply)
 

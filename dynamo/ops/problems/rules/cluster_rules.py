@@ -58,7 +58,8 @@ def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[P
         # The node has left the gossip, so it takes all members for down.
         return list(serving_problems(seen))
     of_speed, seen = explain_by_speed(seen)
-    of_processes, seen = list(process_problems(seen)), with_hosts(seen)
+    of_processes = list(process_problems(seen))
+    seen = with_hosts(seen)
     # List a closed port before its consequences.
     found = [*disk_problems(seen), *of_speed, *tcp_problems(seen), *serving_problems(seen)]
     if seen.joined and not seen.directory_fault:
@@ -149,7 +150,8 @@ def _quorum_lost(seen: Snapshot) -> Problem:
 
 def _outage_problems(seen: Snapshot) -> Iterator[Problem]:
     """Yield the effects that unreachable members have on requests and replicas."""
-    partitions, remedies = seen.partitions, _bring_back(seen)
+    partitions = seen.partitions
+    remedies = _bring_back(seen)
     if seen.role == "active" and seen.alive < seen.needed:
         return  # `quorum_lost` describes them.
     if says := describe_failures(seen):

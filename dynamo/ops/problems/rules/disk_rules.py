@@ -32,7 +32,8 @@ def _the_disk(disk: DiskState, me: str) -> str:
 
 
 def _failures(seen: Snapshot) -> Iterator[Problem]:
-    disk, me = seen.disk, seen.name
+    disk = seen.disk
+    me = seen.name
     means = f"{me} cannot store anything{' on it' * disk.is_listed}."
     if seen.neighbours:
         means += " Other nodes store its writes as hints."
@@ -58,7 +59,8 @@ def _failures(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _space_problems(seen: Snapshot) -> Iterator[Problem]:
-    disk, me = seen.disk, seen.name
+    disk = seen.disk
+    me = seen.name
     make_room = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.where}'")
     inodes = ""
     if disk.inodes_free < LOW_SHARE * disk.inodes:
@@ -104,7 +106,9 @@ def _early_warning(disk: DiskState, me: str) -> str:
 
 
 def _damages(seen: Snapshot) -> Iterator[Problem]:
-    disk, me, part = seen.disk, seen.name, seen.part
+    disk = seen.disk
+    me = seen.name
+    part = seen.part
     if disk.restored:
         yield Problem(
             "folders_missing",
@@ -130,7 +134,8 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _set_aside(seen: Snapshot) -> Iterator[Problem]:
-    aside, me = seen.disk.set_aside, seen.name
+    aside = seen.disk.set_aside
+    me = seen.name
     if aside.stores:
         worst = max(reversed(aside.stores), key=lambda store: store.is_loss)
         remedies = [

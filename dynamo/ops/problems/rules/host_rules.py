@@ -98,10 +98,8 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
     if seen.process_capacities and max(seen.process_capacities) > UNEQUAL * min(
         seen.process_capacities
     ):
-        smallest, largest = (
-            format_size(min(seen.process_capacities)),
-            format_size(max(seen.process_capacities)),
-        )
+        smallest = format_size(min(seen.process_capacities))
+        largest = format_size(max(seen.process_capacities))
         command = f"dynamo disk add {quote(seen.name)} {quote(seen.disk.where)} --node {seen.node}"
         yield Problem(
             "disks_unequal",
@@ -115,7 +113,8 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
 
 
 def _disk_away(seen: Snapshot, name: str, disk: HostDisk) -> Problem:
-    host, folder = host_of(name), disk.folder or name
+    host = host_of(name)
+    folder = disk.folder or name
     harm = "The files on it temporarily have one replica fewer."
     if seen.partitions.unreadable or 1 in (seen.copies, seen.copies_least):
         harm = "Files without another replica are temporarily unreadable."

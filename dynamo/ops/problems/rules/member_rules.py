@@ -67,7 +67,8 @@ def _port_closed(name: str, address: str, callers: str) -> Problem:
 
 
 def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
-    me, name = seen.name, other.name
+    me = seen.name
+    name = other.name
     hints = format_count(other.undelivered, "hint")
     return Problem(
         "hints_stay",
