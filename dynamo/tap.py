@@ -124,20 +124,20 @@ class NodeService(MultiService):
         self,
         node: IService,
         observer: ILogObserver | None,
-        heed: Callable[[], None],
+        install_handlers: Callable[[], None],
         twistd: dict[str, Any],
         manager: ServiceManager,
         restarter: Restarter,
     ) -> None:
-        """`observer` writes the log, or is None if twistd does. `heed` installs the signal
-        handlers and the process's timers. `twistd` has twistd's own options."""
+        """`observer` writes the log, or is None if twistd does. `twistd` has twistd's own
+        options."""
         super().__init__()
         self._manager = manager
         self._node = node
         self._restarter = restarter
         self._stopping: Deferred[Any] | None = None
         self._twistd = twistd
-        self._heed = heed
+        self._heed = install_handlers
         self._observer = observer
         node.setServiceParent(self)
 
@@ -152,8 +152,8 @@ class NodeService(MultiService):
         stalls.watch.start(NODE_CLOCK)
         try:
             super().startService()
-        except SystemExit as refused:
-            _tell_starter(self._twistd, str(refused))
+        except SystemExit as error:
+            _tell_starter(self._twistd, str(error))
             # The node has already logged the reason, so exit without a message.
             raise SystemExit(1) from None
         self._manager.start()
@@ -165,36 +165,40 @@ class NodeService(MultiService):
         # During a restart the node is already stopping, and `restart` ends the process.
         return super().stopService() if self._stopping is None else Deferred()
 
-    def restart(self, clock: Any, why: str) -> None:
+    def restart(self, clock: Any, reason: str) -> None:
         """Restart the node because its store is corrupt."""
-        again = partial(self._restarter.restart, f"The store is damaged: {why}.")
-        self._stop_and(again, clock, RESTART_S)
+        restart_process = partial(self._restarter.restart, f"The store is damaged: {reason}.")
+        self._stop_and(restart_process, clock, RESTART_S)
 
     def watch_restart_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
         """Restart the node when `dynamo expand` requests it, allowing `stop_s` for shutdown."""
 
-        def again() -> None:
+        def restart_process() -> None:
             _remove_pid_file(self._twistd)
             self._restarter.restart_on_request()
 
-        def requested() -> None:
+        def on_request() -> None:
             log.make_logger().info("This node is restarting with its new configuration.")
-            self._stop_and(again, reactor, stop_s)
+            self._stop_and(restart_process, reactor, stop_s)
 
         def watch() -> None:
             while not restart_request.take_restart_request(config.node.data_dir):
                 time.sleep(restart_request.LOOK_S)
-            reactor.callFromThread(requested)
+            reactor.callFromThread(on_request)
 
         # Polling in a thread neither wakes the reactor nor blocks it on the disk.
         thread = threading.Thread(target=watch, name="restart", daemon=True)
         reactor.callLater(restart_request.LOOK_S, thread.start)
 
-    def _stop_and(self, again: Callable[[], object], clock: Any, seconds: float) -> None:
-        """Stop the node and call `again`, after `seconds` at the latest."""
+    def _stop_and(
+        self, restart_process: Callable[[], object], clock: Any, timeout_s: float
+    ) -> None:
+        """Stop the node and call `restart_process`, after `timeout_s` at the latest."""
         if self.running and self._stopping is None:
-            clock.callLater(seconds, again)
-            self._stopping = maybeDeferred(self._node.stopService).addBoth(lambda _: again())
+            clock.callLater(timeout_s, restart_process)
+            self._stopping = maybeDeferred(self._node.stopService).addBoth(
+                lambda _: restart_process()
+            )
 
 
 class HostService(NodeService):
@@ -212,27 +216,27 @@ class HostService(NodeService):
     def started(self) -> None:
         """Tell the command and the service manager that all processes have started."""
         self._manager.start()
-        starter, self._starter = self._starter, None
-        if starter is not None:
-            with suppress(OSError), open(starter, "wb") as pipe:
+        status_pipe, self._starter = self._starter, None
+        if status_pipe is not None:
+            with suppress(OSError), open(status_pipe, "wb") as pipe:
                 pipe.write(b"0")
 
     def stopService(self) -> Any:
-        starter, self._starter = self._starter, None
-        _tell_starter({"statusPipe": starter}, "The node was stopped during its start.")
+        status_pipe, self._starter = self._starter, None
+        _tell_starter({"statusPipe": status_pipe}, "The node was stopped during its start.")
         return super().stopService()
 
-    def refuse(self, reactor: Any, why: str) -> None:
+    def refuse(self, reactor: Any, reason: str) -> None:
         """Stop the processes and end with status 1, because one of them cannot start."""
-        log.make_logger().critical("{why}", why=why)
-        starter, self._starter = self._starter, None
+        log.make_logger().critical("{why}", why=reason)
+        status_pipe, self._starter = self._starter, None
 
-        def end() -> None:
+        def exit_with_failure() -> None:
             _remove_pid_file(self._twistd)
-            _tell_starter({"statusPipe": starter}, why)
+            _tell_starter({"statusPipe": status_pipe}, reason)
             os._exit(1)
 
-        reactor.addSystemEventTrigger("after", "shutdown", end)
+        reactor.addSystemEventTrigger("after", "shutdown", exit_with_failure)
         _stop_soon(reactor)
 
 
@@ -246,9 +250,9 @@ def makeService(options: Options) -> IService:
         check_twistd_paths(twistd)
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
         # After `node.processes` is lowered to 1, the extra members must still hand off their data.
-        has_further = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
+        has_extra_members = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
         has_disks = config.node.disks or exists(config.node.data_dir / LIST)
-        is_host = config.node.processes > 1 or has_further or has_disks
+        is_host = config.node.processes > 1 or has_extra_members or has_disks
         config = _check_ports(config, path, PORTS_FREE_S if is_host else 0.0)
         config = adopt_name(config, socket.gethostname())
         # The import creates the reactor, so it must come after twistd has read its option
@@ -261,8 +265,8 @@ def makeService(options: Options) -> IService:
     except ConfigError as error:
         raise SystemExit(str(locate(error, path, os.environ))) from None
     except DynamoError as error:
-        text = str(error)
-        raise SystemExit(text if text.startswith(path) else f"{path}: {text}") from None
+        message = str(error)
+        raise SystemExit(message if message.startswith(path) else f"{path}: {message}") from None
     except OSError as error:
         if error.filename is None:
             raise
@@ -274,7 +278,9 @@ def _announce_daemon(config: Config, twistd: Mapping[str, Any]) -> None:
     """Print where a daemon will listen and log, while it still has the terminal."""
     if not twistd or twistd.get("nodaemon") or twistd.get("debug") or twistd.get("logfile") == "-":
         return
-    ports = ", ".join(f"{at} ({name})" for name, at in asdict(config.listen).items() if at)
+    ports = ", ".join(
+        f"{address} ({name})" for name, address in asdict(config.listen).items() if address
+    )
     lines = [
         f"Starting {config.node.name} in the background on {ports}.",
         f"Log: {'syslog' if twistd.get('syslog') else _log_path(twistd)}",
@@ -290,10 +296,10 @@ def _log_path(twistd: Mapping[str, Any]) -> str:
     return os.path.abspath(twistd.get("logfile") or "twistd.log")
 
 
-def _check_ports(config: Config, path: str, patience_s: float) -> Config:
-    """Call `check_usable`, retrying for up to `patience_s` seconds."""
-    until = time.monotonic() + patience_s
-    while time.monotonic() < until:
+def _check_ports(config: Config, path: str, timeout_s: float) -> Config:
+    """Call `check_usable`, retrying for up to `timeout_s` seconds."""
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
         with suppress(ConfigError):
             return check_usable(config, path, os.environ)
         time.sleep(0.05)
@@ -308,11 +314,11 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
         request_integrity_check(config.node.data_dir)
         _remove_pid_file(twistd)  # twistd does not start if the recorded pid is running.
 
-    def damaged(why: str) -> None:
+    def on_damage(reason: str) -> None:
         node.is_damaged = True
-        service.restart(reactor, why)
+        service.restart(reactor, reason)
 
-    node = make_real_node(config, reactor, damaged)
+    node = make_real_node(config, reactor, on_damage)
     node.on_left = partial(_stop_soon, reactor)
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + RESTART_S
@@ -321,10 +327,10 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
         service.watch_restart_requests(reactor, config, stop_s)
         reactor.callLater(0, _watch_extra_members, node)
 
-    heed = partial(_heed, reactor, reopen, watch_restart_requests)
+    install_handlers = partial(_heed, reactor, reopen, watch_restart_requests)
     manager = _manager(lambda: node.self_check.why_not_ready(), reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
-    service: NodeService = NodeService(node, observer, heed, twistd, manager, restarter)
+    service: NodeService = NodeService(node, observer, install_handlers, twistd, manager, restarter)
     return service
 
 
@@ -336,7 +342,7 @@ def _watch_extra_members(node: Node) -> None:
     """
     view = node.kernel.cluster.view
 
-    def look() -> None:
+    def check_layout() -> None:
         if len(view.layout.members_of(view.name)) > 1 and SUPERVISED not in os.environ:
             log.make_logger().warn(
                 "This node previously had more processes, and their data is missing. It starts "
@@ -346,8 +352,8 @@ def _watch_extra_members(node: Node) -> None:
             with suppress(OSError):  # The self-check reports a disk that cannot be written.
                 restart_request.request_restart(node.config.node.data_dir)
 
-    view.watch_ring(look)
-    look()
+    view.watch_ring(check_layout)
+    check_layout()
 
 
 def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:
@@ -366,19 +372,20 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     relay = LogRelay(globalLogPublisher, time.time)
     disks = find_disks(config)
     in_thread = run_in_pool(reactor)
-    config, roster = replace(config, doubts=(*config.doubts, *disks.warnings)), Roster(config)
+    roster = Roster(config)
+    config = replace(config, doubts=(*config.doubts, *disks.warnings))
     if disks.listed is not None:
         roster = DiskRoster(config, disks.listed, disks.seen, reactor, in_thread)
     supervisor = HostSupervisor(prepare(config, os.urandom), roster, reactor, relay, in_thread)
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
-    heed = partial(
+    install_handlers = partial(
         _heed, reactor, reopen, lambda: service.watch_restart_requests(reactor, config, stop_s)
     )
     manager = _manager(supervisor.why_not_ready, reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
     service: HostService
-    service = HostService(supervisor, observer, heed, twistd, manager, restarter)
+    service = HostService(supervisor, observer, install_handlers, twistd, manager, restarter)
     supervisor.on_started = service.started
     supervisor.on_refused = partial(service.refuse, reactor)
     supervisor.on_left = partial(_stop_soon, reactor)
@@ -391,8 +398,8 @@ def _stop_soon(reactor: Any) -> None:
     reactor.callLater(0, lambda: reactor.stop())
 
 
-def _manager(why_not_ready: Callable[[], Problem | None], reactor: Any) -> ServiceManager:
-    return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), why_not_ready, reactor)
+def _manager(find_readiness_problem: Callable[[], Problem | None], reactor: Any) -> ServiceManager:
+    return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), find_readiness_problem, reactor)
 
 
 def _heed(
@@ -410,7 +417,7 @@ def _remove_pid_file(twistd: Mapping[str, Any]) -> None:
             os.unlink(twistd["pidfile"])
 
 
-def _tell_starter(twistd: Mapping[str, Any], why: str) -> None:
+def _tell_starter(twistd: Mapping[str, Any], reason: str) -> None:
     """Report a startup failure to the command that launched this daemon.
 
     twistd does not do so for `SystemExit`, and the command would wait forever.
@@ -419,7 +426,7 @@ def _tell_starter(twistd: Mapping[str, Any], why: str) -> None:
     if pipe is not None:
         # Remove the pid file first, because the command exits as soon as it reads the status.
         _remove_pid_file(twistd)
-        os.write(pipe, f"1 {why}".encode("ascii", "backslashreplace")[:100])
+        os.write(pipe, f"1 {reason}".encode("ascii", "backslashreplace")[:100])
 
 
 def _observer(
@@ -431,15 +438,15 @@ def _observer(
     of its own.
     """
 
-    def nothing() -> None:
+    def skip_reopen() -> None:
         """Do nothing, because there is no file to reopen."""
 
     path = twistd.get("logfile")
     foreground = twistd.get("nodaemon") or twistd.get("debug")
     if not twistd or twistd.get("syslog") or (path == "-" and not foreground):
         log.set_level(config.log.level)
-        return None, nothing
+        return None, skip_reopen
     if path == "-" or (foreground and not path):
-        return log.observer(log.open_stdout(), config.log.format, config.log.level), nothing
+        return log.observer(log.open_stdout(), config.log.format, config.log.level), skip_reopen
     file = log.open_file(_log_path(twistd), reactor.callFromThread)
     return log.observer(file, config.log.format, config.log.level), file.reopen
