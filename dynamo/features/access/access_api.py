@@ -75,14 +75,14 @@ class AccessApi:
         """
         read_query(request, NO_PARAMETERS)
         client = access_of(request)
-        is_known = client.kind != "nobody"
+        is_authenticated = client.kind != "nobody"
         content = _Access(
             access="keys" if client.is_limited else "open",
             client=client.kind,
             key=self._describe_key(client) if client.kind == "key" else None,
-            s3=self.s3 if is_known else None,
-            cluster=self.cluster if is_known else None,
-            nodes=list(islice(self.nodes(), NODES_MAX)) if is_known else [],
+            s3=self.s3 if is_authenticated else None,
+            cluster=self.cluster if is_authenticated else None,
+            nodes=list(islice(self.nodes(), NODES_MAX)) if is_authenticated else [],
         )
         if client.session is not None:
             expires = timestamp(client.session.expires_s * 1000)

@@ -86,10 +86,10 @@ class WrongSignature(AccessDenied):
     """The signature does not match the request as received."""
 
     def __init__(self, signature: ClientSignature | SignatureV2, line: RequestLine) -> None:
-        changed = "the path or a header"
+        changed_parts = "the path or a header"
         if isinstance(signature, ClientSignature):
             host = line.fields.get(b"host", b"").decode("latin-1")
-            changed = (
+            changed_parts = (
                 f"the Host header, which arrived as {host!r}. It must be what the client sent, "
                 "with the port (in nginx: proxy_set_header Host $http_host). The path, the query "
                 "and the other signed headers must arrive unchanged too"
@@ -97,7 +97,8 @@ class WrongSignature(AccessDenied):
         cause = "The secret of the key is wrong" + (", the URL was changed" * signature.is_link)
         super().__init__(
             "wrong_signature",
-            f"The signature does not match the request. {cause}, or a proxy has changed {changed}.",
+            f"The signature does not match the request. {cause}, or a proxy has changed "
+            f"{changed_parts}.",
         )
         texts = signature.describe(line).items()
         self.signed = {name: text.decode("utf-8", "replace") for name, text in texts}
@@ -143,8 +144,8 @@ class Credentials:
                 "you can start it with DYNAMO_TLS_REQUIRED=false.",
             )
         head = request.head
-        place = b"/" + host_bucket.encode() if host_bucket else b""
-        line = RequestLine(head.method, head.path, head.query, head.fields, place)
+        bucket_prefix = b"/" + host_bucket.encode() if host_bucket else b""
+        line = RequestLine(head.method, head.path, head.query, head.fields, bucket_prefix)
         now = self.wall_clock()
         # A presigned URL must not expire while its request waits for admission.
         arrived_at = now - request.age_s
@@ -161,15 +162,15 @@ class Credentials:
                 if signature.is_made_with(secret, line):
                     return Principal("key", signature.key_id, signature, secret)
             raise WrongSignature(signature, line)
-        scheme, _, given = head.fields.get(b"authorization", b"").partition(b" ")
+        scheme, _, credential = head.fields.get(b"authorization", b"").partition(b" ")
         if not scheme:
             return NOBODY
         if not self.trusts_network:
             _require_privacy(request)
         if scheme.lower() == b"bearer":
-            return self._by_token(decode_credential(given.strip()), request)
+            return self._by_token(decode_credential(credential.strip()), request)
         if scheme.lower() == b"basic":
-            return self._by_password(given.strip(), request)
+            return self._by_password(credential.strip(), request)
         raise AccessDenied(
             "bad_credentials",
             "Unsupported Authorization scheme. Use AWS Signature Version 4, a Bearer token, or "
@@ -206,7 +207,7 @@ class Credentials:
             candidates = [self.open_session(signature.key_id, session_token)]
         else:
             secrets = self.keys.secrets_of(signature.key_id, self.wall_clock())
-            candidates = [Principal("key", signature.key_id, secret=each) for each in secrets]
+            candidates = [Principal("key", signature.key_id, secret=secret) for secret in secrets]
         for client in candidates:
             if hmac.compare_digest(signature.compute(client.secret), signature.value):
                 return msgspec.structs.replace(client, signature=signature)
@@ -217,11 +218,11 @@ class Credentials:
 
     def frame_signer(self, client: Principal) -> FrameSigner | None:
         """Return the verifier for aws-chunked signatures, or None without SigV4."""
-        signed = client.signature
-        if not isinstance(signed, ClientSignature):
+        signature = client.signature
+        if not isinstance(signature, ClientSignature):
             return None
-        key = signing_key(client.secret, signed.scope)
-        return FrameSigner(key, signed.time, signed.scope, signed.value)
+        key = signing_key(client.secret, signature.scope)
+        return FrameSigner(key, signature.time, signature.scope, signature.value)
 
     def _is_session(self, key_id: str) -> bool:
         return key_id not in self.keys.table.keys and SESSION_ID.fullmatch(key_id) is not None
@@ -234,47 +235,47 @@ class Credentials:
         return client
 
     def _by_token(self, token: str, request: Request) -> Principal:
-        first, dot, secret = token.partition(".")
-        if dot and first.startswith(KEY_ID_PREFIX) and first in self.keys.table.keys:
-            return self._by_key(first, secret)
+        key_id, dot, secret = token.partition(".")
+        if dot and key_id.startswith(KEY_ID_PREFIX) and key_id in self.keys.table.keys:
+            return self._by_key(key_id, secret)
         if client := self._find_token(token) or self._find_key(token, "."):
             return client
-        if self._is_session(first):
-            return self._by_session(first, secret, request)
-        if dot and (first.startswith(KEY_ID_PREFIX) or not self.keys.buckets.view.joined):
-            return self._by_key(first, secret)
+        if self._is_session(key_id):
+            return self._by_session(key_id, secret, request)
+        if dot and (key_id.startswith(KEY_ID_PREFIX) or not self.keys.buckets.view.joined):
+            return self._by_key(key_id, secret)
         if mistake := find_mistake(token):
             raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")
         if dot:  # Generated tokens contain no dot.
-            why = "The access key is wrong. It is written ID.SECRET, and no key has this ID."
-            raise AccessDenied("wrong_token", why)
+            message = "The access key is wrong. It is written ID.SECRET, and no key has this ID."
+            raise AccessDenied("wrong_token", message)
         raise AccessDenied("wrong_token", "The token is wrong.")
 
-    def _by_password(self, given: bytes, request: Request) -> Principal:
+    def _by_password(self, credential: bytes, request: Request) -> Principal:
         try:
-            text = base64.b64decode(given, validate=True).decode()
+            user_password = base64.b64decode(credential, validate=True).decode()
         except (binascii.Error, UnicodeDecodeError):
             raise AccessDenied("bad_credentials", "The Basic credentials are malformed.") from None
-        user, _, password = text.partition(":")
+        user, _, password = user_password.partition(":")
         if user == "admin":  # A key may have this id too.
-            found = self._find_token(password) or self._find_key(text, ":")
-            return found or self._by_token(password, request)
+            client = self._find_token(password) or self._find_key(user_password, ":")
+            return client or self._by_token(password, request)
         if self._is_session(user):
             return self._by_session(user, password, request)
-        return self._find_key(text, ":") or self._by_key(user, password)
+        return self._find_key(user_password, ":") or self._by_key(user, password)
 
     def _find_token(self, token: str) -> Principal | None:
         if self.keys.is_admin_token(token) or _equal(token, self.admin_token):
             return ADMIN
         return METRICS if _equal(token, self.metrics_token) else None
 
-    def _find_key(self, text: str, separator: str) -> Principal | None:
+    def _find_key(self, credential: str, separator: str) -> Principal | None:
         """Authenticate a key ID and secret joined by a separator, which may also occur in either.
 
         Return None if no key has the ID. Raise `AccessDenied` if the secret is wrong.
         """
         refusal = None
-        for key_id, secret in _candidate_splits(text, separator):
+        for key_id, secret in _candidate_splits(credential, separator):
             if key_id in self.keys.table.keys:
                 try:
                     return self._by_key(key_id, secret)
@@ -285,17 +286,20 @@ class Credentials:
         return None
 
     def _by_key(self, key_id: str, secret: str) -> Principal:
-        if not any(_equal(secret, own) for own in self.keys.secrets_of(key_id, self.wall_clock())):
+        if not any(
+            _equal(secret, valid_secret)
+            for valid_secret in self.keys.secrets_of(key_id, self.wall_clock())
+        ):
             raise _wrong_secret(key_id)
         return Principal("key", key_id, secret=secret)
 
 
-def _candidate_splits(text: str, separator: str) -> Iterator[tuple[str, str]]:
+def _candidate_splits(credential: str, separator: str) -> Iterator[tuple[str, str]]:
     """Yield every possible split into (ID, secret). An ID may escape dots as %2E."""
-    at = 0
-    while (at := text.find(separator, at + 1, 3 * ID_BYTES_MAX + 1)) > 0:
-        for key_id in dict.fromkeys((text[:at], text[:at].replace("%2E", "."))):
-            yield key_id, text[at + 1 :]
+    index = 0
+    while (index := credential.find(separator, index + 1, 3 * ID_BYTES_MAX + 1)) > 0:
+        for key_id in dict.fromkeys((credential[:index], credential[:index].replace("%2E", "."))):
+            yield key_id, credential[index + 1 :]
 
 
 def _session_token_of(request: Request) -> str:
@@ -317,5 +321,5 @@ def _require_privacy(request: Request) -> None:
     )
 
 
-def _equal(given: str, expected: str | None) -> bool:
-    return expected is not None and hmac.compare_digest(given.encode(), expected.encode())
+def _equal(candidate: str, expected: str | None) -> bool:
+    return expected is not None and hmac.compare_digest(candidate.encode(), expected.encode())

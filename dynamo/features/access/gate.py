@@ -40,20 +40,20 @@ class AccessGate:
         self.state = AccessState(self.credentials, self.buckets, self.coordinator)
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
-        need = request.description.needs
-        if need == "nothing":
+        permission = request.description.needs
+        if permission == "nothing":
             return None
-        if need == "greeting":
+        if permission == "greeting":
             request.access = LimitedAccess(self.state, self._known_client(request), request)
             return None
         if self.view.may_lack_metadata():
             return self._check_later(request, arguments)
-        rest = self._check_now(request, arguments)
-        if rest is None and "bucket" in arguments:
+        pending_check = self._check_now(request, arguments)
+        if pending_check is None and "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
             if not self.buckets.get(bucket).exists:
                 return self._check_again(bucket, request, arguments)
-        return rest
+        return pending_check
 
     def _known_client(self, request: Request) -> Principal:
         """Authenticate a request, treating an invalid credential as anonymous."""
@@ -75,22 +75,22 @@ class AccessGate:
         self, request: Request, host_bucket: str | None = None, s3_action: str = ""
     ) -> LimitedAccess:
         """Authenticate a request and set `request.access`, which is anonymous on failure."""
-        admitted = NOBODY
+        admitted_client = NOBODY
         try:
             client = self.credentials.identify(request, host_bucket)
             if client.key_id is not None:
                 admit(request, client.key_id, self.key_share)
-            admitted = client
+            admitted_client = client
         finally:
-            request.access = access = LimitedAccess(self.state, admitted, request, s3_action)
+            request.access = access = LimitedAccess(self.state, admitted_client, request, s3_action)
         return access
 
     async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
         # An operator must be able to diagnose failing connections.
         is_operator = self._known_client(request).kind in ("admin", "metrics")
         await self.view.require_metadata(needs_tcp=is_operator)
-        if (rest := self._check_now(request, arguments)) is not None:
-            await rest
+        if (pending_check := self._check_now(request, arguments)) is not None:
+            await pending_check
         elif "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
             await self._check_again(bucket, request, arguments)
@@ -101,45 +101,45 @@ class AccessGate:
         """Fetch a locally unknown bucket from other nodes, and authorize the request again."""
         with suppress(NoSuchBucket):
             await self.credentials.keys.buckets.find(bucket)
-            if (rest := self._check_now(request, arguments)) is not None:
-                await rest
+            if (pending_check := self._check_now(request, arguments)) is not None:
+                await pending_check
 
     def _check_now(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         """Authorize a request from local state. Return an awaitable if it needs a cluster read."""
         try:
-            pending = self._check(self.authenticate(request), request, arguments)
-        except AccessDenied as denied:
-            _ask_for_password(request, denied)
+            pending_check = self._check(self.authenticate(request), request, arguments)
+        except AccessDenied as error:
+            _ask_for_password(request, error)
             raise
-        return None if pending is None else _finish_check(request, pending)
+        return None if pending_check is None else _finish_check(request, pending_check)
 
     def _check(
         self, access: LimitedAccess, request: Request, arguments: Mapping[str, str]
     ) -> Awaitable[None] | None:
-        need = request.description.needs
+        permission = request.description.needs
         client = access.client
-        if need != "identity":
+        if permission != "identity":
             access.require_usable_key()
-        if need in REST_ACTIONS or need in ACTIONS:
+        if permission in REST_ACTIONS or permission in ACTIONS:
             return _admit_action(access, request, arguments)
-        if need == "own bucket":
+        if permission == "own bucket":
             access.require("ManageGrants", bucket := decode_bucket(arguments["bucket"]))
             if request.method == b"PUT":
                 access.require("ShareBucket", bucket)
-        elif need == "see bucket":
+        elif permission == "see bucket":
             if self.buckets.get(bucket := decode_bucket(arguments["bucket"])).exists:
                 access.require("DescribeBucket", bucket)
-        elif need == "make bucket":
+        elif permission == "make bucket":
             access.require_create_bucket(decode_bucket(arguments["bucket"]))
-        elif need == "metrics":
+        elif permission == "metrics":
             if client.kind not in ("admin", "metrics"):
                 raise denial(client, "read the metrics", "the admin token or the metrics token")
-        elif need in ("any key", "signer"):
+        elif permission in ("any key", "signer"):
             if client.kind not in ("key", "admin"):
                 raise denial(client, "do this")
-            if need == "any key" and "bucket" not in arguments:
+            if permission == "any key" and "bucket" not in arguments:
                 access.require_listing()
-        elif need not in ("form", "identity") and client.kind != "admin":
+        elif permission not in ("form", "identity") and client.kind != "admin":
             raise denial(client, "do this", "the admin token")
         return None
 
@@ -162,16 +162,16 @@ def _admit_action(
     return access.admit(action, bucket, key, "unread" if action == "PutObjectTagging" else "one")
 
 
-async def _finish_check(request: Request, pending: Awaitable[None]) -> None:
+async def _finish_check(request: Request, pending_check: Awaitable[None]) -> None:
     try:
-        await pending
-    except AccessDenied as denied:
-        _ask_for_password(request, denied)
+        await pending_check
+    except AccessDenied as error:
+        _ask_for_password(request, error)
         raise
 
 
-def _ask_for_password(request: Request, denied: AccessDenied) -> None:
+def _ask_for_password(request: Request, error: AccessDenied) -> None:
     """Use status 401 where new credentials may help, because only then do browsers prompt."""
-    if denied.code != "access_denied" and request.description.is_for_browsers:
-        denied.http_status = 401
-        denied.http_headers = (_ASK_FOR_PASSWORD,)
+    if error.code != "access_denied" and request.description.is_for_browsers:
+        error.http_status = 401
+        error.http_headers = (_ASK_FOR_PASSWORD,)

@@ -24,51 +24,63 @@ class ImportResult(msgspec.Struct):
 
 
 async def import_key(
-    keys: AccessKeys, wanted: NewKey, expires_ms: int | None, policy: KeyPolicy, author: KeyAuthor
+    keys: AccessKeys, key: NewKey, expires_ms: int | None, policy: KeyPolicy, author: KeyAuthor
 ) -> ImportResult:
     """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
-    check_id(wanted.id)
+    check_id(key.id)
     validate_policy(policy)
     keys.require_policies()
-    sealed = await keys.sealing.seal(wanted.id, keys.choose_secret(wanted.secret))
-    known = await keys.buckets.latest(key_entry_name(wanted.id))
-    if not known.exists:
-        if known.generation:
+    sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
+    entry = await keys.buckets.latest(key_entry_name(key.id))
+    if not entry.exists:
+        if entry.generation:
             return ImportResult("revoked")
-        new = StoredKey(
-            wanted.id, b"", expires_ms, policy=policy, imported_secret=sealed, created_by=author
+        new_key = StoredKey(
+            key.id, b"", expires_ms, policy=policy, imported_secret=sealed_secret, created_by=author
         )
         try:
-            await keys.create(wanted, new)
+            await keys.create(key, new_key)
         except BucketExists:
-            raise KeyExists(wanted.id) from None
+            raise KeyExists(key.id) from None
         return ImportResult("created")
     result = ImportResult("unchanged")
 
-    def edit(old: StoredKey) -> StoredKey:
+    def edit(old_key: StoredKey) -> StoredKey:
         result.kept = []
-        new = replace(old, expires_ms=expires_ms, is_disabled=False)
-        secret = keys.unseal(wanted.id, old.secret)
-        previous = keys.unseal(wanted.id, old.imported_secret) if old.imported_secret else None
-        if secret == wanted.secret:
-            new = new if previous == secret else replace(new, imported_secret=sealed)
-        elif previous is None:
-            raise KeyExists(wanted.id)
-        elif previous == secret:
-            new = replace(
-                new, secret=sealed, imported_secret=sealed, old_secret=b"", rotated_by=author
+        new_key = replace(old_key, expires_ms=expires_ms, is_disabled=False)
+        secret = keys.unseal(key.id, old_key.secret)
+        imported_secret = (
+            keys.unseal(key.id, old_key.imported_secret) if old_key.imported_secret else None
+        )
+        if secret == key.secret:
+            new_key = (
+                new_key
+                if imported_secret == secret
+                else replace(new_key, imported_secret=sealed_secret)
+            )
+        elif imported_secret is None:
+            raise KeyExists(key.id)
+        elif imported_secret == secret:
+            new_key = replace(
+                new_key,
+                secret=sealed_secret,
+                imported_secret=sealed_secret,
+                old_secret=b"",
+                rotated_by=author,
             )
         else:
             result.kept.append("secret")
-        is_local = previous is not None if old.policy is None else not old.policy.minio_user
+        is_local = (
+            imported_secret is not None if old_key.policy is None else not old_key.policy.minio_user
+        )
         if is_local:
             result.kept.append("policy")
         else:
-            new = replace(new, policy=policy)
-        result.outcome = "unchanged" if new == old else "updated"
-        return new
+            new_key = replace(new_key, policy=policy)
+        result.outcome = "unchanged" if new_key == old_key else "updated"
+        return new_key
 
-    await keys.change(wanted.id, edit)
+    await keys.change(key.id, edit)
     return result
 
 
@@ -76,9 +88,9 @@ async def disable_key(keys: AccessKeys, key_id: str, secret: str | None) -> None
     """Disable a key that was imported or whose secret matches. Otherwise raise `KeyExists`."""
     keys.require_policies()
 
-    def edit(old: StoredKey) -> StoredKey:
-        if not old.imported_secret and keys.unseal(key_id, old.secret) != secret:
+    def edit(key: StoredKey) -> StoredKey:
+        if not key.imported_secret and keys.unseal(key_id, key.secret) != secret:
             raise KeyExists(key_id)
-        return replace(old, is_disabled=True)
+        return replace(key, is_disabled=True)
 
     await keys.change(key_id, edit)

@@ -20,6 +20,6 @@ def admit(request: Request, key_id: str, share: float) -> None:
     bytes_max = memory.limit * share
     if memory.used <= bytes_max:
         return  # Total usage is within the limit, so this key's is too.
-    held = connections.of_key(key_id)
-    if sum(channel.counted + LARGE_READ * channel.is_busy for channel in held) > bytes_max:
+    channels = connections.of_key(key_id)
+    if sum(channel.counted + LARGE_READ * channel.is_busy for channel in channels) > bytes_max:
         raise Overloaded("memory budget per access key")

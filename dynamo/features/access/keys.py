@@ -142,22 +142,22 @@ class AccessKeys:
         """
         if key_id is not None:
             check_id(key_id)
-        made = NewKey(key_id or self._new_id(), self.choose_secret(secret))
+        new_key = NewKey(key_id or self._new_id(), self.choose_secret(secret))
         with rejecting():
-            known = await self.buckets.latest(key_entry_name(made.id))
-        if known.generation and not known.exists:
-            await self._disallow_all(made.id)  # The revocation may have been interrupted.
+            entry = await self.buckets.latest(key_entry_name(new_key.id))
+        if entry.generation and not entry.exists:
+            await self._disallow_all(new_key.id)  # The revocation may have been interrupted.
         key = StoredKey(name, b"", expires_ms, create_buckets, email, created_by=author)
         try:
-            await self.create(made, key)
+            await self.create(new_key, key)
         except BucketExists:
-            known = await self.buckets.find(key_entry_name(made.id))
-            if self.unseal(made.id, decode_key(known.properties.entry).secret) != made.secret:
-                raise KeyExists(made.id) from None
-            if decode_key(known.properties.entry).is_disabled:
-                why = f"The access key {made.id!r} exists and is disabled. Revoke it first."
-                raise BadRequest("bad_parameter", why) from None
-        return made
+            entry = await self.buckets.find(key_entry_name(new_key.id))
+            if self.unseal(new_key.id, decode_key(entry.properties.entry).secret) != new_key.secret:
+                raise KeyExists(new_key.id) from None
+            if decode_key(entry.properties.entry).is_disabled:
+                message = f"The access key {new_key.id!r} exists and is disabled. Revoke it first."
+                raise BadRequest("bad_parameter", message) from None
+        return new_key
 
     async def rotate(
         self, key_id: str, secret: str | None, old_until_ms: int, author: KeyAuthor | None = None
@@ -167,7 +167,7 @@ class AccessKeys:
         The old secret stays valid until `old_until_ms`; 0 means no overlap. Raises `NoSuchKey`,
         `BadRequest` and `QuorumNotMet`.
         """
-        made = NewKey(key_id, self.choose_secret(secret))
+        new_key = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
             self.require_upgrade("Key rotation with an overlap")
         is_proposed = False
@@ -175,31 +175,31 @@ class AccessKeys:
         def edit(key: StoredKey) -> StoredKey:
             nonlocal is_proposed
             is_proposed = True
-            is_repeated = self.unseal(key_id, key.secret) == made.secret
-            old = b"" if not old_until_ms else key.old_secret if is_repeated else key.secret
+            is_repeated = self.unseal(key_id, key.secret) == new_key.secret
+            old_secret = b"" if not old_until_ms else key.old_secret if is_repeated else key.secret
             until_ms = min(old_until_ms, key.old_until_ms) if is_repeated else old_until_ms
             return msgspec.structs.replace(
                 key,
-                secret=sealed,
-                old_secret=old,
+                secret=sealed_secret,
+                old_secret=old_secret,
                 old_until_ms=until_ms,
                 rotated_by=author,
                 old_secret_by=key.old_secret_by if is_repeated else key.rotated_by,
             )
 
         with rejecting(unless=lambda: is_proposed):
-            sealed = await self.sealing.seal(made.id, made.secret)
+            sealed_secret = await self.sealing.seal(new_key.id, new_key.secret)
             await self.change(key_id, edit)
-        return made
+        return new_key
 
     async def set_policy(self, key_id: str, policy: KeyPolicy | None) -> None:
         """Replace or remove the identity policy of a key. Raises `PolicyError` and `NoSuchKey`."""
         if policy is not None:
             documents = validate_policy(policy)
             self.require_policies()
-            if any(each.needs_release_0_6 for each in documents):
+            if any(document.needs_release_0_6 for document in documents):
                 self.buckets.require_version(RELEASE_0_6, "This policy needs release 0.6")
-            if any(each.needs_release_0_7 for each in documents):
+            if any(document.needs_release_0_7 for document in documents):
                 self.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
         await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
 
@@ -218,26 +218,26 @@ class AccessKeys:
         """Raise `NotOffered` unless all members support identity policies."""
         self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
 
-    def require_upgrade(self, what: str) -> None:
-        """Raise `NotOffered` for the feature `what` unless all members run 0.4 or later."""
-        self.buckets.require_version(DEDUPLICATED_RETRIES, f"{what} needs release 0.4")
+    def require_upgrade(self, feature: str) -> None:
+        """Raise `NotOffered` for `feature` unless all members run 0.4 or later."""
+        self.buckets.require_version(DEDUPLICATED_RETRIES, f"{feature} needs release 0.4")
 
     def _new_id(self) -> str:
         return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
 
-    def choose_secret(self, given: str | None) -> str:
+    def choose_secret(self, secret: str | None) -> str:
         """Validate and return a user-supplied secret, or generate one if none was supplied."""
-        if given is not None and not is_key_secret(given):
+        if secret is not None and not is_key_secret(secret):
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
-        return given or _token(self.random_bytes(32))
+        return secret or _token(self.random_bytes(32))
 
-    async def create(self, made: NewKey, entry: StoredKey) -> None:
+    async def create(self, new_key: NewKey, key: StoredKey) -> None:
         """Encrypt a new key's secret and store the key. Raise `BucketExists` if its ID is taken."""
-        stored = msgspec.structs.replace(
-            entry, secret=await self.sealing.seal(made.id, made.secret)
+        sealed_key = msgspec.structs.replace(
+            key, secret=await self.sealing.seal(new_key.id, new_key.secret)
         )
-        content = BucketProperties(entry=encode_key(stored))
-        await self.buckets.make(key_entry_name(made.id), content, change=False)
+        content = BucketProperties(entry=encode_key(sealed_key))
+        await self.buckets.make(key_entry_name(new_key.id), content, change=False)
 
     @property
     def lacks_first(self) -> bool:
@@ -251,18 +251,18 @@ class AccessKeys:
 
         Return None if another node won the race. After `QuorumNotMet`, a retry reuses the same key.
         """
-        made = self._coming_first or NewKey(self._new_id(), self.choose_secret(None))
-        self._coming_first = made
+        new_key = self._coming_first or NewKey(self._new_id(), self.choose_secret(None))
+        self._coming_first = new_key
         with suppress(BucketExists):
-            await self.create(made, StoredKey("first", b"", create_buckets=True))
+            await self.create(new_key, StoredKey("first", b"", create_buckets=True))
         with suppress(BucketExists):
-            content = BucketProperties(entry=made.id.encode())
+            content = BucketProperties(entry=new_key.id.encode())
             await self.buckets.make(FIRST, content, change=False)
-        is_first = self.table.first_key == made.id
+        is_first = self.table.first_key == new_key.id
         if not is_first:
-            await self.revoke(made.id)
+            await self.revoke(new_key.id)
         self._coming_first = None
-        return made if is_first else None
+        return new_key if is_first else None
 
     async def revoke(
         self,
@@ -285,8 +285,8 @@ class AccessKeys:
         liveness = {member.name: member.liveness for member in self.buckets.view.members()}
         await self._disallow_all(key_id)
         return Revocation(
-            known_to=tuple(name for name, word in liveness.items() if word == "alive"),
-            unknown_to=tuple(name for name, word in liveness.items() if word != "alive"),
+            known_to=tuple(name for name, state in liveness.items() if state == "alive"),
+            unknown_to=tuple(name for name, state in liveness.items() if state != "alive"),
         )
 
     async def _disallow_all(self, key_id: str) -> None:
@@ -365,23 +365,23 @@ class AccessKeys:
             return secret, self.unseal(key_id, key.old_secret)
         return (secret,)
 
-    def limit_to_secret(self, key_id: str, secret: str, until: float) -> float:
-        """Return the Unix time `until`, or the end of a key's secret if that is earlier."""
+    def limit_to_secret(self, key_id: str, secret: str, expires_at: float) -> float:
+        """Return the Unix time `expires_at`, or the end of a key's secret if that is earlier."""
         key = self.table.keys.get(key_id)
         if key is not None and key.expires_ms is not None:
-            until = min(until, key.expires_ms / 1000)
+            expires_at = min(expires_at, key.expires_ms / 1000)
         if key is not None and secret != self.unseal(key_id, key.secret):
-            until = min(until, key.old_until_ms / 1000)
-        return until
+            expires_at = min(expires_at, key.old_until_ms / 1000)
+        return expires_at
 
-    def unseal(self, key_id: str, sealed: bytes) -> str:
+    def unseal(self, key_id: str, sealed_secret: bytes) -> str:
         """Decrypt a secret of a key. Raise `NotReady` if this node cannot."""
-        secret = self._secrets.get(sealed)
+        secret = self._secrets.get(sealed_secret)
         if secret is None:
-            secret = self.sealing.unseal(key_id, sealed)
+            secret = self.sealing.unseal(key_id, sealed_secret)
             if secret is None:
                 raise NotReady(f"This node cannot decrypt the secret of access key {key_id!r}.")
-            self._secrets[sealed] = secret
+            self._secrets[sealed_secret] = secret
         return secret
 
     async def set_admin_token(self, token: str) -> None:
@@ -390,12 +390,12 @@ class AccessKeys:
         The old token is first recorded as retired, so that a stale token file cannot reinstate it.
         """
         digest = token_digest(token)
-        known = await self.buckets.latest(ADMIN)
-        if known.properties.entry != digest:
+        entry = await self.buckets.latest(ADMIN)
+        if entry.properties.entry != digest:
             if (await self.buckets.latest(FORMER_ADMIN + digest.hex())).exists:
                 raise FormerToken
-            if known.exists:
-                await self._store(FORMER_ADMIN + known.properties.entry.hex(), b"")
+            if entry.exists:
+                await self._store(FORMER_ADMIN + entry.properties.entry.hex(), b"")
         await self._store(ADMIN, digest)
 
     async def make_admin_token(self, token: str) -> None:

@@ -236,21 +236,21 @@ class KeysApi:
     @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(KeyExists, SettingsFull))
     async def create_key(self, request: Request) -> Answer:
         """Create an access key."""
-        wanted = await read_json(request, _NewKey)
-        expires = (
-            None if wanted.expires is None else read_end_ms(wanted.expires, self._wall_clock())
+        params = await read_json(request, _NewKey)
+        expires_ms = (
+            None if params.expires is None else read_end_ms(params.expires, self._wall_clock())
         )
-        made = await self._keys.make(
-            wanted.name,
-            expires,
-            create_buckets=wanted.create_buckets,
-            email=wanted.email,
-            key_id=wanted.id,
-            secret=wanted.secret,
+        new_key = await self._keys.make(
+            params.name,
+            expires_ms,
+            create_buckets=params.create_buckets,
+            email=params.email,
+            key_id=params.id,
+            secret=params.secret,
             author=access_of(request).as_key_author(),
         )
-        request.audit_note = AuditNote(target=made.id, is_change=True)
-        return self._show_secret(made, 201)
+        request.audit_note = AuditNote(target=new_key.id, is_change=True)
+        return self._show_secret(new_key, 201)
 
     @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
     @describe(
@@ -262,18 +262,20 @@ class KeysApi:
     )
     async def rotate_key(self, request: Request, key_id: str) -> Answer:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
-        wanted = await read_json(request, _KeyRotation)
-        until_ms = int((self._wall_clock() + wanted.overlap) * 1000) if wanted.overlap else 0
+        params = await read_json(request, _KeyRotation)
+        until_ms = int((self._wall_clock() + params.overlap) * 1000) if params.overlap else 0
         author = access_of(request).as_key_author()
-        made = await self._keys.rotate(
-            decode_path(key_id.encode()), wanted.secret, until_ms, author
+        new_key = await self._keys.rotate(
+            decode_path(key_id.encode()), params.secret, until_ms, author
         )
-        return self._show_secret(made, 200)
+        return self._show_secret(new_key, 200)
 
-    def _show_secret(self, made: NewKey, status: int) -> Answer:
-        if made.id not in self._keys.table.keys:
-            raise NoSuchKey(made.id)  # Revoked concurrently.
-        content = _MadeKey(**msgspec.structs.asdict(self.describe(made.id)), secret=made.secret)
+    def _show_secret(self, new_key: NewKey, status: int) -> Answer:
+        if new_key.id not in self._keys.table.keys:
+            raise NoSuchKey(new_key.id)  # Revoked concurrently.
+        content = _MadeKey(
+            **msgspec.structs.asdict(self.describe(new_key.id)), secret=new_key.secret
+        )
         return json_answer(content, status, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
@@ -282,8 +284,8 @@ class KeysApi:
         """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
         keys = self._keys.table.keys
-        ordered = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
-        return json_answer(_Keys([self.describe(key_id) for key_id in ordered]))
+        key_ids = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
+        return json_answer(_Keys([self.describe(key_id) for key_id in key_ids]))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
     @describe(
@@ -298,10 +300,10 @@ class KeysApi:
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         name = decode_path(key_id.encode())
-        revoked = await self._keys.revoke(
+        revocation = await self._keys.revoke(
             name, attempt=read_attempt(request), client_left=request.has_client_left
         )
-        return json_answer(_RevokedKey(name, revoked.known_to, revoked.unknown_to))
+        return json_answer(_RevokedKey(name, revocation.known_to, revocation.unknown_to))
 
     @app.route("/v1/token", methods=["PUT"])
     @describe(
@@ -315,10 +317,10 @@ class KeysApi:
     async def replace_token(self, request: Request) -> Answer:
         """Replace the admin token. A token set in a node's configuration stays valid there."""
         access_of(request).require_permanent("replace it")
-        wanted = await read_json(request, _NewToken)
+        params = await read_json(request, _NewToken)
         self._keys.require_upgrade("Replacing the admin token through the API")
-        await self._keys.set_admin_token(wanted.token)
-        await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, wanted.token)
+        await self._keys.set_admin_token(params.token)
+        await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, params.token)
         return Answer(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
@@ -326,13 +328,18 @@ class KeysApi:
     async def list_rights(self, request: Request, bucket: str) -> Answer:
         """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
-        found = await self._coordinator.find_bucket(decode_bucket(bucket))
+        bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
         table = self._keys.table
-        here, everywhere = (
-            [_RightInBucket(r.key_id, r.right, r.prefix or None) for r in table.rights(place)]
-            for place in (found.bucket_id, ALL_BUCKETS)
+        bucket_grants, global_grants = (
+            [
+                _RightInBucket(grant.key_id, grant.right, grant.prefix or None)
+                for grant in table.rights(bucket_id)
+            ]
+            for bucket_id in (bucket_entry.bucket_id, ALL_BUCKETS)
         )
-        return json_answer(_Rights(table.owner_of(found) or None, here, everywhere))
+        return json_answer(
+            _Rights(table.owner_of(bucket_entry) or None, bucket_grants, global_grants)
+        )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
     @describe(
@@ -346,8 +353,8 @@ class KeysApi:
     )
     async def give_right(self, request: Request, bucket: str, key_id: str) -> Answer:
         """Grant an access key a permission in a bucket."""
-        found = await self._coordinator.find_bucket(decode_bucket(bucket))
-        return await self._give(request, found.bucket_id, found.name, key_id)
+        bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
+        return await self._give(request, bucket_entry.bucket_id, bucket_entry.name, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
     @describe(
@@ -363,21 +370,21 @@ class KeysApi:
         return await self._give(request, ALL_BUCKETS, "*", key_id)
 
     async def _give(self, request: Request, bucket_id: bytes, bucket: str, key_id: str) -> Answer:
-        wanted = await read_json(request, _NewRight)
-        prefix = wanted.prefix or ""
+        params = await read_json(request, _NewRight)
+        prefix = params.prefix or ""
         if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
             raise _bad(f"A prefix has at most {PREFIX_BYTES_MAX} bytes and no NUL character.")
-        if wanted.right == "owner" and prefix:
+        if params.right == "owner" and prefix:
             raise _bad("The owner permission covers the whole bucket, so it takes no prefix.")
-        holder = decode_path(key_id.encode())
-        target = f"{wanted.right} in {bucket}/{prefix} for {holder}"
+        grantee_id = decode_path(key_id.encode())
+        target = f"{params.right} in {bucket}/{prefix} for {grantee_id}"
         request.audit_note = AuditNote(target=target, is_change=True)
         await self._keys.allow(
-            Right(bucket_id, holder, wanted.right, prefix),
+            Right(bucket_id, grantee_id, params.right, prefix),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
-        return json_answer(_RightInBucket(holder, wanted.right, prefix or None))
+        return json_answer(_RightInBucket(grantee_id, params.right, prefix or None))
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
     @describe(
@@ -393,8 +400,8 @@ class KeysApi:
         """Remove an access key's grants in a bucket."""
         if request.access.key_id:
             access_of(request).require_permanent("change who has access")
-        found = await self._coordinator.find_bucket(decode_bucket(bucket))
-        return await self._take(request, found.bucket_id, key_id)
+        bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
+        return await self._take(request, bucket_entry.bucket_id, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
     @describe(
@@ -410,14 +417,14 @@ class KeysApi:
         return await self._take(request, ALL_BUCKETS, key_id)
 
     async def _take(self, request: Request, bucket_id: bytes, key_id: str) -> Answer:
-        given = read_query(request, _CHOICE_OF_RIGHTS)
+        filters = read_query(request, _CHOICE_OF_RIGHTS)
         attempt = read_attempt(request)
         reject_unsupported_headers(request.head.fields)
-        if given.get("right", "read") not in RIGHTS:
+        if filters.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
         for right in self._keys.table.rights(bucket_id, decode_path(key_id.encode())):
-            wanted = given.get("right", right.right), given.get("prefix", right.prefix)
-            if wanted == (right.right, right.prefix):
+            selected_grant = filters.get("right", right.right), filters.get("prefix", right.prefix)
+            if selected_grant == (right.right, right.prefix):
                 await self._keys.disallow(
                     right, attempt=attempt, client_left=request.has_client_left
                 )
@@ -427,31 +434,31 @@ class KeysApi:
     @describe("Keys", needs="signer", body=_NewLink, answers={200: _Link})
     async def create_link(self, request: Request) -> Answer:
         """Create a presigned URL for one file, signed with the client's access key."""
-        wanted = await read_json(request, _NewLink)
-        bucket = check_bucket(wanted.bucket)
-        key = check_key(wanted.key)
-        if wanted.method not in ("GET", "PUT"):
+        params = await read_json(request, _NewLink)
+        bucket = check_bucket(params.bucket)
+        key = check_key(params.key)
+        if params.method not in ("GET", "PUT"):
             raise _bad("method must be GET or PUT.")
         path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}".encode()
-        if wanted.version is not None and wanted.method != "GET":
+        if params.version is not None and params.method != "GET":
             raise _bad("version is only for the method GET.")
-        query = [] if wanted.version is None else [(b"version", wanted.version.encode())]
+        query = [] if params.version is None else [(b"version", params.version.encode())]
         url = request.source.origin.encode("latin-1") + path
         if request.access.is_limited:
-            if wanted.method == "PUT":
+            if params.method == "PUT":
                 await access_of(request).load_and_require("write", bucket, key)
             else:
-                version_id = wanted.version if wanted.version and is_id(wanted.version) else ""
+                version_id = params.version if params.version and is_id(params.version) else ""
                 await access_of(request).require_readable(bucket, key, version_id)
             if not request.access.key_id:
                 raise AccessDenied(
                     "access_denied", "Only an access key can create a presigned URL."
                 )
-        method = wanted.method.encode()
-        signed, until_ms = access_of(request).presign(method, path, query, wanted.seconds)
-        url += b"?" + signed if signed else b""
-        until = None if until_ms is None else timestamp(until_ms)
-        return json_answer(_Link(url.decode("latin-1"), wanted.method, until))
+        method = params.method.encode()
+        signed_query, until_ms = access_of(request).presign(method, path, query, params.seconds)
+        url += b"?" + signed_query if signed_query else b""
+        expires_at = None if until_ms is None else timestamp(until_ms)
+        return json_answer(_Link(url.decode("latin-1"), params.method, expires_at))
 
     def describe(self, key_id: str) -> KeyJson:
         key = self._keys.table.keys[key_id]
@@ -462,9 +469,9 @@ class KeysApi:
             if self._keys.table.owner_of(bucket) == key_id
         ]
         rights += [
-            _RightOfKey(buckets[r.bucket_id].name, r.right, r.prefix or None)
-            for r in self._keys.table.rights(key_id=key_id)
-            if r.bucket_id in buckets
+            _RightOfKey(buckets[grant.bucket_id].name, grant.right, grant.prefix or None)
+            for grant in self._keys.table.rights(key_id=key_id)
+            if grant.bucket_id in buckets
         ]
         return KeyJson(
             id=key_id,
@@ -479,8 +486,8 @@ class KeysApi:
             created_by=key.created_by,
             rotated_by=key.rotated_by,
             in_all_buckets=[
-                _RightInAll(r.right, r.prefix or None)
-                for r in self._keys.table.rights(ALL_BUCKETS, key_id)
+                _RightInAll(grant.right, grant.prefix or None)
+                for grant in self._keys.table.rights(ALL_BUCKETS, key_id)
             ],
         )
 

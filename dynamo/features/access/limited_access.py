@@ -92,8 +92,8 @@ class AccessState:
         self, bucket: str, key: str, version_id: str | None = None, options: RequestOptions = STRICT
     ) -> Sequence[Version]:
         get = self.coordinator.get
-        found = await get(bucket, key, options=options, version_id=version_id or "")
-        return found.record.siblings()
+        read_result = await get(bucket, key, options=options, version_id=version_id or "")
+        return read_result.record.siblings()
 
 
 class LimitedAccess(RequestAccess):
@@ -156,14 +156,14 @@ class LimitedAccess(RequestAccess):
         self.display_name = person.display_name
 
     def author(self) -> str:
-        known = self._table.keys.get(self.key_id)
-        return encode_author(self.kind, self.key_id, "" if known is None else known.name)
+        access_key = self._table.keys.get(self.key_id)
+        return encode_author(self.kind, self.key_id, "" if access_key is None else access_key.name)
 
     def signed_by(self, signature: FormSignature, session_token: str) -> LimitedAccess:
         client = self._state.credentials.check(signature, session_token)
-        signed = LimitedAccess(self._state, client, self._request, self._s3_action)
-        signed.require_usable_key()
-        return signed
+        access = LimitedAccess(self._state, client, self._request, self._s3_action)
+        access.require_usable_key()
+        return access
 
     def frame_signer(self) -> FrameSigner | None:
         return self._state.credentials.frame_signer(self.client)
@@ -174,19 +174,23 @@ class LimitedAccess(RequestAccess):
         if not self.key_id:
             return super().presign(method, path, parameters, seconds)
         client = self.client
-        signer = self.key_id
+        signer_id = self.key_id
         now = self._state.credentials.wall_clock()
-        until = now + seconds
+        expires_at = now + seconds
         if client.session is None:
-            until = self._state.credentials.keys.limit_to_secret(signer, client.secret, until)
+            expires_at = self._state.credentials.keys.limit_to_secret(
+                signer_id, client.secret, expires_at
+            )
         else:
-            signer = client.session.id
-            until = min(until, client.session.expires_s)
+            signer_id = client.session.id
+            expires_at = min(expires_at, client.session.expires_s)
             seconds = max(min(seconds, client.session.expires_s - int(now)), 1)
             parameters = [*parameters, (b"X-Amz-Security-Token", client.session_token.encode())]
         host = self._request.head.fields.get(b"host", b"")
-        query = presign_query(method, path, host, signer, client.secret, now, seconds, parameters)
-        return query, int(until * 1000)
+        query = presign_query(
+            method, path, host, signer_id, client.secret, now, seconds, parameters
+        )
+        return query, int(expires_at * 1000)
 
     # Describing operations.
 
@@ -198,7 +202,7 @@ class LimitedAccess(RequestAccess):
         action: str,
         bucket: Bucket,
         key: str = "",
-        stored: ObjectPermissions | None = None,
+        permissions: ObjectPermissions | None = None,
         arguments: Arguments | None = None,
         scope: Scope = "one",
     ) -> AccessOperation:
@@ -214,7 +218,7 @@ class LimitedAccess(RequestAccess):
             arguments=arguments or self.arguments,
             context=self._context,
             now=self._state.credentials.wall_clock(),
-            stored=stored,
+            stored=permissions,
         )
 
     def _translate(self, action: str) -> str:
@@ -234,23 +238,23 @@ class LimitedAccess(RequestAccess):
         action: str,
         bucket: str,
         key: str = "",
-        stored: ObjectPermissions | None = None,
+        permissions: ObjectPermissions | None = None,
         arguments: Arguments | None = None,
     ) -> bool:
-        known = self._state.buckets.get(bucket)
-        return self._allows(self._describe(action, known, key, stored, arguments))
+        bucket_entry = self._state.buckets.get(bucket)
+        return self._allows(self._describe(action, bucket_entry, key, permissions, arguments))
 
     def require(
         self,
         action: str,
         bucket: str,
         key: str = "",
-        stored: ObjectPermissions | None = None,
+        permissions: ObjectPermissions | None = None,
         arguments: Arguments | None = None,
         scope: Scope = "one",
     ) -> None:
-        known = self._state.buckets.get(bucket)
-        operation = self._describe(action, known, key, stored, arguments, scope)
+        bucket_entry = self._state.buckets.get(bucket)
+        operation = self._describe(action, bucket_entry, key, permissions, arguments, scope)
         self._enforce(operation)
         self._remember(operation)
 
@@ -265,9 +269,9 @@ class LimitedAccess(RequestAccess):
             credentials.require_kept(self.client, self._request)
         else:
             # As on AWS, an upload that began in time may finish after the expiry.
-            is_upload = any(each.action == "PutObject" for each in self._granted)
-            began = self._granted[0].now if is_upload else None
-            credentials.open_session(session.id, self.client.session_token, began)
+            is_upload = any(operation.action == "PutObject" for operation in self._granted)
+            started_at = self._granted[0].now if is_upload else None
+            credentials.open_session(session.id, self.client.session_token, started_at)
         for operation in self._granted:
             bucket = self._state.buckets.get(operation.bucket.name)
             self._enforce(replace(operation, bucket=bucket))
@@ -283,10 +287,10 @@ class LimitedAccess(RequestAccess):
         if outlasts_session(operation):
             self.require_permanent("change who has access, or where files and events are sent")
         if expires_beyond_session(operation):
-            needed = (
+            requirement = (
                 "s3:DeleteObject and s3:DeleteObjectVersion on all files, in the session policy"
             )
-            raise denial(self.client, "change lifecycle rules", needed)
+            raise denial(self.client, "change lifecycle rules", requirement)
         action = ACTIONS.get(operation.action)
         file = operation.bucket.name, operation.key
         if action is not None and action.replaces and self.is_guest_writer(*file):
@@ -322,8 +326,8 @@ class LimitedAccess(RequestAccess):
     async def load_and_require(self, action: str, bucket: str, key: str = "") -> None:
         with suppress(NoSuchBucket):
             await self._state.coordinator.find_bucket(bucket)
-        if (pending := self.admit(action, bucket, key)) is not None:
-            await pending
+        if (pending_check := self.admit(action, bucket, key)) is not None:
+            await pending_check
 
     def require_stored(self, bucket: str, key: str, version: Version) -> None:
         if version.notes or self._admitted != ("read", bucket, key):
@@ -346,9 +350,13 @@ class LimitedAccess(RequestAccess):
             if action.replaces:
                 await self.load_file_owner(*file)
             elif action.kind == "object" and not self._is_denied_unread(operation):
-                found = await self._state.find_file(*file, operation.arguments.version_id, _BRIEF)
-                on_each = [replace(operation, stored=object_permissions(each)) for each in found]
-                operation = max(on_each, key=self._allows, default=operation)
+                versions = await self._state.find_file(
+                    *file, operation.arguments.version_id, _BRIEF
+                )
+                candidates = [
+                    replace(operation, stored=object_permissions(version)) for version in versions
+                ]
+                operation = max(candidates, key=self._allows, default=operation)
         self._enforce(operation)
         self._remember(operation)
 
@@ -361,17 +369,17 @@ class LimitedAccess(RequestAccess):
         return self._guards.get((bucket, key))
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:
-        known = self._state.buckets.get(bucket)
-        return is_guest_writer(self._table, known, self.client.key_id, key)
+        bucket_entry = self._state.buckets.get(bucket)
+        return is_guest_writer(self._table, bucket_entry, self.client.key_id, key)
 
     async def load_file_owner(self, bucket: str, key: str) -> None:
         if not self.is_guest_writer(bucket, key):
             return
         clock = self._state.credentials.wall_clock
-        due = clock() + OWNER_RECHECK_S
+        recheck_at = clock() + OWNER_RECHECK_S
 
         async def recheck_owner() -> None:
-            if clock() >= due:
+            if clock() >= recheck_at:
                 await self.load_file_owner(bucket, key)
                 self.confirm()
 
@@ -393,8 +401,8 @@ class LimitedAccess(RequestAccess):
         arguments = replace(self.arguments, tags=decode_tags(tags))
         upload = self._describe("PutObject", self._state.buckets.get(bucket), key, None, arguments)
         upload = replace(upload, is_key_free=(bucket, key) in self._free_keys)
-        new = self.describe_upload(bucket, key, arguments)
-        tagging = replace(upload, action="PutObjectTagging", stored=new)
+        new_permissions = self.describe_upload(bucket, key, arguments)
+        tagging = replace(upload, action="PutObjectTagging", stored=new_permissions)
         if not (self._allows(upload) and self._allows(tagging)):
             return False
         self._remember(upload)
@@ -403,7 +411,7 @@ class LimitedAccess(RequestAccess):
 
     def can_store(self) -> bool:
         buckets = self._state.buckets.live.values()
-        uploads = (self._describe("StageUpload", each) for each in buckets)
+        uploads = (self._describe("StageUpload", bucket) for bucket in buckets)
         return bool(self.key_id) and any(map(self._allows, uploads))
 
     # Keys and buckets.
@@ -415,10 +423,10 @@ class LimitedAccess(RequestAccess):
         if self.session is not None and is_denied_everything(self.session):
             raise denial(self.client, "do anything, because their policy denies all actions")
 
-    def require_permanent(self, what: str) -> None:
+    def require_permanent(self, activity: str) -> None:
         if self.session is not None:
-            needed = "a permanent access key" if self.key_id else "the admin token itself"
-            raise denial(self.client, what, needed)
+            requirement = "a permanent access key" if self.key_id else "the admin token itself"
+            raise denial(self.client, activity, requirement)
 
     def require_listing(self) -> None:
         listing = self._describe("ListAllMyBuckets", Bucket(""))
@@ -443,23 +451,24 @@ class LimitedAccess(RequestAccess):
         return self.key_id if is_owner else ""
 
 
-def denial(client: Principal, what: str, credential: str = AN_ACCESS_KEY) -> AccessDenied:
+def denial(client: Principal, activity: str, credential: str = AN_ACCESS_KEY) -> AccessDenied:
     """Return the error that names a refused operation and the credential that it requires."""
     if client is NOBODY:
-        return AccessDenied("no_credentials", f"You need {credential} to {what}.")
+        return AccessDenied("no_credentials", f"You need {credential} to {activity}.")
     name = f"access key {client.key_id!r}" if client.key_id else f"{client.kind} token"
     if client.session is not None:
         name = f"temporary credentials of the {name}"
-    more = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
+    hint = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
     person = client.session and client.session.person
-    if person and (unknown := person.list_unknown_claims()):
-        more += f" These claims are too large, unverified or not fetched: {format_names(unknown)}."
-    return AccessDenied("access_denied", f"The {name} may not {what}.{more}")
+    if person and (unknown_claims := person.list_unknown_claims()):
+        claim_names = format_names(unknown_claims)
+        hint += f" These claims are too large, unverified or not fetched: {claim_names}."
+    return AccessDenied("access_denied", f"The {name} may not {activity}.{hint}")
 
 
 def _is_own(key_id: str | None, version: Version) -> bool:
-    rights = object_permissions(version)
-    acl = None if rights is None else rights.acl
+    permissions = object_permissions(version)
+    acl = None if permissions is None else permissions.acl
     return acl is not None and acl.owner == key_id
 
 

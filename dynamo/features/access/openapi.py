@@ -70,11 +70,11 @@ class CredentialSchemes:
     def requirements(self, needs: str) -> list[dict[str, list[str]]]:
         # A public bucket or a bucket policy can allow anonymous access.
         if needs in _ALLOWED:
-            allowed = _ALLOWED[needs]
+            scheme_names = _ALLOWED[needs]
         elif needs in ACTIONS and ACTIONS[needs].need == "configure":
-            allowed = (*_KEY, "adminToken", _NOBODY)
+            scheme_names = (*_KEY, "adminToken", _NOBODY)
         else:
-            allowed = (*_KEY, _NOBODY)
-        if self.is_open and allowed and _NOBODY not in allowed:
-            allowed = (*allowed, _NOBODY)
-        return [{name: []} if name else {} for name in allowed]
+            scheme_names = (*_KEY, _NOBODY)
+        if self.is_open and scheme_names and _NOBODY not in scheme_names:
+            scheme_names = (*scheme_names, _NOBODY)
+        return [{name: []} if name else {} for name in scheme_names]

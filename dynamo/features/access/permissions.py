@@ -76,15 +76,15 @@ class RequestAccess(ClientPermissions):
         """
         return urlencode(parameters, quote_via=quote).encode(), None
 
-    def require_permanent(self, what: str) -> None:
-        """Reject temporary credentials. `what` completes "may not" in the error message."""
+    def require_permanent(self, activity: str) -> None:
+        """Reject temporary credentials. `activity` completes "may not" in the error message."""
 
     def require(
         self,
         action: str,
         bucket: str,
         key: str = "",
-        stored: ObjectPermissions | None = None,
+        permissions: ObjectPermissions | None = None,
         arguments: Arguments | None = None,
         scope: Scope = "one",
     ) -> None:
@@ -95,13 +95,13 @@ class RequestAccess(ClientPermissions):
         action: str,
         bucket: str,
         key: str = "",
-        stored: ObjectPermissions | None = None,
+        permissions: ObjectPermissions | None = None,
         arguments: Arguments | None = None,
     ) -> bool:
         """Return whether the client may perform `action` on a bucket or on the file `key`.
 
-        `action` is an `Action` or an S3 action name; "" means the current S3 operation. `stored`
-        has the ACL and tags of an existing file.
+        `action` is an `Action` or an S3 action name; "" means the current S3 operation.
+        `permissions` has the ACL and tags of an existing file.
         """
         return True
 

@@ -147,12 +147,16 @@ class PoliciesApi:
     )
     async def import_minio_key(self, request: Request, key_id: str) -> Answer:
         """Create or update a key that is enabled in MinIO. Changes made here are kept."""
-        sent = await read_json(request, _KeyImport, 2 * KEY_POLICY_BYTES_MAX)
-        expires_ms = None if sent.expires is None else read_end_ms(sent.expires, self.wall_clock())
-        policy = KeyPolicy(tuple(sorted(sent.policies.items())), sent.session_policy, sent.user)
-        wanted = NewKey(decode_path(key_id.encode()), sent.secret)
+        params = await read_json(request, _KeyImport, 2 * KEY_POLICY_BYTES_MAX)
+        expires_ms = (
+            None if params.expires is None else read_end_ms(params.expires, self.wall_clock())
+        )
+        policy = KeyPolicy(
+            tuple(sorted(params.policies.items())), params.session_policy, params.user
+        )
+        new_key = NewKey(decode_path(key_id.encode()), params.secret)
         author = access_of(request).as_key_author()
-        return json_answer(await import_key(self.keys, wanted, expires_ms, policy, author))
+        return json_answer(await import_key(self.keys, new_key, expires_ms, policy, author))
 
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
     @describe(
@@ -164,8 +168,8 @@ class PoliciesApi:
     )
     async def disable_minio_key(self, request: Request, key_id: str) -> Answer:
         """Disable an imported key until it is imported again."""
-        sent = await read_json(request, _KeyDisabling)
-        await disable_key(self.keys, decode_path(key_id.encode()), sent.secret)
+        params = await read_json(request, _KeyDisabling)
+        await disable_key(self.keys, decode_path(key_id.encode()), params.secret)
         return Answer(204, [])
 
     @app.route("/v1/keys/<key_id>/check", methods=["POST"])
@@ -178,20 +182,20 @@ class PoliciesApi:
     )
     async def check_access(self, request: Request, key_id: str) -> Answer:
         """Check whether an access key may make a request, and return the reason."""
-        asked = await read_json(request, _AccessCheck)
-        holder = decode_path(key_id.encode())
-        request.audit_note = AuditNote(target=holder, is_change=False)
-        action = _read_action(asked)
-        missing = set[str]()
-        if holder not in self.keys.table.keys:
-            raise NoSuchKey(holder)
-        found = await self._decide(holder, action, asked, missing)
-        return json_answer(_CheckResult(found.is_allowed, found.reason, sorted(missing)))
+        params = await read_json(request, _AccessCheck)
+        access_key_id = decode_path(key_id.encode())
+        request.audit_note = AuditNote(target=access_key_id, is_change=False)
+        action = _read_action(params)
+        missing_keys = set[str]()
+        if access_key_id not in self.keys.table.keys:
+            raise NoSuchKey(access_key_id)
+        decision = await self._decide(access_key_id, action, params, missing_keys)
+        return json_answer(_CheckResult(decision.is_allowed, decision.reason, sorted(missing_keys)))
 
     async def _decide(
-        self, key_id: str, action: str, asked: _AccessCheck, missing: set[str]
+        self, key_id: str, action: str, params: _AccessCheck, missing_keys: set[str]
     ) -> Decision:
-        """Authorize a hypothetical request. Add unresolved condition keys to `missing`."""
+        """Authorize a hypothetical request. Add unresolved condition keys to `missing_keys`."""
         if self.gate is None:
             return Decision(True, "`access: open`, with which this node checks no permissions")
         now = self.wall_clock()
@@ -201,47 +205,49 @@ class PoliciesApi:
             state = "has expired" if error.code == "key_expired" else "is disabled"
             return Decision(False, f"the state of the key, which {state}")
         # Afterwards, this mapping also has the keys that the policies have tested.
-        assumed: dict[str, str | None] = defaultdict(lambda: None)
-        assumed.update((read_key(name), value) for name, value in asked.context.items())
-        if version_id := assumed.get("s3:versionid"):
+        assumed_values: dict[str, str | None] = defaultdict(lambda: None)
+        assumed_values.update((read_key(name), value) for name, value in params.context.items())
+        if version_id := assumed_values.get("s3:versionid"):
             action = OF_VERSIONS.get(action, action)
-        bucket = Bucket(asked.bucket)
-        stored: list[ObjectPermissions | None] = []
+        bucket = Bucket(params.bucket)
+        permissions: list[ObjectPermissions | None] = []
         if action in ACTIONS:
-            bucket = await self.gate.coordinator.find_bucket(asked.bucket)
+            bucket = await self.gate.coordinator.find_bucket(params.bucket)
             if ACTIONS[action].kind != "bucket" and (not version_id or is_id(version_id)):
                 with suppress(NoSuchFile):
-                    versions = await self.gate.state.find_file(bucket.name, asked.key, version_id)
-                    stored += map(object_permissions, versions)
+                    versions = await self.gate.state.find_file(bucket.name, params.key, version_id)
+                    permissions += map(object_permissions, versions)
         operation = AccessOperation(
             key_id=key_id,
             action=action,
             s3_action=action,
             bucket=bucket,
-            key=asked.key,
+            key=params.key,
             now=now,
-            stored=stored[0] if stored else None,
-            is_key_free=all(each and each.acl and each.acl.owner == key_id for each in stored),
-            assumed=assumed,
+            stored=permissions[0] if permissions else None,
+            is_key_free=all(
+                sibling and sibling.acl and sibling.acl.owner == key_id for sibling in permissions
+            ),
+            assumed=assumed_values,
         )
         if action == "ListAllMyBuckets":
-            found = decide_listing(self.keys.table, operation, self.gate.buckets.live.values())
+            decision = decide_listing(self.keys.table, operation, self.gate.buckets.live.values())
         else:
-            found = decide(self.keys.table, operation)
-        missing.update(name for name in assumed if not find_values(operation, name))
-        return found
+            decision = decide(self.keys.table, operation)
+        missing_keys.update(name for name in assumed_values if not find_values(operation, name))
+        return decision
 
 
-def _read_action(asked: _AccessCheck) -> str:
+def _read_action(params: _AccessCheck) -> str:
     """Parse the action to check. Raise `BadRequest` if it does not apply to the path."""
-    action = _ACTION_NAMES.get(asked.action.lower().removeprefix("s3:"))
+    action = _ACTION_NAMES.get(params.action.lower().removeprefix("s3:"))
     if action is None:
-        why = f"{asked.action[:60]!r} is not an action. Use one such as s3:GetObject."
-        raise BadRequest("bad_parameter", why)
+        message = f"{params.action[:60]!r} is not an action. Use one such as s3:GetObject."
+        raise BadRequest("bad_parameter", message)
     if action != "ListAllMyBuckets":
-        check_bucket(asked.bucket)
+        check_bucket(params.bucket)
     if action in ACTIONS and ACTIONS[action].kind != "bucket":
-        if not asked.key:
+        if not params.key:
             raise BadRequest("bad_parameter", f"s3:{action} needs an object, as in BUCKET/FILE.")
-        check_key(asked.key)
+        check_key(params.key)
     return action

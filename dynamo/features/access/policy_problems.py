@@ -53,10 +53,10 @@ class PolicyProblems:
 
     def problems(self) -> Iterator[Problem]:
         claims = self._update_claims()
-        known = self._reviewed
+        cache = self._reviewed
         self._reviewed = {
-            each: known[each] if each in known else list(_review(*each, claims))
-            for each in self._list_policies()
+            policy: cache[policy] if policy in cache else list(_review(*policy, claims))
+            for policy in self._list_policies()
         }
         return islice(chain.from_iterable(self._reviewed.values()), PROBLEMS_MAX)
 
@@ -65,7 +65,9 @@ class PolicyProblems:
         documents = _parse_with_claims(policy)
         if not documents or (claims := self._update_claims()) is None:
             return []
-        return [warning for each in documents for warning in claims.list_warnings(each, key_id)]
+        return [
+            warning for document in documents for warning in claims.list_warnings(document, key_id)
+        ]
 
     def _update_claims(self) -> ClaimReview | None:
         if self.issuers is None:
@@ -95,24 +97,26 @@ def _parse_with_claims(policy: KeyPolicy) -> list[Policy]:
     """Return the documents that have claim keys. Imported policies have none."""
     with suppress(PolicyError):
         if not policy.minio_user:
-            return [each for each in validate_policy(policy) if each.needs_release_0_7]
+            return [document for document in validate_policy(policy) if document.needs_release_0_7]
     return []
 
 
-def _review(kind: str, name: str, text: str, claims: ClaimReview | None) -> Iterator[Problem]:
+def _review(
+    holder_type: str, name: str, text: str, claims: ClaimReview | None
+) -> Iterator[Problem]:
     def report(code: str, summary: str, findings: list[str], remedy: Remedy) -> Problem:
-        says = f"The policy of the {kind} {name!r} {summary}."
-        return Problem(code, "note", name, says, " ".join(findings[:FINDINGS_MAX]), (remedy,))
+        message = f"The policy of the {holder_type} {name!r} {summary}."
+        return Problem(code, "note", name, message, " ".join(findings[:FINDINGS_MAX]), (remedy,))
 
-    is_of_bucket = kind == "bucket"
+    is_bucket_policy = holder_type == "bucket"
     with suppress(PolicyError):  # A later release may have stored it.
-        policy = parse_policy(text, name) if is_of_bucket else parse_identity_policy(text)
-        if found := list_corrections(policy, is_of_bucket=is_of_bucket):
+        policy = parse_policy(text, name) if is_bucket_policy else parse_identity_policy(text)
+        if corrections := list_corrections(policy, is_of_bucket=is_bucket_policy):
             summary = "matches other clients than before release 0.6.0"
-            yield report("policy_corrected", summary, found, _REVIEW)
+            yield report("policy_corrected", summary, corrections, _REVIEW)
         # S3 cannot return warnings. Those of a key's policy are shown with that policy.
-        warnings = list_warnings(policy) if is_of_bucket else []
+        warnings = list_warnings(policy) if is_bucket_policy else []
         if claims is not None:
-            warnings += claims.list_warnings(policy, None if is_of_bucket else name)
+            warnings += claims.list_warnings(policy, None if is_bucket_policy else name)
         if warnings:
             yield report("policy_ineffective", "may not work as intended", warnings, _CORRECT)

@@ -112,7 +112,7 @@ class AccessSetup:
     async def _poll_token_file(self) -> float:
         """Poll `secrets/admin` for a token written by an operator."""
         assert self.preparation.folder is not None
-        seen = self._seen_token
+        previous_token = self._seen_token
         try:
             token = await self.in_thread(partial(self.preparation.folder.read, "admin"))
         except ConfigError as error:
@@ -121,7 +121,11 @@ class AccessSetup:
             self._seen_token = error.problem
             return FILE_S
         # If this process has written the file meanwhile, the token may be outdated.
-        if isinstance(token, str) and token != seen and seen == self._seen_token:
+        if (
+            isinstance(token, str)
+            and token != previous_token
+            and previous_token == self._seen_token
+        ):
             self._token = self._seen_token = token
             self._poller.wake()
         return FILE_S
@@ -151,8 +155,8 @@ class AccessSetup:
         """Store the cluster's current token in `secrets/admin`, if this node keeps that file."""
         folder = self.preparation.folder
         if folder is not None and (self._deleted_file or exists(folder.where / "admin")):
-            current = await self.keys.buckets.latest(ADMIN)
-            if current.properties.entry == token_digest(token):
+            admin_entry = await self.keys.buckets.latest(ADMIN)
+            if admin_entry.properties.entry == token_digest(token):
                 folder.write("admin", f"{token}\n")
                 self._token = self._seen_token = token
                 self._deleted_file = False
@@ -166,19 +170,19 @@ class AccessSetup:
             return True
         if self._joined_at is None:
             self._joined_at = self.clock.seconds()
-        lacks_token = bool(self.preparation.spare_admin_token) and not keys.has_admin_token
+        needs_token = bool(self.preparation.spare_admin_token) and not keys.has_admin_token
         is_early = self.clock.seconds() < self._joined_at + SPARE_AFTER_S
         if self._token and not keys.is_admin_token(self._token):
             await self._use_own_token()
-        elif self._offers_token or (lacks_token and not is_early):
+        elif self._offers_token or (needs_token and not is_early):
             await self._use_spare_token()
         if self._installed_token and not keys.is_admin_token(self.preparation.spare_admin_token):
             self._withdraw_token()
         if keys.lacks_first and not self.preparation.config.bootstrap.key_id:
-            made = await keys.make_first()
-            if made is not None:
-                announce_first_key(self.preparation, made)
-                self._shown_key = made.id
+            first_key = await keys.make_first()
+            if first_key is not None:
+                announce_first_key(self.preparation, first_key)
+                self._shown_key = first_key.id
             return False
         if self._shown_key not in ("", keys.table.first_key):
             log.warn(
@@ -189,7 +193,7 @@ class AccessSetup:
                 shown=self._shown_key,
             )
             self._shown_key = ""
-        return not lacks_token
+        return not needs_token
 
     async def _use_spare_token(self) -> None:
         """Install a generated admin token, unless another node installs one first."""
@@ -231,15 +235,15 @@ def log_new_cluster(preparation: Preparation) -> None:
     )
     if not config.listen.cluster.is_loopback:
         if is_private():
-            text = "run this command there"
+            instruction = "run this command there"
             command = invitation(config)
         else:
-            text = "run the output of this command there"
+            instruction = "run the output of this command there"
             command = "dynamo invite"
             command += f" --conf {quote(str(config.file))}" if config.file else ""
         log.info(
             "To add a node, install dynamo on another machine and {text}:",
-            text=text,
+            text=instruction,
             commands=[command],
         )
         for step in list_manual_steps(config) if is_private() else ():
@@ -251,21 +255,21 @@ def log_new_cluster(preparation: Preparation) -> None:
 def log_admin_token(preparation: Preparation, token: str) -> None:
     """Log where the admin token is, with a command that uses it."""
     file = SecretFolder(preparation.config.node.data_dir).where / "admin"
-    word = credential(token, None if is_private() else file)
+    shell_word = credential(token, None if is_private() else file)
     log.info(
         "The admin token of the cluster is in {file}. It is needed to manage nodes and keys. To "
         "log in with it:",
         file=str(file),
-        commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", word)],
+        commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", shell_word)],
     )
 
 
-def announce_first_key(preparation: Preparation, made: NewKey) -> None:
+def announce_first_key(preparation: Preparation, first_key: NewKey) -> None:
     """Store the first key of the cluster, and log commands that use it."""
-    secret = f"{made.id}.{made.secret}"
+    secret = f"{first_key.id}.{first_key.secret}"
     folder = preparation.folder
     if folder is None:
-        log.info("This is the first access key of the cluster, {key_id}.", key_id=made.id)
+        log.info("This is the first access key of the cluster, {key_id}.", key_id=first_key.id)
         return
     try:
         folder.write(FIRST_KEY, f"{secret}\n")
@@ -276,14 +280,14 @@ def announce_first_key(preparation: Preparation, made: NewKey) -> None:
             why=error.problem,
         )
         return
-    word = credential(secret, None if is_private() else folder.where / FIRST_KEY)
+    shell_word = credential(secret, None if is_private() else folder.where / FIRST_KEY)
     log.info(
         "This is the first access key of the cluster, {key_id}. It can create buckets, and is in "
         "{file}. These commands create a bucket and log in with the key:",
-        key_id=made.id,
+        key_id=first_key.id,
         file=str(folder.where / FIRST_KEY),
         commands=[
-            curl(preparation, word, "PUT", "/v1/buckets/first"),
-            login(preparation, "DYNAMO_KEY", word),
+            curl(preparation, shell_word, "PUT", "/v1/buckets/first"),
+            login(preparation, "DYNAMO_KEY", shell_word),
         ],
     )

@@ -19,5 +19,5 @@ DELIVERY_S = 3.0
 async def deliver_token(view: ClusterView, clock: IReactorTime, token: str) -> None:
     """Send the token that the cluster has just accepted to all members that are up."""
     names = {view.name, *view.layout.names()} - {*view.protocol.members_before(TokenDelivery.since)}
-    reachable = filter(view.is_healthy, sorted(names))
-    await ask_members(view, clock, reachable, TokenDelivery(token), DELIVERY_S)
+    recipients = filter(view.is_healthy, sorted(names))
+    await ask_members(view, clock, recipients, TokenDelivery(token), DELIVERY_S)

@@ -81,53 +81,60 @@ class AuditApi:
     @describe("Cluster", query=_PARAMETERS, answers={200: _AuditPage})
     async def search_audit_log(self, request: Request) -> Answer:
         """Search the audit logs of all nodes."""
-        given = read_query(request, _PARAMETERS)
+        params = read_query(request, _PARAMETERS)
         coordinator = self.coordinator
-        limit = min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
-        before = _read_cursor(given.get("start_after"))
-        query = _read_search(given, before[0], coordinator.wall_ms() / 1000)
+        limit = min(read_count("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
+        cursor = _read_cursor(params.get("start_after"))
+        query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.
-        asked = max(min(limit, FOUND_MAX // count_members(coordinator.view)), 1) + 1
-        replies, silent = await ask_all_members(
+        member_limit = max(min(limit, FOUND_MAX // count_members(coordinator.view)), 1) + 1
+        replies, silent_nodes = await ask_all_members(
             coordinator.view,
             coordinator.clock,
-            AuditSearch(query, asked),
+            AuditSearch(query, member_limit),
             REPLY_TIMEOUT_S,
         )
-        silent = [each for each in silent if host_of(each.node) not in replies]
-        found = {name: reply.entries for name, reply in replies.items()}
-        entries, end = merge_findings(found, asked, before, limit)
-        if issuer := given.get("issuer"):
+        silent_nodes = [member for member in silent_nodes if host_of(member.node) not in replies]
+        member_entries = {name: reply.entries for name, reply in replies.items()}
+        entries, next_cursor = merge_findings(member_entries, member_limit, cursor, limit)
+        if issuer := params.get("issuer"):
             url = self.find_issuer_url(issuer)
-            entries = [each for each in entries if each.has_issuer(issuer, url)]
-        dropped = [
+            entries = [entry for entry in entries if entry.has_issuer(issuer, url)]
+        evictions = [
             _Dropped(name, kind, timestamp(number // 1000))
             for name, reply in sorted(replies.items())
             for kind, number in reply.beginnings.items()
             if kind in query.kinds and number > query.least
         ]
-        return json_answer(_AuditPage(entries, end and f"{end[0]}-{end[1]}", silent, dropped))
+        return json_answer(
+            _AuditPage(
+                entries,
+                next_cursor and f"{next_cursor[0]}-{next_cursor[1]}",
+                silent_nodes,
+                evictions,
+            )
+        )
 
 
-def read_file(given: Mapping[str, str]) -> str:
+def read_file(params: Mapping[str, str]) -> str:
     """Parse the `file` parameter. A name without a slash means a whole bucket."""
-    file = given.get("file", "")
+    file = params.get("file", "")
     return f"{file}/" if file and "/" not in file else file
 
 
-def _read_search(given: Mapping[str, str], most: int, now: float) -> AuditQuery:
-    if given.get("only", "deletes") != "deletes":
+def _read_search(params: Mapping[str, str], max_number: int, now: float) -> AuditQuery:
+    if params.get("only", "deletes") != "deletes":
         raise BadRequest("bad_parameter", "only must be deletes.")
-    least = _read_time(given, "since", now)[0] * 1000 if "since" in given else 0
-    if "until" in given:
-        most = min(most, _read_time(given, "until", now)[1] * 1000 + 999)
-    kinds = DELETING if "only" in given else tuple(SHARES)
-    return AuditQuery(read_file(given), given.get("key", ""), kinds, least, most)
+    min_number = _read_time(params, "since", now)[0] * 1000 if "since" in params else 0
+    if "until" in params:
+        max_number = min(max_number, _read_time(params, "until", now)[1] * 1000 + 999)
+    kinds = DELETING if "only" in params else tuple(SHARES)
+    return AuditQuery(read_file(params), params.get("key", ""), kinds, min_number, max_number)
 
 
-def _read_time(given: Mapping[str, str], name: str, now: float) -> tuple[int, int]:
+def _read_time(params: Mapping[str, str], name: str, now: float) -> tuple[int, int]:
     try:
-        return read_moment(given[name], now, is_local=False)
+        return read_moment(params[name], now, is_local=False)
     except ValueError as error:
         raise BadRequest("bad_parameter", f"{name} {error}.") from None
 

@@ -65,25 +65,25 @@ def command(
     """
     client = session.client()
     now = session.timing.wall()
-    place = None if path is None else read_path(path)
+    target = None if path is None else read_path(path)
     query = {name: _read_time(name, text, now) for name, text in times.items() if text is not None}
-    query |= {"file": f"{place.bucket}/{place.key}"} if place else {}
+    query |= {"file": f"{target.bucket}/{target.key}"} if target else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
     query |= {"issuer": issuer} if issuer else {}
     entries = list[Any]()
-    silent = dict[str, str]()
+    silent_nodes = dict[str, str]()
 
-    def fetch(position: dict[str, str]) -> NodeAnswer:
-        asked = {**query, **position, "limit": str(min(limit - len(entries), PAGE))}
-        return client.ask("GET", "/v1/audit", asked, accept=(404,))
+    def fetch_page(position: dict[str, str]) -> NodeAnswer:
+        params = {**query, **position, "limit": str(min(limit - len(entries), PAGE))}
+        return client.ask("GET", "/v1/audit", params, accept=(404,))
 
-    for answer in paginate(fetch):
-        if answer.status == 404:
+    for response in paginate(fetch_page):
+        if response.status == 404:
             raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
-        session.print_or_say(answer, "")
-        page = answer.json()
+        session.print_or_say(response, "")
+        page = response.json()
         entries += page["entries"]
-        silent |= {each["node"]: each["why"] for each in page["silent"]}
+        silent_nodes |= {member["node"]: member["why"] for member in page["silent"]}
         if len(entries) >= limit:
             break
     if not session.as_json:
@@ -91,18 +91,18 @@ def command(
             print_table(HEAD, [_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET")
         else:
             advice = " For a prefix, end the path with a slash." * bool(
-                place and not place.is_folder
+                target and not target.is_folder
             )
             click.echo(f"No matching entries.{advice}", err=True)
-        for remark in _remarks(entries, page, now):
-            click.echo(remark, err=True)
-    if silent:
-        whys = "; ".join(
-            f"{names([node for node in silent if silent[node] == why])}: {why}"
-            for why in dict.fromkeys(silent.values())
+        for warning in _remarks(entries, page, now):
+            click.echo(warning, err=True)
+    if silent_nodes:
+        reasons = "; ".join(
+            f"{names([node for node in silent_nodes if silent_nodes[node] == reason])}: {reason}"
+            for reason in dict.fromkeys(silent_nodes.values())
         )
-        lack = f"The entries of {names(list(silent))} are missing"
-        raise Failure(f"{lack} ({printable(whys)}).", TRY_LATER)
+        message = f"The entries of {names(list(silent_nodes))} are missing"
+        raise Failure(f"{message} ({printable(reasons)}).", TRY_LATER)
 
 
 def _read_time(option: str, text: str, now: float) -> str:
@@ -114,36 +114,36 @@ def _read_time(option: str, text: str, now: float) -> str:
 
 def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     action = entry["action"]
-    what = entry.get("file") or entry["target"]
-    if named := _BUCKET_ACTIONS.get((action, entry["status"])):
-        action = named
+    target = entry.get("file") or entry["target"]
+    if bucket_action := _BUCKET_ACTIONS.get((action, entry["status"])):
+        action = bucket_action
     elif entry["kind"] in ("delete", "expiry"):
-        is_bucket = not what.partition("/")[2]
+        is_bucket = not target.partition("/")[2]
         action = (
             "delete bucket" if is_bucket else "delete version" if "version" in entry else "delete"
         )
     elif " " in action:  # A REST action: method and route.
         action = action.partition(" ")[0]
-        what = entry["target"]
-        if not what.startswith("/"):
-            what = f"{entry['action'].partition(' ')[2].partition('/<')[0]}: {what}"
+        target = entry["target"]
+        if not target.startswith("/"):
+            target = f"{entry['action'].partition(' ')[2].partition('/<')[0]}: {target}"
     if "version" in entry:
-        what = f"{what} ({entry['version']})"
+        target = f"{target} ({entry['version']})"
     if entry["outcome"] != "done":
         action += _OUTCOMES.get(entry["outcome"], f": failed with {entry['status']}")
     key = entry["key"]
     name = entry.get("name", "")
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = f"{key[:ID_CHARS]}…"
-    when = moment(entry["time"], now, with_seconds=True)
+    time_text = moment(entry["time"], now, with_seconds=True)
     client = format_access_key(key, name)
     if "subject" in entry:
         client = f"{_name_holder(entry)} as {client}"
     return (
-        when,
+        time_text,
         client,
         action,
-        what,
+        target,
         entry["address"] or MISSING,
         entry["node"],
     )
@@ -159,15 +159,17 @@ def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterabl
     """Yield warnings about entries that may be missing from the output."""
     if page["next"] is not None:
         yield "There may be older entries. --limit shows more."
-    if missing := sum(entry.get("left_out", 0) for entry in entries):
-        count = format_count(missing, "entry", "entries")
+    if dropped_count := sum(entry.get("left_out", 0) for entry in entries):
+        count = format_count(dropped_count, "entry", "entries")
         yield f"{count} in this period could not be recorded, for example due to rate limiting."
-    oldest = entries[-1]["time"] if page["next"] and entries else ""
-    lost: dict[str, list[Any]] = {}
-    for each in page["dropped"]:
-        if each["before"] > oldest:
-            lost.setdefault(_KINDS.get(each["kind"], each["kind"] + "s"), []).append(each)
-    for kind, found in lost.items():
-        nodes = names([each["node"] for each in found])
-        before = max(each["before"] for each in found)
-        yield f"The log of {nodes} was full, and lacks {kind} from before {moment(before, now)}."
+    oldest_time = entries[-1]["time"] if page["next"] and entries else ""
+    evictions_by_kind: dict[str, list[Any]] = {}
+    for eviction in page["dropped"]:
+        if eviction["before"] > oldest_time:
+            evictions_by_kind.setdefault(
+                _KINDS.get(eviction["kind"], eviction["kind"] + "s"), []
+            ).append(eviction)
+    for kind, evictions in evictions_by_kind.items():
+        nodes = names([eviction["node"] for eviction in evictions])
+        cutoff = max(eviction["before"] for eviction in evictions)
+        yield f"The log of {nodes} was full, and lacks {kind} from before {moment(cutoff, now)}."

@@ -112,18 +112,18 @@ class AuditLog:
             self._timer.cancel()
         return self._writing.run(self._write)
 
-    async def search(self, asked: AuditSearch) -> AuditReply:
+    async def search(self, request: AuditSearch) -> AuditReply:
         """Search the local audit log. Raise `StorageFault` if it cannot be read."""
         segments = self._segments
         if not segments.limit:
             raise StorageFault("keeps no audit log, because its log.audit_bytes is 0")
 
-        def find() -> AuditReply:
-            return AuditReply(segments.search(asked.query, asked.limit), segments.beginnings())
+        def search_segments() -> AuditReply:
+            return AuditReply(segments.search(request.query, request.limit), segments.beginnings())
 
         await self.flush()
         try:
-            return await self._searching.run(self.env.in_thread, find)
+            return await self._searching.run(self.env.in_thread, search_segments)
         except OSError as error:
             raise StorageFault(f"cannot read its audit log ({error.strerror})") from error
 
@@ -141,17 +141,21 @@ class AuditLog:
             )
 
     def _add(self, entry: AuditEntry) -> None:
-        now = int(self.env.wall_clock() * _SECOND)
-        is_cheap = entry.outcome == "refused" or (entry.kind, entry.key) == ("refusal", "nobody")
-        if is_cheap and not self._may_record_refusal(now // _SECOND):
+        now_us = int(self.env.wall_clock() * _SECOND)
+        is_rate_limited = entry.outcome == "refused" or (entry.kind, entry.key) == (
+            "refusal",
+            "nobody",
+        )
+        if is_rate_limited and not self._may_record_refusal(now_us // _SECOND):
             self._left_out += 1
             return
         if len(self._waiting) >= WAITING_MAX:
             self._left_out = self._left_out + 1
             self._fault = "its disk does not keep up"
             return
-        self._number = self._number + 1 if 0 <= self._number - now < _SECOND else now
-        entry.number, entry.time = self._number, timestamp(self._number // 1000)
+        self._number = self._number + 1 if 0 <= self._number - now_us < _SECOND else now_us
+        entry.number = self._number
+        entry.time = timestamp(self._number // 1000)
         entry.left_out, self._left_out = self._left_out, 0
         if self._timer is None or not (self._timer.active() or self._waiting):
             self._timer = self.env.reactor.callLater(GATHER_S, self.flush)

@@ -41,14 +41,14 @@ def entries_of(request: Request) -> Iterator[AuditEntry]:
     entry = describe_request(request)
     if not request.deletions:
         yield entry
-    for each in request.deletions:
-        file = each.file[:TARGET_CHARS_MAX]
-        status = each.status
+    for deletion in request.deletions:
+        file = deletion.file[:TARGET_CHARS_MAX]
+        status = deletion.status
         yield replace(
             entry,
             target=file if entry.target == entry.file else entry.target,
             file=file,
-            version=each.version_id[:TARGET_CHARS_MAX],
+            version=deletion.version_id[:TARGET_CHARS_MAX],
             outcome=outcome_of(status),
             status=status,
             kind="refusal" if 400 <= status < 500 else "delete",
@@ -62,8 +62,8 @@ def describe_request(request: Request) -> AuditEntry:
     action = (note and note.action) or f"{request.method.decode('ascii')} {request.route}".strip()
     kind: Kind = "change" if is_notable(request) else "request"
     # An anonymous client that disconnects before being denied must not evict real changes.
-    is_stranger = request.access.kind == "nobody" and kind == "change"
-    if 400 <= status < 500 or (is_stranger and outcome_of(status) != "done"):
+    is_anonymous_change = request.access.kind == "nobody" and kind == "change"
+    if 400 <= status < 500 or (is_anonymous_change and outcome_of(status) != "done"):
         kind = "refusal"
     elif action in _END_OF_BUCKET:
         kind = "delete"
@@ -90,11 +90,13 @@ def _file_of(request: Request) -> str:
     """Return `BUCKET/KEY` or `BUCKET/`, or "" if a request is about neither."""
     parts = request.route.split("/")
     if "<bucket>" in parts:
-        given = dict(
+        variables = dict(
             zip(parts, request.path.decode("ascii").split("/", len(parts) - 1), strict=False)
         )
-        bucket = given.get("<bucket>", "").rstrip("/")  # Routes also match with a trailing slash.
-        return unquote(f"{bucket}/{given.get('<rest:key>', '')}")
+        bucket = variables.get("<bucket>", "").rstrip(
+            "/"
+        )  # Routes also match with a trailing slash.
+        return unquote(f"{bucket}/{variables.get('<rest:key>', '')}")
     note = request.audit_note
     if note is None or not (request.operation or request.description.tag == "Forms"):
         return ""

@@ -112,24 +112,24 @@ class AuditQuery(msgspec.Struct, frozen=True):
             return False
         if self.key and self.key not in (entry.key, entry.name) and not entry.has_subject(self.key):
             return False
-        is_end_of_bucket = entry.kind == "delete" and entry.file == self._bucket
-        return is_within(entry.file, self.file) or is_end_of_bucket
+        is_bucket_deletion = entry.kind == "delete" and entry.file == self._bucket
+        return is_within(entry.file, self.file) or is_bucket_deletion
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
-        found = [[_quoted(self.key), _quoted(f"({self.key})")[1:]]] if self.key else []
+        filters = [[_quoted(self.key), _quoted(f"({self.key})")[1:]]] if self.key else []
         if self.file:
-            found.append([_quoted(self.file)[:-1], _quoted(self._bucket)])
-        return found
+            filters.append([_quoted(self.file)[:-1], _quoted(self._bucket)])
+        return filters
 
     @property
     def _bucket(self) -> str:
         return self.file.partition("/")[0] + "/"
 
 
-def is_within(file: str, wanted: str) -> bool:
-    """Return True if the filter `wanted` is empty, this file, or one of its parent folders."""
-    return file.startswith(wanted) if wanted.endswith("/") else wanted in ("", file)
+def is_within(file: str, file_filter: str) -> bool:
+    """Return True if `file_filter` is empty, this file, or one of its parent folders."""
+    return file.startswith(file_filter) if file_filter.endswith("/") else file_filter in ("", file)
 
 
 def outcome_of(status: int) -> Outcome:
@@ -140,22 +140,30 @@ def outcome_of(status: int) -> Outcome:
 
 
 def merge_findings(
-    found: Mapping[str, Sequence[AuditEntry]], asked: int, before: Place, limit: int
+    member_entries: Mapping[str, Sequence[AuditEntry]], member_limit: int, cursor: Place, limit: int
 ) -> tuple[list[AuditEntry], Place | None]:
-    """Merge the members' results into a page below the cursor `before`. Return it and the next
-    cursor.
+    """Merge the members' results into a page below `cursor`. Return it and the next cursor.
 
-    A member that returned `asked` entries may have more, so the page must end at its last entry.
-    Duplicates from members of the same host are removed.
+    A member that returned `member_limit` entries may have more, so the page must end at its last
+    entry. Duplicates from members of the same host are removed.
     """
-    ends = [_place(each[-1], name) for name, each in found.items() if len(each) >= asked]
-    end = max(ends, default=None)
-    if end and end >= before:  # A member returned only entries with the cursor's number.
-        end = before[0] - 1, _ABOVE_NAMES
-    placed = {_place(entry, name): entry for name, each in found.items() for entry in each}
-    places = sorted((at for at in placed if at < before and not (end and at < end)), reverse=True)
-    page = [msgspec.structs.replace(placed[at], node=at[1]) for at in places[:limit]]
-    return page, places[limit - 1] if len(places) > limit else end
+    last_keys = [
+        _place(entries[-1], name)
+        for name, entries in member_entries.items()
+        if len(entries) >= member_limit
+    ]
+    page_end = max(last_keys, default=None)
+    if page_end and page_end >= cursor:  # A member returned only entries with the cursor's number.
+        page_end = cursor[0] - 1, _ABOVE_NAMES
+    entries_by_key = {
+        _place(entry, name): entry for name, entries in member_entries.items() for entry in entries
+    }
+    keys = sorted(
+        (key for key in entries_by_key if key < cursor and not (page_end and key < page_end)),
+        reverse=True,
+    )
+    page = [msgspec.structs.replace(entries_by_key[key], node=key[1]) for key in keys[:limit]]
+    return page, keys[limit - 1] if len(keys) > limit else page_end
 
 
 def _place(entry: AuditEntry, sender: str) -> Place:

@@ -63,7 +63,8 @@ class Segments:
         lines: dict[str, list[bytes]] = {}
         try:
             for entry in entries:
-                line, segment = _encode(entry) + b"\n", self._open.get(entry.kind)
+                line = _encode(entry) + b"\n"
+                segment = self._open.get(entry.kind)
                 # A lower sequence number means that the clock stepped backwards.
                 fits = segment and segment.size + len(line) <= self._segment_bytes(entry.kind)
                 if segment is None or not fits or entry.number <= segment.last:
@@ -81,84 +82,90 @@ class Segments:
 
     def search(self, query: AuditQuery, limit: int) -> list[AuditEntry]:
         sizes = self.folder.sizes()
-        found = list[AuditEntry]()
+        entries = list[AuditEntry]()
         names = (
             name
             for kind in query.kinds
-            for first, name in _series(sizes, kind)
-            if first <= query.most and (self._is_first or self._writer(name) == self.member)
+            for first_number, name in _series(sizes, kind)
+            if first_number <= query.most and (self._is_first or self._writer(name) == self.member)
         )
-        for last, name in sorted(self._find_lasts(names, sizes), reverse=True):
-            if last < query.least or (len(found) == limit and last < found[-1].number):
+        for last_number, name in sorted(self._find_lasts(names, sizes), reverse=True):
+            if last_number < query.least or (
+                len(entries) == limit and last_number < entries[-1].number
+            ):
                 break
             matches = list(islice(_matches(self.folder.read(name), query), limit))
             for entry in matches:
                 entry.node = self._writer(name)
-            found = nlargest(limit, [*found, *matches], key=attrgetter("number", "node"))
-        return found
+            entries = nlargest(limit, [*entries, *matches], key=attrgetter("number", "node"))
+        return entries
 
     def beginnings(self) -> dict[Kind, int]:
         """Return the lowest retained sequence number for each kind that has had evictions."""
         sizes = self.folder.sizes() if self._is_first else {}
-        marks = ((kind, _series(sizes, kind, _DROPPED)) for kind in SHARES)
-        return {kind: dropped[-1][0] + 1 for kind, dropped in marks if dropped}
+        markers_by_kind = ((kind, _series(sizes, kind, _DROPPED)) for kind in SHARES)
+        return {kind: markers[-1][0] + 1 for kind, markers in markers_by_kind if markers}
 
     @property
     def _is_first(self) -> bool:
         return not index_of(self.member)
 
-    def _name(self, first: AuditEntry) -> str:
+    def _name(self, first_entry: AuditEntry) -> str:
         process = "" if self._is_first else f"-{index_of(self.member) + 1}"
-        return f"{first.kind}-{first.number:016d}{process}.log"
+        return f"{first_entry.kind}-{first_entry.number:016d}{process}.log"
 
     def _writer(self, name: str) -> str:
-        found = _NAME.fullmatch(name)
-        return member_name(host_of(self.member), int(found[3]) - 1 if found and found[3] else 0)
+        match = _NAME.fullmatch(name)
+        return member_name(host_of(self.member), int(match[3]) - 1 if match and match[3] else 0)
 
     def _write(self, lines: dict[str, list[bytes]]) -> None:
         while lines:
-            name, its_lines = lines.popitem()
-            self.folder.append(name, b"".join(its_lines))
+            name, segment_lines = lines.popitem()
+            self.folder.append(name, b"".join(segment_lines))
 
     def _segment_bytes(self, kind: Kind) -> int:
-        room = int(self.limit * SHARES[kind])
-        return min(SEGMENT_BYTES_MAX, room // (SEGMENTS_MIN * self.processes))
+        capacity_bytes = int(self.limit * SHARES[kind])
+        return min(SEGMENT_BYTES_MAX, capacity_bytes // (SEGMENTS_MIN * self.processes))
 
     def _evict_oldest(self, kind: Kind) -> None:
         """Delete the oldest segments of a kind, so that one more fits for each process."""
         sizes = self.folder.sizes()
-        needed = self._segment_bytes(kind) * self.processes
-        taken = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
-        used = sum(taken.values())
-        room = self.limit * SHARES[kind]
+        needed_bytes = self._segment_bytes(kind) * self.processes
+        disk_sizes = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
+        used_bytes = sum(disk_sizes.values())
+        capacity_bytes = self.limit * SHARES[kind]
         if self.folder.free_bytes() < RESERVE_BYTES:
             # Leave the disk's reserve free, so that clients can still delete files.
-            room = min(room, max(used, SEGMENTS_MIN * needed))
-        if used + needed <= room:
+            capacity_bytes = min(capacity_bytes, max(used_bytes, SEGMENTS_MIN * needed_bytes))
+        if used_bytes + needed_bytes <= capacity_bytes:
             return
-        marks = _series(sizes, kind, _DROPPED)
+        markers = _series(sizes, kind, _DROPPED)
         # Sort by last entry: an idle process's old segment may contain recent entries.
-        for last, name in sorted((self._last(name, sizes[name]), name) for name in taken):
-            if used + needed <= room:
+        for last_number, name in sorted(
+            (self._last(name, sizes[name]), name) for name in disk_sizes
+        ):
+            if used_bytes + needed_bytes <= capacity_bytes:
                 break
-            if not marks or last > marks[-1][0]:
-                marks.append((last, f"{kind}-{last:016d}.dropped"))
-                self.folder.append(marks[-1][1], b"")
+            if not markers or last_number > markers[-1][0]:
+                markers.append((last_number, f"{kind}-{last_number:016d}.dropped"))
+                self.folder.append(markers[-1][1], b"")
             self.folder.remove(name)
-            used -= taken[name]
-        for _, name in marks[:-1]:
+            used_bytes -= disk_sizes[name]
+        for _, name in markers[:-1]:
             self.folder.remove(name)
 
     def _find_lasts(self, names: Iterable[str], sizes: dict[str, int]) -> list[tuple[int, str]]:
-        """Return `_last` and the name of each segment. Read only those that have changed."""
-        known = {each: self._lasts[each] for each in sizes.items() if each in self._lasts}
-        lasts = []
+        """Return the last number and the name of each segment. Read only changed segments."""
+        cache = {
+            segment: self._lasts[segment] for segment in sizes.items() if segment in self._lasts
+        }
+        last_numbers = []
         for name in names:
             segment = name, sizes[name]
-            known[segment] = known.get(segment) or self._last(*segment)
-            lasts.append((known[segment], name))
-        self._lasts = known
-        return lasts
+            cache[segment] = cache.get(segment) or self._last(*segment)
+            last_numbers.append((cache[segment], name))
+        self._lasts = cache
+        return last_numbers
 
     def _last(self, name: str, size: int) -> int:
         """Return the number of a segment's last entry, 0 if it has none."""
@@ -172,17 +179,17 @@ def _series(
     names: Iterable[str], kind: Kind, pattern: re.Pattern[str] = _NAME
 ) -> list[tuple[int, str]]:
     """Return sorted (sequence number, file name) pairs for a kind's segments or markers."""
-    found = filter(None, map(pattern.fullmatch, names))
-    return sorted((int(each[2]), each[0]) for each in found if each[1] == kind)
+    matches = filter(None, map(pattern.fullmatch, names))
+    return sorted((int(match[2]), match[0]) for match in matches if match[1] == kind)
 
 
 def _matches(data: bytes, query: AuditQuery) -> Iterator[AuditEntry]:
     """Yield a segment's matching entries, newest first, skipping corrupt lines."""
     prefilters = query.prefilters()
-    if not all(any(clue in data for clue in either) for either in prefilters):
+    if not all(any(needle in data for needle in needles) for needles in prefilters):
         return
     for line in reversed(data.split(b"\n")):
-        if all(any(clue in line for clue in either) for either in prefilters):
+        if all(any(needle in line for needle in needles) for needles in prefilters):
             with suppress(msgspec.MsgspecError, UnicodeDecodeError):
                 if query.matches(entry := _decode(line)):
                     yield entry

@@ -65,17 +65,17 @@ class IssuerCache:
                 return
         if token.select_keys(self._keys):
             raise bad_token("The token's signature does not match the issuer's signing key.")
-        unknown = f"The token's signing key {quote_value(token.key_id)} is unknown."
+        message = f"The token's signing key {quote_value(token.key_id)} is unknown."
         if self._error:
-            raise IssuerFailed(f"{unknown} {self._error}")
+            raise IssuerFailed(f"{message} {self._error}")
         if self.issuer.keys:
-            raise bad_token(f"{unknown} If it is new, add the issuer again with current --keys.")
-        raise bad_token(f"{unknown} The issuer does not publish it, or it is too weak.")
+            raise bad_token(f"{message} If it is new, add the issuer again with current --keys.")
+        raise bad_token(f"{message} The issuer does not publish it, or it is too weak.")
 
     def announces(self, claim: str) -> bool | None:
         """Return whether the last discovery document lists a claim, or None if it has no list."""
-        supported = self._discovery.claims_supported
-        return claim in supported if isinstance(supported, list) else None
+        supported_claims = self._discovery.claims_supported
+        return claim in supported_claims if isinstance(supported_claims, list) else None
 
     async def list_keys(self) -> list[SigningKey]:
         """Return the signing keys, or none if they cannot be fetched."""

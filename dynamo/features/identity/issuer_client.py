@@ -45,14 +45,14 @@ class Discovery(msgspec.Struct, frozen=True):
     claims_supported: Any = None
     authorization_response_iss_parameter_supported: Any = None
 
-    def route(self, public: str, internal: str) -> Discovery:
+    def route(self, public_url: str, internal_url: str) -> Discovery:
         """Give browsers the issuer's public address, and the nodes its internal one."""
         return msgspec.structs.replace(
             self,
-            authorization_endpoint=_rebase(self.authorization_endpoint, internal, public),
-            jwks_uri=_rebase(self.jwks_uri, public, internal),
-            token_endpoint=_rebase(self.token_endpoint, public, internal),
-            userinfo_endpoint=_rebase(self.userinfo_endpoint, public, internal),
+            authorization_endpoint=_rebase(self.authorization_endpoint, internal_url, public_url),
+            jwks_uri=_rebase(self.jwks_uri, public_url, internal_url),
+            token_endpoint=_rebase(self.token_endpoint, public_url, internal_url),
+            userinfo_endpoint=_rebase(self.userinfo_endpoint, public_url, internal_url),
         )
 
 
@@ -94,8 +94,8 @@ class IssuerClient:
         headers = _bearer(self._unseal(issuer, issuer.token))
         discovery = Discovery(issuer.url, issuer.keys_url)
         if issuer.client_id or not (issuer.keys or issuer.keys_url):
-            base = (issuer.internal_url or issuer.url).rstrip("/")
-            url = f"{base}/.well-known/openid-configuration"
+            base_url = (issuer.internal_url or issuer.url).rstrip("/")
+            url = f"{base_url}/.well-known/openid-configuration"
             discovery = await self._request(issuer, url, Discovery, headers, advice=_NEEDS_TOKEN)
             if discovery.issuer != issuer.url:
                 raise IssuerFailed(
@@ -103,13 +103,13 @@ class IssuerClient:
                     f"instead of {issuer.url!r}. Add the issuer with exactly that URL. If the "
                     "nodes cannot reach it, also give --internal-url, --keys-url or --keys."
                 )
-            discovery = discovery.route(issuer.url.rstrip("/"), base)
+            discovery = discovery.route(issuer.url.rstrip("/"), base_url)
         if issuer.keys:
             return discovery, parse_key_set(issuer.keys.encode())
-        url = issuer.keys_url or discovery.jwks_uri
-        data = await self._request(issuer, url, bytes, headers, advice=_NEEDS_TOKEN)
+        keys_url = issuer.keys_url or discovery.jwks_uri
+        key_set = await self._request(issuer, keys_url, bytes, headers, advice=_NEEDS_TOKEN)
         try:
-            return discovery, parse_key_set(data)
+            return discovery, parse_key_set(key_set)
         except ValueError as error:
             raise IssuerFailed(f"The issuer's key set {error}.") from None
 
@@ -126,8 +126,8 @@ class IssuerClient:
         elif methods and "client_secret_basic" not in methods:
             form |= {"client_id": issuer.client_id, "client_secret": secret}
         else:
-            pair = f"{quote(issuer.client_id, safe='')}:{quote(secret, safe='')}"
-            headers[b"authorization"] = b"Basic " + base64.b64encode(pair.encode())
+            user_password = f"{quote(issuer.client_id, safe='')}:{quote(secret, safe='')}"
+            headers[b"authorization"] = b"Basic " + base64.b64encode(user_password.encode())
         url = discovery.token_endpoint or ""
         return await self._request(issuer, url, TokenResponse, headers, urlencode(form).encode())
 
@@ -143,14 +143,14 @@ class IssuerClient:
         self,
         issuer: Issuer,
         url: str,
-        kind: type[T],
+        response_type: type[T],
         headers: dict[bytes, bytes],
         body: bytes = b"",
         advice: str = "",
     ) -> T:
         """Send a request. `advice` ends the message if the issuer denies access."""
         target = self.check_url(url)
-        failed = f"The request to {target.origin}{target.path.partition('?')[0]} failed."
+        error_prefix = f"The request to {target.origin}{target.path.partition('?')[0]} failed."
         client = self.http.make_client(url, ca=issuer.ca, timeout_s=TIMEOUT_S)
         try:
             response = await client.request(
@@ -161,31 +161,31 @@ class IssuerClient:
                 answer_bytes_max=RESPONSE_BYTES_MAX,
             )
         except DeliveryFailed as error:
-            raise IssuerFailed(f"{failed} {error}") from None
+            raise IssuerFailed(f"{error_prefix} {error}") from None
         finally:
             client.close_idle()
         if response.status != 200:
             explanation = _explain_status(response.status, response.body, advice)
-            raise IssuerFailed(f"{failed} {explanation}")
+            raise IssuerFailed(f"{error_prefix} {explanation}")
         if response.is_cut:
-            raise IssuerFailed(f"{failed} The response is incomplete or too large.")
-        if kind is bytes:
+            raise IssuerFailed(f"{error_prefix} The response is incomplete or too large.")
+        if response_type is bytes:
             return cast("T", response.body)
         try:
-            return msgspec.json.decode(response.body, type=kind)
+            return msgspec.json.decode(response.body, type=response_type)
         except (ValueError, msgspec.MsgspecError, RecursionError) as error:
-            raise IssuerFailed(f"{failed} The response is invalid: {error}.") from None
+            raise IssuerFailed(f"{error_prefix} The response is invalid: {error}.") from None
 
-    def _unseal(self, issuer: Issuer, sealed: bytes) -> str:
-        text = self.sealing.unseal(issuer.url, sealed) if sealed else ""
-        if text is None:
+    def _unseal(self, issuer: Issuer, sealed_secret: bytes) -> str:
+        secret = self.sealing.unseal(issuer.url, sealed_secret) if sealed_secret else ""
+        if secret is None:
             raise NotReady(f"This node cannot decrypt the credentials for {issuer.url}.")
-        return text
+        return secret
 
 
-def _rebase(url: str | None, old: str, new: str) -> str:
+def _rebase(url: str | None, old_base: str, new_base: str) -> str:
     url = url or ""
-    return new + url.removeprefix(old) if url.startswith(f"{old}/") else url
+    return new_base + url.removeprefix(old_base) if url.startswith(f"{old_base}/") else url
 
 
 def _bearer(token: str) -> dict[bytes, bytes]:
@@ -193,9 +193,9 @@ def _bearer(token: str) -> dict[bytes, bytes]:
 
 
 def _explain_status(status: int, body: bytes, advice: str) -> str:
-    text = f"The issuer responded with status {status}"
+    message = f"The issuer responded with status {status}"
     with suppress(ValueError, msgspec.MsgspecError, RecursionError):
-        reported = msgspec.json.decode(body, type=_OAuthError)
-        reason = ": ".join(filter(None, (reported.error, reported.error_description)))
-        return f"{text}: {quote_value(reason)}."
-    return f"{text}.{advice if status in (401, 403) else ''}"
+        oauth_error = msgspec.json.decode(body, type=_OAuthError)
+        reason = ": ".join(filter(None, (oauth_error.error, oauth_error.error_description)))
+        return f"{message}: {quote_value(reason)}."
+    return f"{message}.{advice if status in (401, 403) else ''}"

@@ -147,7 +147,7 @@ class IssuersApi:
         """List the OpenID Connect issuers and their trust rules."""
         read_query(request, NO_PARAMETERS)
         issuers = sorted(self.registry.issuers.items())
-        return json_answer(_Issuers([self._describe(*each) for each in issuers]))
+        return json_answer(_Issuers([self._describe(*item) for item in issuers]))
 
     @app.route("/v1/issuers/<issuer>", methods=["PUT"])
     @describe(
@@ -165,18 +165,20 @@ class IssuersApi:
     async def put_issuer(self, request: Request, issuer: str) -> Answer:
         """Add an issuer, or replace all its settings. The node first fetches its signing keys."""
         access_of(request).require_permanent("add an issuer")
-        wanted = await read_json(request, _NewIssuer, BODY_BYTES_MAX)
+        params = await read_json(request, _NewIssuer, BODY_BYTES_MAX)
         name = _check_name(issuer)
-        _check_issuer(wanted)
+        _check_issuer(params)
         self.registry.require_support()
-        built = await self._build_issuer(wanted)
-        discovery, keys = await self.client.fetch_metadata(built)
+        settings = await self._build_issuer(params)
+        discovery, keys = await self.client.fetch_metadata(settings)
         if not keys:
             raise IssuerFailed(f"The issuer {_NO_KEYS}.")
-        if built.client_id and not (discovery.authorization_endpoint and discovery.token_endpoint):
+        if settings.client_id and not (
+            discovery.authorization_endpoint and discovery.token_endpoint
+        ):
             raise IssuerFailed("This issuer has no login page, so omit the client ID.")
         request.access.confirm()
-        return json_answer(self._describe(name, await self.registry.store_issuer(name, built)))
+        return json_answer(self._describe(name, await self.registry.store_issuer(name, settings)))
 
     @app.route("/v1/issuers/<issuer>", methods=["DELETE"])
     @describe("Keys", path=ISSUER_NAME, answers={204: Returned(text="The issuer was removed.")})
@@ -203,14 +205,14 @@ class IssuersApi:
         subject = (await read_json(request, _Logout)).subject
         request.audit_note = AuditNote(target=f"{subject} at {issuer}", is_change=True)
         settings = await self.registry.fetch_issuer(_check_name(issuer))
-        skipped = await self.identity.log_out(settings, subject)
+        skipped_issuers = await self.identity.log_out(settings, subject)
         key_ids = {
             key_id
             for key_id, key in self.credentials.keys.table.keys.items()
             for author in key.list_authors(self.credentials.wall_clock())
             if (author.issuer, author.subject) == (settings.url, subject)
         }
-        return json_answer(_LoggedOut(sorted(key_ids), skipped))
+        return json_answer(_LoggedOut(sorted(key_ids), skipped_issuers))
 
     @app.route("/v1/trust-rules", methods=["POST"])
     @describe(
@@ -227,13 +229,13 @@ class IssuersApi:
     async def add_trust_rule(self, request: Request) -> Answer:
         """Let tokens with certain claims act as an access key. Repeating this has no effect."""
         access_of(request).require_permanent("add a trust rule")
-        wanted = await read_json(request, _NewTrustRule)
-        _check_rule(wanted)
+        params = await read_json(request, _NewTrustRule)
+        _check_rule(params)
         self.registry.require_support()
-        issuer = await self.registry.fetch_issuer(_check_name(wanted.issuer))
-        if wanted.admin and not issuer.client_id:
+        issuer = await self.registry.fetch_issuer(_check_name(params.issuer))
+        if params.admin and not issuer.client_id:
             raise _bad("A rule for the admin is for the console, so its issuer needs a client ID.")
-        rule = TrustRule(wanted.issuer, issuer.id, wanted.claims, wanted.key_id)
+        rule = TrustRule(params.issuer, issuer.id, params.claims, params.key_id)
         rule_id = await self.registry.add_rule(rule)
         target = f"{rule_id}: {rule.issuer} {rule.claims} as {rule.key_id or 'the admin'}"
         request.audit_note = AuditNote(target=target, is_change=True)
@@ -253,23 +255,23 @@ class IssuersApi:
         await self.registry.remove_rule(rule_id)
         return Answer(204, [])
 
-    async def _build_issuer(self, wanted: _NewIssuer) -> Issuer:
+    async def _build_issuer(self, params: _NewIssuer) -> Issuer:
         async def seal(secret: str) -> bytes:
-            return await self.credentials.keys.sealing.seal(wanted.url, secret) if secret else b""
+            return await self.credentials.keys.sealing.seal(params.url, secret) if secret else b""
 
         return Issuer(
             id=self.credentials.keys.random_bytes(8).hex(),
-            url=wanted.url,
-            audiences=wanted.audiences,
-            ca=wanted.ca and _read_ca(wanted.ca),
-            keys=wanted.keys and _read_public_keys(wanted.keys),
-            keys_url=wanted.keys_url,
-            token=await seal(wanted.token),
-            client_id=wanted.client_id,
-            client_secret=await seal(wanted.client_secret),
-            scopes=wanted.scopes if wanted.client_id else (),
-            internal_url=wanted.internal_url,
-            session_s_max=wanted.max_session,
+            url=params.url,
+            audiences=params.audiences,
+            ca=params.ca and _read_ca(params.ca),
+            keys=params.keys and _read_public_keys(params.keys),
+            keys_url=params.keys_url,
+            token=await seal(params.token),
+            client_id=params.client_id,
+            client_secret=await seal(params.client_secret),
+            scopes=params.scopes if params.client_id else (),
+            internal_url=params.internal_url,
+            session_s_max=params.max_session,
             is_strict=True,
         )
 
@@ -282,7 +284,7 @@ class IssuersApi:
             has_fixed_keys=bool(issuer.keys),
             client_id=issuer.client_id or None,
             scopes=issuer.scopes,
-            rules=[_describe_rule(*each) for each in self.registry.list_rules(issuer).items()],
+            rules=[_describe_rule(*item) for item in self.registry.list_rules(issuer).items()],
             internal_url=issuer.internal_url or None,
             max_session=issuer.session_s_max,
         )
@@ -298,32 +300,32 @@ def _check_name(name: str) -> str:
     return name
 
 
-def _check_issuer(wanted: _NewIssuer) -> None:
-    for url in (wanted.url, *filter(None, (wanted.keys_url, wanted.internal_url))):
+def _check_issuer(params: _NewIssuer) -> None:
+    for url in (params.url, *filter(None, (params.keys_url, params.internal_url))):
         try:
             parse_url(url)
         except ValueError as error:
             raise _bad(f"The URL {error}.") from None
-    if re.search(r"[?#]|/\.well-known/", wanted.url):
+    if re.search(r"[?#]|/\.well-known/", params.url):
         raise _bad("Give the URL as in the claim `iss`, without /.well-known/... or a query.")
-    if not (wanted.audiences or wanted.client_id):
+    if not (params.audiences or params.client_id):
         raise _bad("An issuer needs an audience for STS, a client ID for the console, or both.")
-    if not all(each and each.isprintable() for each in wanted.audiences + wanted.scopes):
+    if not all(value and value.isprintable() for value in params.audiences + params.scopes):
         raise _bad("An audience or scope is empty, or contains a control character.")
-    if wanted.client_secret and not wanted.client_id:
+    if params.client_secret and not params.client_id:
         raise _bad("A client secret needs a client ID.")
-    if wanted.keys and wanted.keys_url:
+    if params.keys and params.keys_url:
         raise _bad("Give either the signing keys or their URL.")
-    if not re.fullmatch("[!-~]*", wanted.token):
+    if not re.fullmatch("[!-~]*", params.token):
         raise _bad("The bearer token contains an invalid character. Copy it again.")
 
 
-def _check_rule(wanted: _NewTrustRule) -> None:
-    if wanted.admin == (wanted.key_id is not None):
+def _check_rule(params: _NewTrustRule) -> None:
+    if params.admin == (params.key_id is not None):
         raise _bad("Give either key_id or admin.")
-    if not all(name and pattern for name, pattern in wanted.claims.items()):
+    if not all(name and pattern for name, pattern in params.claims.items()):
         raise _bad("Each claim needs a name and a value.")
-    if not any(pattern.strip("*") for pattern in wanted.claims.values()):
+    if not any(pattern.strip("*") for pattern in params.claims.values()):
         raise _bad("This rule would match every user of the issuer. Require a value of a claim.")
 
 

@@ -56,23 +56,23 @@ class Logouts:
         if name not in self._entries and len(self._entries) >= LOGOUTS_MAX:
             await self._forget_oldest(now_ms)
 
-        def advance(former: BucketProperties) -> BucketProperties:
+        def advance_time(properties: BucketProperties) -> BucketProperties:
             # Unchanged content would keep its timestamp.
-            return BucketProperties(entry=b"%d" % max(now_ms, int(former.entry) + 1))
+            return BucketProperties(entry=b"%d" % max(now_ms, int(properties.entry) + 1))
 
         content = BucketProperties(entry=b"%d" % now_ms)
-        await self._buckets.make(name, content, change=True, edit=advance)
+        await self._buckets.make(name, content, change=True, edit=advance_time)
 
     async def _forget_oldest(self, now_ms: int) -> None:
-        oldest = min(self._entries.values(), key=_time_ms_of)
-        if now_ms <= _time_ms_of(oldest) + 2 * DURATION_S_MAX * 1000:
+        oldest_entry = min(self._entries.values(), key=_time_ms_of)
+        if now_ms <= _time_ms_of(oldest_entry) + 2 * DURATION_S_MAX * 1000:
             raise Refused(
                 "too_many_logouts",
                 "Too many people were logged out within a day. To end all sessions of a "
                 "trust rule, run `dynamo key untrust`.",
             )
         with suppress(NoSuchBucket):
-            await self._buckets.delete(oldest.name)
+            await self._buckets.delete(oldest_entry.name)
 
 
 def _name_entries(issuer: Issuer, subject: str) -> list[str]:

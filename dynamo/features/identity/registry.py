@@ -104,24 +104,24 @@ class IssuerRegistry:
     async def store_issuer(self, name: str, issuer: Issuer) -> Issuer:
         """Add an issuer, or replace its settings and keep its rules. Raises `Refused`."""
 
-        def edit(present: BucketProperties) -> BucketProperties:
-            known = decode_issuer(present.entry)
-            if known.url != issuer.url:
+        def edit(properties: BucketProperties) -> BucketProperties:
+            old_issuer = decode_issuer(properties.entry)
+            if old_issuer.url != issuer.url:
                 raise Refused(
                     "issuer_exists",
-                    f"The issuer {name} has the URL {known.url}, and its trust rules apply only "
-                    "to that URL. Choose another name, or remove the issuer first.",
+                    f"The issuer {name} has the URL {old_issuer.url}, and its trust rules apply "
+                    "only to that URL. Choose another name, or remove the issuer first.",
                 )
-            return _encode(issuer.succeed(known))
+            return _encode(issuer.succeed(old_issuer))
 
         if issuer.needs_release_0_7:
-            needs = "An internal URL or a limit for sessions needs release 0.7"
-            self._buckets.require_version(RELEASE_0_7, needs)
+            message = "An internal URL or a limit for sessions needs release 0.7"
+            self._buckets.require_version(RELEASE_0_7, message)
         if name not in self.issuers and len(self.issuers) >= ISSUERS_MAX:
             raise Refused("too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first.")
         entry_name = ISSUER_PREFIX + name
-        stored = await self._buckets.make(entry_name, _encode(issuer), change=True, edit=edit)
-        return decode_issuer(stored.bucket.properties.entry)
+        change = await self._buckets.make(entry_name, _encode(issuer), change=True, edit=edit)
+        return decode_issuer(change.bucket.properties.entry)
 
     async def remove_issuer(self, name: str) -> None:
         """Remove an issuer if it exists, which also ends its rules."""
@@ -145,8 +145,8 @@ class IssuerRegistry:
             digest.update(b"%d" % key.since)
             rule = replace(rule, key_stamp=max(key.stamp, key.since + 1))
         rule_id = digest.hexdigest()[:16]
-        count = sum(map(self._is_in_effect, self._rules.values()))
-        if rule_id not in self._rules and count >= RULES_MAX:
+        rule_count = sum(map(self._is_in_effect, self._rules.values()))
+        if rule_id not in self._rules and rule_count >= RULES_MAX:
             raise Refused("too_many_rules", f"There are {RULES_MAX} trust rules. Remove one first.")
         with suppress(BucketExists):
             await self._buckets.make(TRUST_PREFIX + rule_id, _encode(rule), change=False)

@@ -126,21 +126,21 @@ class Sessions:
     def verify(self, session_id: str, token: str, now: float) -> tuple[VerifiedSession, str]:
         # The other sealing keys may come from a backup, which lacks the latest revocations.
         sealing_key = self._keys.sealing.all()[0]
-        if (opened := open_token(sealing_key, session_id, token)) is None:
+        if (token_parts := open_token(sealing_key, session_id, token)) is None:
             raise AccessDenied(
                 "bad_session",
                 "The session token is damaged, or belongs to other credentials or another cluster.",
             )
-        content, facts = opened
+        content, facts = token_parts
         parent_secret = self._require_valid(sealing_key, content, now)
         session = VerifiedSession(
             **asdict(content.session), person=self._find_person(content, facts)
         )
         if session.key_id is not None:
             # A rotation since the login may have brought the end forward.
-            end_s = self._keys.limit_to_secret(session.key_id, parent_secret, session.expires_s)
+            expires_s = self._keys.limit_to_secret(session.key_id, parent_secret, session.expires_s)
             key_name = self._keys.table.keys[session.key_id].name
-            session = replace(session, key_name=key_name, expires_s=int(end_s))
+            session = replace(session, key_name=key_name, expires_s=int(expires_s))
         return session, content.secret
 
     def _find_person(self, content: TokenContent, facts: LoginFacts) -> Person | None:
@@ -173,19 +173,19 @@ class Sessions:
                 f"The temporary credentials expired at {timestamp(session.expires_s * 1000)}. "
                 "Request new ones.",
             )
-        parents = self._list_parent_secrets(session.key_id, now)
-        matching = [
-            parent
-            for parent in parents
-            if hmac.compare_digest(derive_secret(sealing_key, session.id, parent), content.secret)
+        parent_secrets = self._list_parent_secrets(session.key_id, now)
+        matching_secrets = [
+            secret
+            for secret in parent_secrets
+            if hmac.compare_digest(derive_secret(sealing_key, session.id, secret), content.secret)
         ]
-        if not matching:
+        if not matching_secrets:
             raise _revoked(f"their {'access key' if session.key_id else 'admin token'} was rotated")
         for name, generation in content.entries.items():
             entry = self._entries.get(name)
             if not entry.exists or entry.generation != generation:
                 raise _revoked("their access key, trust rule or issuer was removed")
-        return matching[0]
+        return matching_secrets[0]
 
     def _list_parent_secrets(self, key_id: str | None, now: float) -> tuple[str, ...]:
         """Return the valid secrets of a key or of the admin, the current one first."""

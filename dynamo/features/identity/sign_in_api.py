@@ -114,7 +114,9 @@ class SignInApi:
     def list_sign_in_options(self, request: Request) -> Answer:
         """List the issuers that the console's login page offers."""
         read_query(request, NO_PARAMETERS)
-        names = [name for name, each in self.identity.registry.issuers.items() if each.client_id]
+        names = [
+            name for name, issuer in self.identity.registry.issuers.items() if issuer.client_id
+        ]
         return json_answer(_SignInOptions(sorted(names)), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/start", methods=["POST"])
@@ -128,18 +130,18 @@ class SignInApi:
     )
     async def start_sign_in(self, request: Request, issuer: str) -> Answer:
         """Get the address of an issuer's login page."""
-        wanted = await read_json(request, _SignInStart)
-        found = self._find_issuer(request, issuer)
-        endpoint = (await self.identity.cache_of(found).discover()).authorization_endpoint or ""
+        params = await read_json(request, _SignInStart)
+        settings = self._find_issuer(request, issuer)
+        endpoint = (await self.identity.cache_of(settings).discover()).authorization_endpoint or ""
         self.identity.client.check_url(endpoint)
         random_bytes = self.identity.credentials.keys.random_bytes
         state = random_bytes(16).hex()
         verifier = random_bytes(32).hex()
         parameters = {
             "response_type": "code",
-            "client_id": found.client_id,
-            "redirect_uri": wanted.redirect_uri,
-            "scope": " ".join(dict.fromkeys(("openid", *found.scopes))),
+            "client_id": settings.client_id,
+            "redirect_uri": params.redirect_uri,
+            "scope": " ".join(dict.fromkeys(("openid", *settings.scopes))),
             "state": state,
             "nonce": _derive_nonce(verifier),
             "code_challenge": _hash(verifier),
@@ -160,21 +162,21 @@ class SignInApi:
     async def finish_sign_in(self, request: Request, issuer: str) -> Answer:
         """Exchange an authorization code for temporary credentials."""
         request.audit_note = AuditNote(is_change=True)
-        sent = await read_json(request, _SignInCode, BODY_BYTES_MAX)
-        found = self._find_issuer(request, issuer)
-        if sent.iss not in (None, found.url):
-            raise bad_token(f"The response came from another issuer, {quote_value(sent.iss)}.")
+        params = await read_json(request, _SignInCode, BODY_BYTES_MAX)
+        settings = self._find_issuer(request, issuer)
+        if params.iss not in (None, settings.url):
+            raise bad_token(f"The response came from another issuer, {quote_value(params.iss)}.")
         if self._exchanges[issuer] >= EXCHANGES_MAX:
             raise IssuerFailed("Too many logins are waiting for the issuer. Try again later.")
         self._exchanges[issuer] += 1
         try:
-            claims = await self._fetch_claims(found, sent)
+            claims = await self._fetch_claims(settings, params)
         finally:
             self._exchanges -= Counter([issuer])
         access_of(request).attribute_to(claims.to_person(issuer))
-        logins = self.identity.match_rules(found, found.client_id, claims, is_console=True)
+        logins = self.identity.match_rules(settings, settings.client_id, claims, is_console=True)
         if not logins:
-            raise AccessDenied("access_denied", self.identity.explain_mismatch(found, claims))
+            raise AccessDenied("access_denied", self.identity.explain_mismatch(settings, claims))
         sessions = await self._issue_sessions(request, logins.values())
         return json_answer(_SignInSessions(sessions), headers=[_NO_STORE])
 
@@ -190,23 +192,23 @@ class SignInApi:
             raise AccessDenied("not_private", "Single sign-on needs TLS. Use https.")
         return issuer
 
-    async def _fetch_claims(self, issuer: Issuer, sent: _SignInCode) -> KnownClaims:
+    async def _fetch_claims(self, issuer: Issuer, params: _SignInCode) -> KnownClaims:
         """Redeem the code, and return the user's verified claims."""
         client = self.identity.client
         cache = self.identity.cache_of(issuer)
         discovery = await cache.discover()
         announces_iss = discovery.authorization_response_iss_parameter_supported is True
-        if issuer.is_strict and announces_iss and sent.iss is None:
+        if issuer.is_strict and announces_iss and params.iss is None:
             raise bad_token("The response lacks the parameter `iss`, which the issuer announces.")
         form = {
-            "code": sent.code,
-            "code_verifier": sent.verifier,
-            "redirect_uri": sent.redirect_uri,
+            "code": params.code,
+            "code_verifier": params.verifier,
+            "redirect_uri": params.redirect_uri,
         }
         response = await client.exchange_code(issuer, discovery, form)
         token = parse_token(response.id_token)
         token.require_current(self.identity.credentials.wall_clock())
-        _require_own_token(token, issuer, sent.verifier)
+        _require_own_token(token, issuer, params.verifier)
         await cache.verify_signature(token)
         if not (url := discovery.userinfo_endpoint):
             return KnownClaims(token.claims)
@@ -227,11 +229,11 @@ class SignInApi:
         response = await self.identity.client.fetch_user_info(issuer, url, access_token)
         if not isinstance(response, str):
             return response
-        signed = parse_token(response, {"iss": issuer.url, "aud": issuer.client_id, "exp": 0})
-        if signed.registered.iss != issuer.url or not signed.find_audience([issuer.client_id]):
+        token = parse_token(response, {"iss": issuer.url, "aud": issuer.client_id, "exp": 0})
+        if token.registered.iss != issuer.url or not token.find_audience([issuer.client_id]):
             raise IssuerFailed("The response has another issuer or audience.")
-        await self.identity.cache_of(issuer).verify_signature(signed)
-        return signed.claims
+        await self.identity.cache_of(issuer).verify_signature(token)
+        return token.claims
 
     async def _issue_sessions(
         self, request: Request, logins: Iterable[VerifiedLogin]
@@ -243,14 +245,14 @@ class SignInApi:
         refusals = []
         for login in logins:
             try:
-                issued = await self.sessions.issue(login, duration_s=SESSION_S)
-                client = credentials.open_session(issued.id, issued.token)
+                issued_credentials = await self.sessions.issue(login, duration_s=SESSION_S)
+                client = credentials.open_session(issued_credentials.id, issued_credentials.token)
             except AccessDenied as error:
                 refusals.append(error)
                 continue
             request.access = LimitedAccess(self.gate.state, client, request)  # For the audit log.
             name = credentials.keys.table.keys[login.key_id].name if login.key_id else "admin"
-            sessions.append(_SignInSession(login.key_id, name, issued.bearer))
+            sessions.append(_SignInSession(login.key_id, name, issued_credentials.bearer))
         if not sessions:
             raise refusals[0]
         return sorted(sessions, key=lambda session: session.name)

@@ -140,46 +140,54 @@ class SecurityTokenService:
         access = _authenticate(gate, request)
         access.require_permanent("request further credentials")
         access.require_usable_key()
-        wanted = read_session_request(parameters)
+        session_request = read_session_request(parameters)
         keys = gate.credentials.keys.table.keys
-        named = [key_id for key_id, key in keys.items() if wanted.role in (key_id, key.name)]
-        if named and access.key_id not in named:
+        role_key_ids = [
+            key_id for key_id, key in keys.items() if session_request.role in (key_id, key.name)
+        ]
+        if role_key_ids and access.key_id not in role_key_ids:
             raise AccessDenied(
                 "access_denied",
                 f"The access key {access.key_id!r} may not assume the role of another key. Sign "
                 "the request with that key, or name your own in RoleArn.",
             )
-        login = VerifiedLogin(access.key_id, wanted.name, secret=access.client.secret)
-        return await self._issue(gate, request, login, wanted)
+        login = VerifiedLogin(access.key_id, session_request.name, secret=access.client.secret)
+        return await self._issue(gate, request, login, session_request)
 
     async def _assume_role_with_web_identity(
         self, gate: AccessGate, request: Request, parameters: Mapping[str, str]
     ) -> str:
         # A refused token has status 400, which the audit log would otherwise skip.
         request.audit_note = AuditNote(request.operation, is_change=True)
-        wanted = read_session_request(parameters)
+        session_request = read_session_request(parameters)
         token = read_identity_token(parameters)
-        login = await self.web_identity.log_in(token, wanted.role, access_of(request))
+        login = await self.web_identity.log_in(token, session_request.role, access_of(request))
         assert login.key_id is not None, "only the console starts sessions of the admin"
-        return await self._issue(gate, request, login, wanted) + _elements(
+        return await self._issue(gate, request, login, session_request) + _elements(
             SubjectFromWebIdentityToken=login.subject,
             Provider=login.issuer,
             Audience=login.audience,
         )
 
     async def _issue(
-        self, gate: AccessGate, request: Request, login: VerifiedLogin, wanted: SessionRequest
+        self,
+        gate: AccessGate,
+        request: Request,
+        login: VerifiedLogin,
+        session_request: SessionRequest,
     ) -> str:
-        issued = await self.sessions.issue(login, wanted.name, wanted.duration_s, wanted.policy)
+        session = await self.sessions.issue(
+            login, session_request.name, session_request.duration_s, session_request.policy
+        )
         # The audit log attributes the request to the new session.
-        client = gate.credentials.open_session(issued.id, issued.token)
+        client = gate.credentials.open_session(session.id, session.token)
         request.access = LimitedAccess(gate.state, client, request)
         request.audit_note = AuditNote(request.operation)
         credentials = _elements(
-            AccessKeyId=issued.id,
-            SecretAccessKey=issued.secret,
-            SessionToken=issued.token,
-            Expiration=timestamp(issued.expires_s * 1000).replace(".000Z", "Z"),
+            AccessKeyId=session.id,
+            SecretAccessKey=session.secret,
+            SessionToken=session.token,
+            Expiration=timestamp(session.expires_s * 1000).replace(".000Z", "Z"),
         )
         arn, user_id = _name_caller(client)
         user = _elements(Arn=arn, AssumedRoleId=user_id)
@@ -198,7 +206,9 @@ def _may_be_sts(request: Request) -> bool:
     if request.method == b"POST":
         content_type = request.head.fields.get(b"content-type", b"").lower()
         return bool(actions) or content_type.startswith(b"application/x-www-form-urlencoded")
-    return request.method == b"GET" and any(each.decode("latin-1") in ACTIONS for each in actions)
+    return request.method == b"GET" and any(
+        action.decode("latin-1") in ACTIONS for action in actions
+    )
 
 
 async def _read_parameters(request: Request) -> dict[str, str]:

@@ -46,12 +46,14 @@ class WebIdentity:
             cache = self._caches[issuer.id] = IssuerCache(issuer, self.client)
         return cache
 
-    async def log_in(self, text: str, role: str | None, client: RequestAccess) -> VerifiedLogin:
+    async def log_in(
+        self, token_text: str, role: str | None, client: RequestAccess
+    ) -> VerifiedLogin:
         """Verify a token for STS, and choose the access key with the ID or name `role`.
 
         Raises `AccessDenied` and `IssuerFailed`.
         """
-        token = parse_token(text)
+        token = parse_token(token_text)
         token.require_current(self.credentials.wall_clock())
         refusals: list[AccessDenied | IssuerFailed] = []
         for name, issuer, audience in self._find_issuers(token):
@@ -74,31 +76,37 @@ class WebIdentity:
         logouts = self.registry.logouts
         now = self.credentials.wall_clock()
         await logouts.add(issuer, subject, now)  # This must not wait for the provider.
-        others = {
+        namesakes = {
             name: other
             for name, other in sorted(self.registry.issuers.items())
             if other.url == issuer.url and other.id != issuer.id
         }
-        checks = [Deferred.fromCoroutine(self._are_twins(issuer, each)) for each in others.values()]
-        skipped = []
-        for name, is_twin in zip(others, await gatherResults(checks), strict=True):
-            if is_twin:
-                await logouts.add(others[name], subject, now)
+        checks = [
+            Deferred.fromCoroutine(self._are_twins(issuer, other)) for other in namesakes.values()
+        ]
+        skipped_issuers = []
+        for name, is_same_provider in zip(namesakes, await gatherResults(checks), strict=True):
+            if is_same_provider:
+                await logouts.add(namesakes[name], subject, now)
             else:
-                skipped.append(name)
-        return skipped
+                skipped_issuers.append(name)
+        return skipped_issuers
 
-    async def _are_twins(self, issuer: Issuer, other: Issuer) -> bool:
+    async def _are_twins(self, issuer: Issuer, other_issuer: Issuer) -> bool:
         """Return True if two issuers with the same URL are provably one provider."""
-        if issuer.provider == other.provider:
+        if issuer.provider == other_issuer.provider:
             return True
         keys = await self.cache_of(issuer).list_keys()
-        return have_common_key(keys, await self.cache_of(other).list_keys())
+        return have_common_key(keys, await self.cache_of(other_issuer).list_keys())
 
     def _read_claims(self, issuer: Issuer, token: IdentityToken) -> KnownClaims:
         """STS has no access token with which it could ask UserInfo about an address."""
-        is_open = "email" in token.claims and token.claims.get("email_verified") is None
-        if issuer.is_strict and is_open and self.cache_of(issuer).announces("email_verified"):
+        is_unconfirmed = "email" in token.claims and token.claims.get("email_verified") is None
+        if (
+            issuer.is_strict
+            and is_unconfirmed
+            and self.cache_of(issuer).announces("email_verified")
+        ):
             gap = "The issuer supports email_verified, but the token lacks it. Have it included."
             return KnownClaims(drop_unconfirmed_address(token.claims), gap, "email")
         return KnownClaims(token.claims)
@@ -111,9 +119,9 @@ class WebIdentity:
         until_ms = logout_ms + CLOCK_SKEW_S * 1000  # The issuer's clock may be ahead.
         issued_at = token.issued_at or self.credentials.wall_clock() - DURATION_S_MAX
         if int(issued_at) <= until_ms // 1000:
-            retry = timestamp((until_ms // 1000 + 1) * 1000)
+            retry_at = timestamp((until_ms // 1000 + 1) * 1000)
             raise bad_token(
-                f"An administrator has logged out the token's subject. Try again after {retry}, "
+                f"An administrator has logged out the token's subject. Try again after {retry_at}, "
                 "with a token that was issued after that time. It needs the claim `iat`."
             )
 
@@ -123,21 +131,29 @@ class WebIdentity:
         There may be several, because Kubernetes clusters have the same URL by default.
         """
         claims = token.registered
-        issuers = [(n, i) for n, i in sorted(self.registry.issuers.items()) if i.url == claims.iss]
+        issuers = [
+            (name, issuer)
+            for name, issuer in sorted(self.registry.issuers.items())
+            if issuer.url == claims.iss
+        ]
         if not issuers:
             raise bad_token(
                 f"The token's issuer {quote_value(claims.iss)} is not trusted. The admin can add "
                 "exactly this URL with `dynamo issuer add`. A final slash makes a difference."
             )
-        found = [(n, i, aud) for n, i in issuers if (aud := token.find_audience(i.audiences))]
-        if not found:
+        candidates = [
+            (name, issuer, audience)
+            for name, issuer in issuers
+            if (audience := token.find_audience(issuer.audiences))
+        ]
+        if not candidates:
             raise bad_token(
                 f"The token's audience {quote_value(claims.aud)} is not accepted. Request a token "
                 "for an audience that `dynamo issuer ls` shows."
             )
-        if len(found) > 1:
-            found.sort(key=lambda each: not self.cache_of(each[1]).can_verify(token))
-        return found
+        if len(candidates) > 1:
+            candidates.sort(key=lambda candidate: not self.cache_of(candidate[1]).can_verify(token))
+        return candidates
 
     def match_rules(
         self, issuer: Issuer, audience: str, claims: KnownClaims, *, is_console: bool
@@ -168,10 +184,10 @@ class WebIdentity:
 
     def explain_mismatch(self, issuer: Issuer, claims: KnownClaims, role: str | None = None) -> str:
         rules = self.registry.list_rules(issuer).values()
-        seen = describe_claims(claims.values, rules, claims.is_unknown)
+        description = describe_claims(claims.values, rules, claims.is_unknown)
         scope = "" if role is None else f" for the access key {quote_value(role)}"
         advice = claims.gap or "The admin can add a rule with `dynamo key trust`."
-        return f"No trust rule{scope} matches the token's claims: {seen}. {advice}"
+        return f"No trust rule{scope} matches the token's claims: {description}. {advice}"
 
     def _choose_key(
         self, issuer: Issuer, audience: str, claims: KnownClaims, role: str | None
@@ -180,18 +196,20 @@ class WebIdentity:
         keys = self.credentials.keys.table.keys
         if role and role not in keys and all(key.name != role for key in keys.values()):
             role = role.rpartition("/")[2]  # On AWS, a path may precede the name.
-        allowed = sorted(key_id for key_id in logins if key_id is not None)
+        allowed_ids = sorted(key_id for key_id in logins if key_id is not None)
         if role in keys:
-            chosen = [key_id for key_id in allowed if key_id == role]
+            matching_ids = [key_id for key_id in allowed_ids if key_id == role]
         else:
-            chosen = [key_id for key_id in allowed if role in (None, keys[key_id].name)]
-        if len(chosen) == 1:
-            return logins[chosen[0]]
+            matching_ids = [key_id for key_id in allowed_ids if role in (None, keys[key_id].name)]
+        if len(matching_ids) == 1:
+            return logins[matching_ids[0]]
         detail = "The token matches several access keys."
-        if not chosen:
+        if not matching_ids:
             detail = self.explain_mismatch(issuer, claims, role)
-        if allowed:
-            detail += f" Valid values of RoleArn: {names([role_arn(each) for each in allowed])}."
+        if allowed_ids:
+            detail += (
+                f" Valid values of RoleArn: {names([role_arn(key_id) for key_id in allowed_ids])}."
+            )
         elif logins:
             detail += " A rule for the admin applies only to the console."
         raise AccessDenied("access_denied", detail)

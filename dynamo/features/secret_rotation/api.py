@@ -93,21 +93,28 @@ class SecretApi:
 
     async def _describe(self) -> Answer:
         change = self.changes.latest
-        own = self.changes.own
+        local_secrets = self.changes.own
         if change is None:
             return json_answer(_SecretState(0, {}, (), [], None))
-        without = self.changes.excluded_from(change)
-        replies = await self.changes.ask_all(without)
+        excluded_hosts = self.changes.excluded_from(change)
+        replies = await self.changes.ask_all(excluded_hosts)
         waits_for = {
             host_of(name): "It does not respond." if reply is None else reply.obstacle
             for name, reply in replies.items()
             if reply is None or not change.is_taken(reply.fingerprints)
         }
-        configured = {host_of(name) for name, r in replies.items() if r and r.is_configured}
+        configured_hosts = {
+            host_of(name) for name, reply in replies.items() if reply and reply.is_configured
+        }
         next_ca = None
-        if change.step == DROP and change.sealed_for_clients and own.certificate_secrets:
-            next_ca = client_authorities(own.present.secrets[:1], self.cluster).decode()
+        if change.step == DROP and change.sealed_for_clients and local_secrets.certificate_secrets:
+            next_ca = client_authorities(local_secrets.present.secrets[:1], self.cluster).decode()
         state = _SecretState(
-            change.step, waits_for, without, sorted(configured), next_ca, bool(change.recipients)
+            change.step,
+            waits_for,
+            excluded_hosts,
+            sorted(configured_hosts),
+            next_ca,
+            bool(change.recipients),
         )
         return json_answer(state)

@@ -49,21 +49,21 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
             yes,
         )
     # A retry could start a second rotation.
-    answer = client.ask("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
-    until = session.timing.now() + timeout
-    shown = 0
+    response = client.ask("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
+    deadline = session.timing.now() + timeout
+    printed_step = 0
     while True:
-        state = answer.json()
-        for step in range(shown + 1, state["step"] + 1):
+        state = response.json()
+        for step in range(printed_step + 1, state["step"] + 1):
             click.echo(f"Step {step} of 3: the nodes {_STEPS[step]}.", err=True)
-        shown = max(shown, state["step"])
+        printed_step = max(printed_step, state["step"])
         if state["step"] == 3 and not state["waits_for"]:
             break
-        if session.timing.now() >= until:
+        if session.timing.now() >= deadline:
             raise Failure(_explain_wait(state))
         session.timing.sleep(POLL_S)
-        answer = client.ask("GET", "/v1/secret")
-    session.print_or_say(answer, _explain_end(state))
+        response = client.ask("GET", "/v1/secret")
+    session.print_or_say(response, _explain_end(state))
     if state["without"] and not state.get("is_withheld"):
         raise Failure(
             f"{printable(names(state['without']))} may have the new secret, because a node with "
@@ -72,14 +72,14 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
 
 
 def _explain_wait(state: Json) -> str:
-    waits = (f"Waiting for {node}. {why}".strip() for node, why in state["waits_for"].items())
-    text = printable(
+    waits = (f"Waiting for {node}. {reason}".strip() for node, reason in state["waits_for"].items())
+    message = printable(
         " ".join(["The rotation is incomplete, and the old secret is still valid.", *waits])
     )
     if state["step"] == 3:
-        return f"{text} Each node will complete the rotation automatically."
+        return f"{message} Each node will complete the rotation automatically."
     return (
-        f"{text} The rotation continues in the background. To exclude a node that stays down:  "
+        f"{message} The rotation continues in the background. To exclude a node that stays down:  "
         "dynamo secret rotate --without NODE"
     )
 
@@ -124,15 +124,19 @@ def drop_ca(session: Session, yes: bool) -> None:
         click.echo("There is no earlier CA to retire.", err=True)
         return
     confirm("Clients with a ca.pem from before the rotation will be locked out. Continue?", yes)
-    stored = read_login()
-    is_own = bool(stored.ca) and stored.ca == session.login.ca
-    if is_own:  # Trust both CAs, so that the login works even if the request fails.
-        store_login(stored._replace(ca=stored.ca + ca))
+    saved_login = read_login()
+    is_saved_ca = bool(saved_login.ca) and saved_login.ca == session.login.ca
+    if is_saved_ca:  # Trust both CAs, so that the login works even if the request fails.
+        store_login(saved_login._replace(ca=saved_login.ca + ca))
     client.ask("DELETE", "/v1/secret/ca")
-    if is_own:
+    if is_saved_ca:
         # Imported lazily, so that help starts without the cryptography package.
         from dynamo.config.client_certificates import other_authorities
 
-        store_login(stored._replace(ca=other_authorities(stored.ca.encode()).decode() + ca))
+        store_login(
+            saved_login._replace(ca=other_authorities(saved_login.ca.encode()).decode() + ca)
+        )
     click.echo(ca, nl=False)
-    click.echo("This is the new secrets/ca.pem." + " Your login was updated." * is_own, err=True)
+    click.echo(
+        "This is the new secrets/ca.pem." + " Your login was updated." * is_saved_ca, err=True
+    )

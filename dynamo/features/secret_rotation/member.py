@@ -23,8 +23,8 @@ class OwnSecrets:
         self._preparation = preparation
         self._sealing = sealing
         self._cluster = preparation.config.cluster
-        stored = preparation.rotated
-        self.present = replace(stored, secrets=self._cluster.secrets)
+        stored_secrets = preparation.rotated
+        self.present = replace(stored_secrets, secrets=self._cluster.secrets)
         self.certificate_secrets = preparation.certificate_secrets
         self.on_change: Callable[[], object] = lambda: None
         """Called when the client-facing TLS certificate may need to be reissued."""
@@ -53,26 +53,32 @@ class OwnSecrets:
         is_configured = bool(self._preparation.configured_secrets)
         return SecretsReply(fingerprints, self.obstacle or self.fault, is_configured)
 
-    def take(self, wanted: RotatedSecrets) -> None:
+    def take(self, new_secrets: RotatedSecrets) -> None:
         """Store these secrets, and use them. Raise `ConfigError` if they cannot be stored."""
         folder = self._preparation.folder
         name = self._cluster.name
-        for_clients = self.certificate_secrets and wanted.certificate_secrets(wanted.secrets)
+        client_secrets = self.certificate_secrets and new_secrets.certificate_secrets(
+            new_secrets.secrets
+        )
         if folder is not None and self._preparation.config.node.process == 0:
-            folder.write_rotated(wanted)
-            store_member_authorities(folder, wanted.secrets, name)
-            if for_clients:
-                folder.write("ca.pem", client_authorities(for_clients, name).decode())
-        before, self.present, self.certificate_secrets = self.present, wanted, for_clients
-        if wanted.secrets != before.secrets:
-            self._sealing.cluster_secrets = wanted.secrets
+            folder.write_rotated(new_secrets)
+            store_member_authorities(folder, new_secrets.secrets, name)
+            if client_secrets:
+                folder.write("ca.pem", client_authorities(client_secrets, name).decode())
+        previous = self.present
+        self.present = new_secrets
+        self.certificate_secrets = client_secrets
+        if new_secrets.secrets != previous.secrets:
+            self._sealing.cluster_secrets = new_secrets.secrets
             self._remember_former()
-            self._kernel.use_secrets(wanted.secrets)
+            self._kernel.use_secrets(new_secrets.secrets)
         self.on_change()
 
     def _remember_former(self) -> None:
         """Keep retired secrets for decryption and context tokens, but not for peer
         authentication."""
-        self._sealing.former_secrets = former = self.present.former
+        self._sealing.former_secrets = former_secrets = self.present.former
         # Clients may hold context tokens from before the last rotation, which can have two rounds.
-        self._kernel.coordinator.tokens.use_secrets([*self._sealing.cluster_secrets, *former[:2]])
+        self._kernel.coordinator.tokens.use_secrets(
+            [*self._sealing.cluster_secrets, *former_secrets[:2]]
+        )

@@ -14,7 +14,9 @@ from msgspec.structs import replace
 
 from dynamo.config.rotated_secrets import RotatedSecrets
 
-ACCEPT, USE, DROP = 1, 2, 3
+ACCEPT = 1
+USE = 2
+DROP = 3
 """The rotation steps: also accept the new secret, switch to it, and reject the old one."""
 
 
@@ -51,9 +53,11 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
 
         `members` are all hosts of the cluster. The rotation must not be in its last step.
         """
-        without = tuple(dict.fromkeys((*self.without, *hosts)))
-        recipients = tuple(host for host in self.recipients or members if host not in without)
-        change = replace(self, without=without, recipients=recipients, sealed_new=b"")
+        excluded_hosts = tuple(dict.fromkeys((*self.without, *hosts)))
+        recipients = tuple(
+            host for host in self.recipients or members if host not in excluded_hosts
+        )
+        change = replace(self, without=excluded_hosts, recipients=recipients, sealed_new=b"")
         if recipients == self.recipients:
             return change
         return replace(change, new=b"") if self.step == ACCEPT else replace(change, is_exposed=True)
@@ -62,14 +66,14 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
         """Return the excluded hosts, and those of `members` that joined after the exclusion."""
         if not self.recipients or self.step == DROP:
             return self.without
-        joined = (host for host in members if host not in self.recipients)
-        return tuple(dict.fromkeys((*self.without, *joined)))
+        new_hosts = (host for host in members if host not in self.recipients)
+        return tuple(dict.fromkeys((*self.without, *new_hosts)))
 
     def advance(self) -> SecretChange:
         if self.is_exposed:
             return replace(self, step=ACCEPT, old=self.new, new=b"", is_exposed=False)
-        sealed = self.sealed_new if self.step == ACCEPT else b""
-        return replace(self, step=self.step + 1, sealed_new=sealed)
+        sealed_new = self.sealed_new if self.step == ACCEPT else b""
+        return replace(self, step=self.step + 1, sealed_new=sealed_new)
 
     def is_taken(self, fingerprints: tuple[bytes, ...]) -> bool:
         """Return True if a member with these secrets has completed the current step."""
@@ -85,19 +89,27 @@ def fingerprint(secret: str) -> bytes:
     return hashlib.blake2b(secret.encode(), digest_size=16, person=b"cluster secret").digest()
 
 
-def follow(own: RotatedSecrets, change: SecretChange, new: str, for_clients: str) -> RotatedSecrets:
-    """Return the secrets that a member must hold in the current step. `new` is "" if unknown.
+def follow(
+    current_secrets: RotatedSecrets, change: SecretChange, new_secret: str, for_clients: str
+) -> RotatedSecrets:
+    """Return the secrets that a member needs in the current step. `new_secret` is "" if unknown.
 
     A member never reverts a step, so stale state is harmless. Secrets unrelated to the rotation are
     kept, because an operator must have set them later.
     """
-    known = {fingerprint(secret): secret for secret in own.secrets}
-    old = known.get(change.old)
-    new = known.get(change.new, new)
-    if old is None or not new or new in own.former:
-        return RotatedSecrets(own.secrets, own.former, for_clients)
-    secrets: tuple[str, ...] = (new,)
+    by_fingerprint = {fingerprint(secret): secret for secret in current_secrets.secrets}
+    old_secret = by_fingerprint.get(change.old)
+    new_secret = by_fingerprint.get(change.new, new_secret)
+    if old_secret is None or not new_secret or new_secret in current_secrets.former:
+        return RotatedSecrets(current_secrets.secrets, current_secrets.former, for_clients)
+    secrets: tuple[str, ...] = (new_secret,)
     if change.step != DROP:
-        secrets = (new, old) if change.step == USE or own.secrets[0] == new else (old, new)
-    former = dict.fromkeys((old, *own.secrets, *own.former))
-    return RotatedSecrets(secrets, tuple(each for each in former if each != new), for_clients)
+        secrets = (
+            (new_secret, old_secret)
+            if change.step == USE or current_secrets.secrets[0] == new_secret
+            else (old_secret, new_secret)
+        )
+    former_secrets = dict.fromkeys((old_secret, *current_secrets.secrets, *current_secrets.former))
+    return RotatedSecrets(
+        secrets, tuple(secret for secret in former_secrets if secret != new_secret), for_clients
+    )

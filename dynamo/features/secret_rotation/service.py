@@ -57,8 +57,8 @@ log = make_logger()
 class SecretChanges:
     """Runs secret rotations on one member."""
 
-    def __init__(self, kernel: Kernel, own: OwnSecrets, sealing: SealingKeys) -> None:
-        self.own = own
+    def __init__(self, kernel: Kernel, local_secrets: OwnSecrets, sealing: SealingKeys) -> None:
+        self.own = local_secrets
         self._sealing = sealing
         self._buckets = kernel.coordinator.buckets
         self._view = kernel.cluster.view
@@ -85,46 +85,50 @@ class SecretChanges:
         """The latest rotation known to this member, if any."""
         return _read(self._buckets.table.get(SECRET_CHANGE))
 
-    async def begin(self, without: Collection[str]) -> None:
-        """Start a rotation, or continue the current one. The hosts `without` are excluded.
+    async def begin(self, excluded_hosts: Collection[str]) -> None:
+        """Start a rotation, or continue the current one, without `excluded_hosts`.
 
         Raises `Refused`, `NotReady` and `QuorumNotMet`.
         """
         with rejecting():
-            before = _read(await self._buckets.latest(SECRET_CHANGE))
-        if before is not None and before.step != DROP:
-            if without:
-                await self._exclude(before, without)
+            previous = _read(await self._buckets.latest(SECRET_CHANGE))
+        if previous is not None and previous.step != DROP:
+            if excluded_hosts:
+                await self._exclude(previous, excluded_hosts)
             return
-        for host in without:
+        for host in excluded_hosts:
             self._require_down(host)
         hosts = self._hosts()
-        await self._require_able(before, without)
-        old = self.own.present.secrets[0]
-        new = new_secret(self._sealing.random_bytes)
-        sealed_old = await self._seal(old)
-        sealed_new = await self._seal(new)
-        change = SecretChange(ACCEPT, fingerprint(old), fingerprint(new), sealed_new, sealed_old)
-        if before is not None and before.sealed_for_clients:
+        await self._require_able(previous, excluded_hosts)
+        old_secret = self.own.present.secrets[0]
+        next_secret = new_secret(self._sealing.random_bytes)
+        sealed_old = await self._seal(old_secret)
+        sealed_new = await self._seal(next_secret)
+        change = SecretChange(
+            ACCEPT, fingerprint(old_secret), fingerprint(next_secret), sealed_new, sealed_old
+        )
+        if previous is not None and previous.sealed_for_clients:
             change = replace(
                 change,
-                sealed_for_clients=before.sealed_for_clients,
-                sealed_linked=(*before.sealed_linked, sealed_old)[-LINKED_MAX:],
+                sealed_for_clients=previous.sealed_for_clients,
+                sealed_linked=(*previous.sealed_linked, sealed_old)[-LINKED_MAX:],
             )
-        await self._replace(before, change.exclude(without, hosts) if without else change)
+        await self._replace(
+            previous, change.exclude(excluded_hosts, hosts) if excluded_hosts else change
+        )
 
-    async def _exclude(self, known: SecretChange, without: Collection[str]) -> None:
+    async def _exclude(self, current_change: SecretChange, excluded_hosts: Collection[str]) -> None:
         """Exclude hosts from the current rotation, whichever step it has reached by now."""
-        for host in without:
-            if host not in known.without:
+        for host in excluded_hosts:
+            if host not in current_change.without:
                 self._require_down(host)
-        self._require_release((*self.excluded_from(known), *without))
+        self._require_release((*self.excluded_from(current_change), *excluded_hosts))
 
-        def edit(stored: bytes) -> bytes:
-            change = _change.decode(stored)
+        def edit(content: bytes) -> bytes:
+            change = _change.decode(content)
             if change.step == DROP:
                 raise NotReady("The rotation has just finished. Run the command again.")
-            change = change.exclude(without, self._hosts())
+            change = change.exclude(excluded_hosts, self._hosts())
             if not change.recipients:
                 raise _refusal("That would exclude every node.")
             return msgspec.msgpack.encode(change)
@@ -137,18 +141,20 @@ class SecretChanges:
 
     async def drop_authority(self) -> None:
         """Switch client-facing certificates to the CA of the current secret."""
-        before = _read(await self._buckets.latest(SECRET_CHANGE))
-        if before is not None:
-            if before.step != DROP:
+        change = _read(await self._buckets.latest(SECRET_CHANGE))
+        if change is not None:
+            if change.step != DROP:
                 raise _refusal("A secret rotation is in progress. Wait until it has finished.")
-            await self._replace(before, replace(before, sealed_for_clients=b"", sealed_linked=()))
+            await self._replace(change, replace(change, sealed_for_clients=b"", sealed_linked=()))
 
-    async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
-        """Query the secrets of all members not in `without`. None means no reply."""
-        names = self._members(without)
+    async def ask_all(self, excluded_hosts: Collection[str]) -> dict[str, SecretsReply | None]:
+        """Query the secrets of all members not in `excluded_hosts`. None means no reply."""
+        names = self._members(excluded_hosts)
         view = self._view
-        asked = filter(view.is_healthy, names)
-        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), REPLY_TIMEOUT_S)
+        live_members = filter(view.is_healthy, names)
+        replies, _ = await ask_members(
+            view, self._clock, live_members, SecretsRead(), REPLY_TIMEOUT_S
+        )
         return {name: replies.get(name) for name in names}
 
     def _require_down(self, host: str) -> None:
@@ -157,52 +163,68 @@ class SecretChanges:
         if self._view.is_healthy(host):
             raise _refusal(f"{host} is up. Only a node that is down can be excluded.")
 
-    def _require_release(self, without: Collection[str]) -> None:
-        version, release = (SECRET_DELIVERY, "0.5") if without else (DEDUPLICATED_RETRIES, "0.4")
-        if older := sorted({*hosts_of(self._view.protocol.members_before(version))} - {*without}):
-            why = " Earlier releases cannot keep a secret from an excluded node." if without else ""
+    def _require_release(self, excluded_hosts: Collection[str]) -> None:
+        version, release = (
+            (SECRET_DELIVERY, "0.5") if excluded_hosts else (DEDUPLICATED_RETRIES, "0.4")
+        )
+        if outdated_hosts := sorted(
+            {*hosts_of(self._view.protocol.members_before(version))} - {*excluded_hosts}
+        ):
+            hint = (
+                " Earlier releases cannot keep a secret from an excluded node."
+                if excluded_hosts
+                else ""
+            )
             raise _refusal(
-                f"First upgrade {format_names(older)} to release {release} or later.{why}"
+                f"First upgrade {format_names(outdated_hosts)} to release {release} or later.{hint}"
             )
 
-    async def _require_able(self, before: SecretChange | None, without: Collection[str]) -> None:
+    async def _require_able(
+        self, previous: SecretChange | None, excluded_hosts: Collection[str]
+    ) -> None:
         """Raise `Refused` unless all members can take part, and use the same secret."""
-        self._require_release(without)
-        replies = await self.ask_all(without)
-        if silent := sorted({host_of(name) for name, reply in replies.items() if reply is None}):
+        self._require_release(excluded_hosts)
+        replies = await self.ask_all(excluded_hosts)
+        if silent_hosts := sorted(
+            {host_of(name) for name, reply in replies.items() if reply is None}
+        ):
             raise _refusal(
-                f"There is no response from {format_names(silent)}, so nothing was changed. Try "
-                "again when all nodes are up. If `dynamo status` shows one as down, you can "
+                f"There is no response from {format_names(silent_hosts)}, so nothing was changed. "
+                "Try again when all nodes are up. If `dynamo status` shows one as down, you can "
                 "exclude it with --without NODE, and install the new secret on it later."
             )
-        own = self.own.describe()
+        local_reply = self.own.describe()
         for name, reply in replies.items():
             assert reply is not None
             if reply.obstacle:
                 raise _refusal(f"{host_of(name)} cannot change its secret. {reply.obstacle}")
-            if reply.fingerprints[0] != own.fingerprints[0]:
+            if reply.fingerprints[0] != local_reply.fingerprints[0]:
                 raise _refusal(f"{host_of(name)} uses another secret. Finish that change first.")
             # The next entry contains the current secret, so excluded hosts must be locked out.
-            if before is not None and before.without and not before.is_taken(reply.fingerprints):
+            if (
+                previous is not None
+                and previous.without
+                and not previous.is_taken(reply.fingerprints)
+            ):
                 raise _refusal(f"{host_of(name)} is still finishing the last rotation. Try again.")
 
-    async def _replace(self, before: SecretChange | None, after: SecretChange) -> None:
-        """Compare-and-swap the rotation state. Raise `NotReady` if `before` is stale."""
-        content = msgspec.msgpack.encode(after)
-        raced = NotReady("Another request is rotating the secret. Try again.")
+    async def _replace(self, expected: SecretChange | None, replacement: SecretChange) -> None:
+        """Compare-and-swap the rotation state. Raise `NotReady` if `expected` is stale."""
+        content = msgspec.msgpack.encode(replacement)
+        conflict = NotReady("Another request is rotating the secret. Try again.")
 
-        def edit(present: bytes) -> bytes:
-            if _change.decode(present) not in (before, after):
-                raise raced
+        def edit(stored_content: bytes) -> bytes:
+            if _change.decode(stored_content) not in (expected, replacement):
+                raise conflict
             return content
 
-        if before is not None:
+        if expected is not None:
             await self._buckets.change_entry(SECRET_CHANGE, edit)
             return
         try:
             await self._buckets.make(SECRET_CHANGE, BucketProperties(entry=content), change=False)
         except BucketExists:
-            raise raced from None
+            raise conflict from None
 
     def _on_entry(self, entry: Bucket) -> None:
         if entry.name == SECRET_CHANGE:
@@ -234,42 +256,46 @@ class SecretChanges:
         # Release 0.4 stores the secret in the entry even if hosts are excluded.
         if change.sealed_new and host_of(self._view.name) not in change.without:
             return self._unseal(change.sealed_new)
-        known = (self._delivered, *self.own.present.secrets)
-        return next((secret for secret in known if fingerprint(secret) == change.new), "")
+        candidates = (self._delivered, *self.own.present.secrets)
+        return next((secret for secret in candidates if fingerprint(secret) == change.new), "")
 
     def _follow(self, change: SecretChange) -> None:
-        before = self.own.present
+        current_secrets = self.own.present
         for_clients = self._unseal(change.sealed_for_clients)
-        wanted = follow(before, change, self._find_new(change), for_clients)
-        wanted = replace(wanted, linked=tuple(map(self._unseal, change.sealed_linked)))
-        if wanted != before:
-            self.own.take(wanted)
-            if change.step == DROP and wanted.secrets != before.secrets:
+        target_secrets = follow(current_secrets, change, self._find_new(change), for_clients)
+        target_secrets = replace(
+            target_secrets, linked=tuple(map(self._unseal, change.sealed_linked))
+        )
+        if target_secrets != current_secrets:
+            self.own.take(target_secrets)
+            if change.step == DROP and target_secrets.secrets != current_secrets.secrets:
                 log.info("The cluster has a new secret, and this node now rejects the old one.")
 
     async def _lead(self, change: SecretChange) -> None:
         members = self._members(self.excluded_from(change))
-        is_first = members[:1] == [self._view.name] and self._view.joined
-        if not is_first or not all(map(self._view.is_healthy, members)):
+        is_leader = members[:1] == [self._view.name] and self._view.joined
+        if not is_leader or not all(map(self._view.is_healthy, members)):
             return
         replies = await self.ask_all(self.excluded_from(change))
-        behind = [
-            name for name, r in replies.items() if not (r and change.is_taken(r.fingerprints))
+        lagging_members = [
+            name
+            for name, reply in replies.items()
+            if not (reply and change.is_taken(reply.fingerprints))
         ]
-        if behind:
+        if lagging_members:
             if change.step == ACCEPT and not change.sealed_new:
-                await self._deliver(change, behind)
+                await self._deliver(change, lagging_members)
             return
         if change.step == USE:
             await self._sealing.rewrap()
-        without = self.excluded_from(change)
-        if self._members(without) == [*replies]:
-            await self._replace(change, replace(change, without=without).advance())
+        excluded_hosts = self.excluded_from(change)
+        if self._members(excluded_hosts) == [*replies]:
+            await self._replace(change, replace(change, without=excluded_hosts).advance())
 
     async def _deliver(self, change: SecretChange, members: Collection[str]) -> None:
         """Send the new secret to these members. A leader that lacks it generates another one."""
-        if new := self._find_new(change):
-            delivery = SecretDelivery(await self._seal(new))
+        if secret := self._find_new(change):
+            delivery = SecretDelivery(await self._seal(secret))
             await ask_members(self._view, self._clock, members, delivery, REPLY_TIMEOUT_S)
         else:
             self._delivered = new_secret(self._sealing.random_bytes)
@@ -278,19 +304,21 @@ class SecretChanges:
     def _hosts(self) -> list[str]:
         return hosts_of(self._members(()))
 
-    def _members(self, without: Collection[str]) -> list[str]:
+    def _members(self, excluded_hosts: Collection[str]) -> list[str]:
         """Return the members of the ring, and those that are up and about to join it."""
-        up = (member.name for member in self._view.members() if member.liveness == "alive")
-        names = {*self._view.layout.names(), *up}
-        return sorted(name for name in names if host_of(name) not in without)
+        live_members = (
+            member.name for member in self._view.members() if member.liveness == "alive"
+        )
+        names = {*self._view.layout.names(), *live_members}
+        return sorted(name for name in names if host_of(name) not in excluded_hosts)
 
     async def _seal(self, secret: str) -> bytes:
         return await self._sealing.seal(SECRET_CHANGE, secret)
 
-    def _unseal(self, sealed: bytes) -> str:
-        if not sealed:
+    def _unseal(self, sealed_secret: bytes) -> str:
+        if not sealed_secret:
             return ""
-        if (secret := self._sealing.unseal(SECRET_CHANGE, sealed)) is not None:
+        if (secret := self._sealing.unseal(SECRET_CHANGE, sealed_secret)) is not None:
             return secret
         raise NotReady("This node cannot decrypt the new secret yet.")
 
@@ -323,5 +351,5 @@ def _read(entry: Bucket) -> SecretChange | None:
     return _change.decode(entry.properties.entry) if entry.exists else None
 
 
-def _refusal(text: str) -> Refused:
-    return Refused("secret_not_changed", text)
+def _refusal(message: str) -> Refused:
+    return Refused("secret_not_changed", message)

@@ -41,17 +41,17 @@ RIGHTS = {
 }
 
 
-def with_grant_options(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_grant_options(callback: Callable[..., Any]) -> Callable[..., Any]:
     """Add the --read, --write and --owner options to a command."""
-    for right, text in reversed(RIGHTS.items()):
-        verb = click.option(
+    for right, help_text in reversed(RIGHTS.items()):
+        callback = click.option(
             f"--{right}",
             multiple=True,
             type=STORED_PATH,
             metavar="BUCKET" if right == "owner" else "BUCKET[/PREFIX]",
-            help=text,
-        )(verb)
-    return verb
+            help=help_text,
+        )(callback)
+    return callback
 
 
 def _read_secret(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
@@ -108,29 +108,34 @@ def make(
     **rights: tuple[str],
 ) -> None:
     """Create an access key and print it. NAME is a display name."""
-    end = None if expires is None else _read_end(expires, session.timing.wall())
+    expires_at = None if expires is None else _read_end(expires, session.timing.wall())
     client = session.client()
-    wanted = list(_read_grants(rights))
-    _check_new(client, name, key_id, [place for place, _ in wanted])
+    grants = list(_read_grants(rights))
+    _check_new(client, name, key_id, [path for path, _ in grants])
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
-    more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
-    body |= {field: value for field, value in more.items() if value is not None}
+    optional_fields = {
+        "email": email or None,
+        "expires": expires_at,
+        "id": key_id,
+        "secret": secret,
+    }
+    body |= {field: value for field, value in optional_fields.items() if value is not None}
     # A retry could create a second key.
-    made = client.ask("POST", "/v1/keys", body=body, repeat=False).json()
-    word = shlex.quote(made["id"])
+    new_key = client.ask("POST", "/v1/keys", body=body, repeat=False).json()
+    quoted_id = shlex.quote(new_key["id"])
     try:
-        _allow(client, made["id"], wanted)
+        _allow(client, new_key["id"], grants)
     except Failure as failure:
-        advice = f"The key is not usable. `dynamo key rm {word}` removes it."
+        advice = f"The key is not usable. `dynamo key rm {quoted_id}` removes it."
         if secret is not None:
             advice = "The key lacks permissions. Run this command again."
         raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
     if session.as_json:
         with suppress(Failure):  # The secret must be shown in any case.
-            made |= find_key(client, made["id"])
-        click.echo(json.dumps(made, ensure_ascii=False))
+            new_key |= find_key(client, new_key["id"])
+        click.echo(json.dumps(new_key, ensure_ascii=False))
     else:
-        _show(made, is_chosen=secret is not None)
+        _show(new_key, is_chosen=secret is not None)
     if not session.login.has_credentials:
         # The request succeeded without an admin token, so the node's access is open.
         click.echo(
@@ -138,27 +143,27 @@ def make(
             "on all nodes.",
             err=True,
         )
-    if not wanted and not create_buckets:
+    if not grants and not create_buckets:
         click.echo(
-            f"The key has no permissions yet. To allow writes:  dynamo key allow {word} --write "
-            "BUCKET",
+            f"The key has no permissions yet. To allow writes:  dynamo key allow {quoted_id} "
+            "--write BUCKET",
             err=True,
         )
 
 
-def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[StoredPath]) -> None:
+def _check_new(client: NodeClient, name: str, key_id: str | None, paths: list[StoredPath]) -> None:
     """Raise `Failure` if a bucket is missing. Warn if another key has this name."""
-    for place in places:
-        if place.bucket != ALL:
-            client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
-    others = [
+    for path in paths:
+        if path.bucket != ALL:
+            client.ask("GET", f"/v1/buckets/{quoted(path.bucket)}")
+    namesake_ids = [
         key["id"] for key in fetch_keys(client) if key["name"] == name and key["id"] != key_id
     ]
-    if name and others:
+    if name and namesake_ids:
         click.echo(
-            f"The name {printable(name)} is also used by {printable(names(others))}, so commands "
-            "must now refer to these keys by ID. To replace a key's secret instead, use `dynamo "
-            "key rotate`.",
+            f"The name {printable(name)} is also used by {printable(names(namesake_ids))}, so "
+            "commands must now refer to these keys by ID. To replace a key's secret instead, use "
+            "`dynamo key rotate`.",
             err=True,
         )
 
@@ -166,17 +171,17 @@ def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[S
 def _show(key: Json, *, is_chosen: bool) -> None:
     """Print a key. A user-supplied secret is omitted, to keep it out of logs."""
     if is_chosen:
-        form = printable(join_key(key["id"], "SECRET"))
+        template = printable(join_key(key["id"], "SECRET"))
         click.echo(
-            f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {form}.", err=True
+            f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {template}.", err=True
         )
         return
     click.echo(join_key(key["id"], key["secret"]))
-    dots = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
+    dot_hint = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
     click.echo(
         "Store this key now, because it is shown only once. Pass the whole value to `dynamo "
         "login` or DYNAMO_KEY. For S3, the part before the dot is the access key ID, and the "
-        f"rest is the secret.{dots}",
+        f"rest is the secret.{dot_hint}",
         err=True,
     )
 
@@ -199,31 +204,31 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     secret and its presigned URLs stop working immediately.
     """
     client = session.client()
-    found = find_key(client, key)
-    when = f"after {span(overlap)}" if overlap else "immediately"
+    access_key = find_key(client, key)
+    expiry = f"after {span(overlap)}" if overlap else "immediately"
     if not overlap:
-        confirm(f"Rotate the key {_name_and_id(found)}? Its old secret expires {when}.", yes)
+        confirm(f"Rotate the key {_name_and_id(access_key)}? Its old secret expires {expiry}.", yes)
     body = {"secret": secret, "overlap": overlap or 0}
     # A retry would rotate again, and invalidate the secret that clients still use.
-    path = f"/v1/keys/{quoted(found['id'])}/rotate"
+    path = f"/v1/keys/{quoted(access_key['id'])}/rotate"
     try:
-        answer = client.ask("POST", path, body=body, repeat=False)
+        response = client.ask("POST", path, body=body, repeat=False)
     except Failure as failure:
         if failure.is_outcome_unknown and overlap:
             failure.add_advice(
-                f"If it was, the old secret expires {when}, or immediately at the next rotation. "
+                f"If it was, the old secret expires {expiry}, or immediately at the next rotation. "
                 "To avoid an outage, move its clients to a new key from `dynamo key make`."
             )
         raise
-    made = answer.json()
-    stored = read_login()
+    new_key = response.json()
+    saved_login = read_login()
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
     else:
-        _show(made, is_chosen=secret is not None)
-        click.echo(f"The old secret expires {when}.", err=True)
-    if stored == session.login and stored.key.startswith(join_key(made["id"], "")):
-        store_login(stored._replace(key=join_key(made["id"], made["secret"])))
+        _show(new_key, is_chosen=secret is not None)
+        click.echo(f"The old secret expires {expiry}.", err=True)
+    if saved_login == session.login and saved_login.key.startswith(join_key(new_key["id"], "")):
+        store_login(saved_login._replace(key=join_key(new_key["id"], new_key["secret"])))
         click.echo("Your saved login now uses the new secret.", err=True)
 
 
@@ -233,13 +238,13 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
 @with_cluster
 def allow(session: Session, key: str, **rights: tuple[str]) -> None:
     """Grant permissions to a key. KEY is its name or its id."""
-    wanted = list(_read_grants(rights))
-    if not wanted:
+    grants = list(_read_grants(rights))
+    if not grants:
         raise click.UsageError("Specify a permission, such as --read photos.")
     client = session.client()
-    found = find_key(client, key)
-    _allow(client, found["id"], wanted)
-    if found.get("policy"):
+    access_key = find_key(client, key)
+    _allow(client, access_key["id"], grants)
+    if access_key.get("policy"):
         click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
 
 
@@ -254,17 +259,19 @@ def disallow(session: Session, key: str, place: str) -> None:
     buckets.
     """
     client = session.client()
-    where = read_path(place)
-    query = {"prefix": where.key} if where.key else None
+    path = read_path(place)
+    query = {"prefix": path.key} if path.key else None
     key_id = find_key(client, key)["id"]
-    client.ask("DELETE", _grants_path(client, where.bucket, key_id), query)
+    client.ask("DELETE", _grants_path(client, path.bucket, key_id), query)
     # Show the remaining grants: a mistyped prefix removes nothing, and a bucket's creator stays its
     # owner.
-    now = find_key(client, key_id)
-    left = [right for right in now["rights"] if right["bucket"] == where.bucket]
-    if rights := ", ".join(describe_grants({**now, "rights": left, "create_buckets": False})):
+    access_key = find_key(client, key_id)
+    remaining_grants = [right for right in access_key["rights"] if right["bucket"] == path.bucket]
+    if rights := ", ".join(
+        describe_grants({**access_key, "rights": remaining_grants, "create_buckets": False})
+    ):
         click.echo(f"The key still has these grants in the bucket: {printable(rights)}", err=True)
-    if now.get("policy"):
+    if access_key.get("policy"):
         click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
 
 
@@ -275,33 +282,33 @@ def disallow(session: Session, key: str, place: str) -> None:
 def revoke(session: Session, key: str, yes: bool) -> None:
     """Revoke a key permanently. KEY is its name or its id."""
     client = session.client()
-    found = find_key(client, key)
-    confirm(f"Revoke the key {_name_and_id(found)}? Its clients will lose access.", yes)
+    access_key = find_key(client, key)
+    confirm(f"Revoke the key {_name_and_id(access_key)}? Its clients will lose access.", yes)
     # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
-    answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
-    revoked = answer.json()
-    text = ""
-    if answer.status == 200:
-        members = revoked.get("known_to", ())
+    response = client.ask("DELETE", f"/v1/keys/{quoted(access_key['id'])}", accept=(404,))
+    revocation = response.json()
+    message = ""
+    if response.status == 200:
+        members = revocation.get("known_to", ())
         verb = "rejects" if len(members) == 1 else "reject"
-        text = f"{names(members)} {verb} the key from now on."
-    if revoked.get("unknown_to"):
-        text += (
-            f" {names(revoked['unknown_to'])} cannot be reached, and will apply the revocation "
+        message = f"{names(members)} {verb} the key from now on."
+    if revocation.get("unknown_to"):
+        message += (
+            f" {names(revocation['unknown_to'])} cannot be reached, and will apply the revocation "
             "later."
         )
-    session.print_or_say(answer, text)
+    session.print_or_say(response, message)
 
 
 @command.command("ls")
 @with_cluster
 def listed(session: Session) -> None:
     """List all keys and their permissions."""
-    answer = session.client().ask("GET", "/v1/keys")
+    response = session.client().ask("GET", "/v1/keys")
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
-    keys = answer.json()["keys"]
+    keys = response.json()["keys"]
     if not keys:
         click.echo("There are no keys. Create one with `dynamo key make NAME`.", err=True)
         return
@@ -328,20 +335,20 @@ def _summarize(key: Json) -> str:
 
 def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
     """Yield a (path, permission) pair for each --read, --write and --owner option."""
-    for right, places in rights.items():
-        for text in places:
-            place = read_path(text)
-            if right == "owner" and place.key:
+    for right, path_texts in rights.items():
+        for text in path_texts:
+            path = read_path(text)
+            if right == "owner" and path.key:
                 raise click.UsageError(
-                    f"Ownership applies to a whole bucket. Use --owner {place.bucket}."
+                    f"Ownership applies to a whole bucket. Use --owner {path.bucket}."
                 )
-            yield place, right
+            yield path, right
 
 
-def _allow(client: NodeClient, key_id: str, rights: Iterable[tuple[StoredPath, str]]) -> None:
-    for place, right in rights:
-        path = _grants_path(client, place.bucket, key_id)
-        client.ask("PUT", path, body={"right": right, "prefix": place.key or None})
+def _allow(client: NodeClient, key_id: str, grants: Iterable[tuple[StoredPath, str]]) -> None:
+    for target, right in grants:
+        path = _grants_path(client, target.bucket, key_id)
+        client.ask("PUT", path, body={"right": right, "prefix": target.key or None})
 
 
 def _grants_path(client: NodeClient, bucket: str, key_id: str) -> str:

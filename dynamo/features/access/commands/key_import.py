@@ -67,48 +67,56 @@ def import_keys(
     policies that were set here.
     """
     client = session.client()
-    known = {key["id"]: key for key in fetch_keys(client)}
-    roots = [root_user] if root_user else [name for name, key in known.items() if _is_root(key)]
-    keys, external = _read(file, roots)
+    existing_keys = {key["id"]: key for key in fetch_keys(client)}
+    root_users = (
+        [root_user] if root_user else [name for name, key in existing_keys.items() if _is_root(key)]
+    )
+    keys, external_users = _read(file, root_users)
     if not keep_missing:
-        imported = {name for name, key in known.items() if key.get("imported")}
-        missing = sorted(imported - {key.id for key in keys})
-        keys += [ExportedKey(name, disabled="it is no longer in the export") for name in missing]
+        imported_ids = {name for name, key in existing_keys.items() if key.get("imported")}
+        missing_ids = sorted(imported_ids - {key.id for key in keys})
+        keys += [
+            ExportedKey(name, disabled="it is no longer in the export") for name in missing_ids
+        ]
     if not session.as_json:
         print_table(("ID", "POLICIES"), [(key.id, _describe(key)) for key in keys])
     click.echo(f"Warning: {_DIFFERENCES}", err=True)
     warn_if_open(client)
     if keys:
         confirm(f"Import {format_count(len(keys), 'key')}?", yes)
-    unsupported = ["LDAP and OpenID identities are not supported."]
-    reports = [_printed(_Report(name, problems=unsupported)) for name in external]
+    problems = ["LDAP and OpenID identities are not supported."]
+    reports = [_printed(_Report(name, problems=problems)) for name in external_users]
     for key in keys:
-        report = _disable(client, key) if key.disabled else _import(client, key, known.get(key.id))
+        report = (
+            _disable(client, key)
+            if key.disabled
+            else _import(client, key, existing_keys.get(key.id))
+        )
         reports.append(_printed(report))
     if session.as_json:
         click.echo(json.dumps({"keys": [*map(asdict, reports)], "warnings": [_DIFFERENCES]}))
     outcomes = [report.outcome for report in reports]
-    counts = ", ".join(f"{outcomes.count(each)} {each}" for each in sorted(set(outcomes)))
+    counts = ", ".join(f"{outcomes.count(outcome)} {outcome}" for outcome in sorted(set(outcomes)))
     click.echo(f"Keys: {counts or 'none in the export'}.", err=True)
-    if failed := [report.id for report in reports if report.problems]:
+    if failed_ids := [report.id for report in reports if report.problems]:
         raise Failure(
-            f"The permissions of {printable(names(failed))} differ from MinIO's. "
+            f"The permissions of {printable(names(failed_ids))} differ from MinIO's. "
             "`dynamo key policy KEY FILE` sets another policy."
         )
 
 
-def _read(file: str, roots: list[str]) -> tuple[list[ExportedKey], list[str]]:
+def _read(file: str, root_users: list[str]) -> tuple[list[ExportedKey], list[str]]:
     try:
         with ZipFile(file) as archive:
             export = read_export(archive)
-        return list(list_keys(export, roots)), list_external(export)
+        return list(list_keys(export, root_users)), list_external(export)
     except (OSError, BadZipFile, KeyError, ValueError, TypeError, AttributeError, RecursionError):
-        why = f"{printable(file)} is not a file of `mc admin cluster iam export`."
-        raise Failure(why, WRONG_USE) from None
+        message = f"{printable(file)} is not a file of `mc admin cluster iam export`."
+        raise Failure(message, WRONG_USE) from None
 
 
 def _is_root(key: Json) -> bool:
-    owns_all = any(each["right"] == "owner" for each in key.get("in_all_buckets", ()))
+    owns_all = any(grant["right"] == "owner" for grant in key.get("in_all_buckets", ()))
     return owns_all and not (key.get("imported") or key.get("policy") or key.get("disabled"))
 
 
@@ -129,39 +137,39 @@ def _printed(report: _Report) -> _Report:
 
 def _disable(client: NodeClient, key: ExportedKey) -> _Report:
     path = f"/v1/keys/{quoted(key.id)}/disable"
-    answer = client.ask("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
-    if answer.status == 204:
+    response = client.ask("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
+    if response.status == 204:
         return _Report(key.id, "disabled", [f"Disabled, because {key.disabled}."])
-    if answer.json()["code"] == "no_such_key":
+    if response.json()["code"] == "no_such_key":
         return _Report(key.id, "skipped", [f"Not imported, because {key.disabled}."])
-    why = f"Not disabled here, although {key.disabled}. {answer.json()['detail']}"
-    return _Report(key.id, problems=[why])
+    problem = f"Not disabled here, although {key.disabled}. {response.json()['detail']}"
+    return _Report(key.id, problems=[problem])
 
 
-def _import(client: NodeClient, key: ExportedKey, before: Json | None) -> _Report:
-    sent = ("secret", "user", "policies", "session_policy", "expires")
-    body = {name: getattr(key, name) for name in sent}
+def _import(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _Report:
+    field_names = ("secret", "user", "policies", "session_policy", "expires")
+    body = {name: getattr(key, name) for name in field_names}
     path = f"/v1/keys/{quoted(key.id)}/import"
-    answer = client.ask("PUT", path, body=body, accept=(400, 409, 413))
-    result = answer.json()
-    if answer.status != 200:
+    response = client.ask("PUT", path, body=body, accept=(400, 409, 413))
+    result = response.json()
+    if response.status != 200:
         return _Report(key.id, problems=[result["detail"]])
     if result["outcome"] == "revoked":
         return _Report(key.id, "skipped", ["Not imported, because it was revoked here."])
-    kept = [f"Its {part} was changed here, and is kept." for part in result["kept"]]
-    report = _Report(key.id, result["outcome"], kept)
+    warnings = [f"Its {part} was changed here, and is kept." for part in result["kept"]]
+    report = _Report(key.id, result["outcome"], warnings)
     if "policy" in result["kept"]:
         return report
     report.problems += key.problems
-    texts = "".join((*key.policies.values(), key.session_policy)).lower()
-    if "aws:sourceip" in texts or "aws:securetransport" in texts:
+    policy_text = "".join((*key.policies.values(), key.session_policy)).lower()
+    if "aws:sourceip" in policy_text or "aws:securetransport" in policy_text:
         report.warnings.append(
             "aws:SourceIp and aws:SecureTransport describe the connection to the node. "
             "X-Forwarded headers of a proxy do not count."
         )
-    if before is not None and (grants := ", ".join(describe_grants(before))):
+    if existing_key is not None and (grants := ", ".join(describe_grants(existing_key))):
         # Release 0.4.0 translated policies into grants, which may be wider.
-        (report.warnings if before["imported"] else report.problems).append(
+        (report.warnings if existing_key["imported"] else report.problems).append(
             f"Besides its policies it has these grants: {grants}. See `dynamo key disallow`."
         )
     return report

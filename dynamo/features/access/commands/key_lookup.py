@@ -22,16 +22,20 @@ def fetch_keys(client: NodeClient) -> list[Json]:
     return keys
 
 
-def find_key(client: NodeClient, text: str) -> Json:
+def find_key(client: NodeClient, name_or_id: str) -> Json:
     """Return the key with this name or id. Raise `Failure` unless there is exactly one."""
     keys = fetch_keys(client)
-    found = [key for key in keys if text == key["id"]] or [k for k in keys if text == k["name"]]
-    if not found:
-        raise Failure(f"There is no key {printable(text)}.", NOT_THERE)
-    if len(found) > 1:
-        ids = names([key["id"] for key in found])
-        raise Failure(f"Several keys have the name {printable(text)}: {ids}. Give the id of one.")
-    return found[0]
+    matches = [key for key in keys if name_or_id == key["id"]] or [
+        key for key in keys if name_or_id == key["name"]
+    ]
+    if not matches:
+        raise Failure(f"There is no key {printable(name_or_id)}.", NOT_THERE)
+    if len(matches) > 1:
+        ids = names([key["id"] for key in matches])
+        raise Failure(
+            f"Several keys have the name {printable(name_or_id)}: {ids}. Give the id of one."
+        )
+    return matches[0]
 
 
 def describe_grants(key: Json) -> Iterable[str]:

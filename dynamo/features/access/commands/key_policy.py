@@ -32,31 +32,31 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
     if file is not None and remove:
         raise click.UsageError("Give either FILE or --remove.")
     client = session.client()
-    found = find_key(client, key)
+    access_key = find_key(client, key)
     if file is None and not remove:
-        _show(found.get("policy"), as_json=session.as_json)
-        _print_warnings(found.get("policy"))
+        _show(access_key.get("policy"), as_json=session.as_json)
+        _print_warnings(access_key.get("policy"))
         return
-    path = f"/v1/keys/{quoted(found['id'])}/policy"
+    path = f"/v1/keys/{quoted(access_key['id'])}/policy"
     if file is None:
         client.ask("DELETE", path)
     else:
         client.ask("PUT", path, body=_read_policy(file))
         warn_if_open(client)
-    stored = find_key(client, found["id"])["policy"]
+    stored_policy = find_key(client, access_key["id"])["policy"]
     if session.as_json:
-        _show(stored, as_json=True)
+        _show(stored_policy, as_json=True)
     click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
-    _print_warnings(stored)
-    if (found["policy"] or {}).get("minio_user"):
+    _print_warnings(stored_policy)
+    if (access_key["policy"] or {}).get("minio_user"):
         click.echo(
             "Warning: The imported policies, including any session policy, are gone. MinIO's "
             "evaluation rules no longer apply to this key, and later imports keep this change.",
             err=True,
         )
-    if found["disabled"]:
+    if access_key["disabled"]:
         click.echo("Warning: The key stays disabled until an import enables it.", err=True)
-    if grants := ", ".join(describe_grants(found)):
+    if grants := ", ".join(describe_grants(access_key)):
         click.echo(f"The key keeps these grants: {printable(grants)}", err=True)
 
 
@@ -72,23 +72,27 @@ def _read_policy(file: BinaryIO) -> dict[str, Any]:
         raise Failure(str(error), WRONG_USE) from None
 
 
-def _print_warnings(stored: Json | None) -> None:
-    for warning in (stored or {}).get("warnings", ()):
+def _print_warnings(key_policy: Json | None) -> None:
+    for warning in (key_policy or {}).get("warnings", ()):
         click.echo(f"Warning: {printable(warning)}", err=True)
 
 
-def _show(found: Json | None, *, as_json: bool) -> None:
+def _show(key_policy: Json | None, *, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps(found))
-    elif found is None:
+        click.echo(json.dumps(key_policy))
+    elif key_policy is None:
         click.echo("The key has no policy.", err=True)
     else:
-        if found["minio_user"]:
-            click.echo(f"Imported from the MinIO user {printable(found['minio_user'])}.", err=True)
-        titled = [(name and f"Policy {name}:", text) for name, text in found["documents"].items()]
-        if found["session"]:
-            titled.append(("Session policy:", found["session"]))
-        for title, text in titled:
+        if key_policy["minio_user"]:
+            click.echo(
+                f"Imported from the MinIO user {printable(key_policy['minio_user'])}.", err=True
+            )
+        sections = [
+            (name and f"Policy {name}:", text) for name, text in key_policy["documents"].items()
+        ]
+        if key_policy["session"]:
+            sections.append(("Session policy:", key_policy["session"]))
+        for title, text in sections:
             if title:
                 click.echo(printable(title), err=True)
             click.echo(json.dumps(json.loads(text), indent=2))
@@ -113,21 +117,26 @@ def check(
     ACTION is an S3 action such as s3:GetObject, or read, write, delete or list. PATH is BUCKET,
     BUCKET/FILE or BUCKET/PREFIX. The exit status is 0 if the request is allowed, and 1 if denied.
     """
-    if not all("=" in each for each in context):
+    if not all("=" in pair for pair in context):
         raise click.BadParameter("Write it as NAME=VALUE.", param_hint="'--context'")
-    body: dict[str, Any] = {"action": action, "context": dict(c.split("=", 1) for c in context)}
+    body: dict[str, Any] = {
+        "action": action,
+        "context": dict(pair.split("=", 1) for pair in context),
+    }
     if path:
-        place = read_path(path.removeprefix("arn:aws:s3:::"))
-        body |= {"bucket": place.bucket, "key": place.key}
+        target = read_path(path.removeprefix("arn:aws:s3:::"))
+        body |= {"bucket": target.bucket, "key": target.key}
     client = session.client()
-    answer = client.ask("POST", f"/v1/keys/{quoted(find_key(client, key)['id'])}/check", body=body)
-    result = answer.json()
+    response = client.ask(
+        "POST", f"/v1/keys/{quoted(find_key(client, key)['id'])}/check", body=body
+    )
+    result = response.json()
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
     else:
-        word = "Allowed" if result["allowed"] else "Denied"
-        click.echo(f"{word} by {printable(result['reason'])}.")
-    if missing := printable(", ".join(result["missing_context"])):
-        click.echo(f"Warning: Checked without a value for {missing}. See --context.", err=True)
+        verdict = "Allowed" if result["allowed"] else "Denied"
+        click.echo(f"{verdict} by {printable(result['reason'])}.")
+    if missing_keys := printable(", ".join(result["missing_context"])):
+        click.echo(f"Warning: Checked without a value for {missing_keys}. See --context.", err=True)
     if not result["allowed"]:
         click.get_current_context().exit(1)

@@ -33,23 +33,23 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
             WRONG_USE,
         )
     file = read_file_path(place)
-    wanted = {
+    body = {
         "bucket": file.bucket,
         "key": file.key,
         "method": "PUT" if upload else "GET",
         "seconds": seconds,
     }
     client = session.client()
-    answer = client.ask("POST", "/v1/links", body=wanted)
+    response = client.ask("POST", "/v1/links", body=body)
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
     else:
-        link = answer.json()
+        link = response.json()
         click.echo(link["url"])
         if link["until"] is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
         else:
-            until = moment(link["until"], session.timing.wall())
-            click.echo(f"The URL is valid until {until}.", err=True)
+            expiry = moment(link["until"], session.timing.wall())
+            click.echo(f"The URL is valid until {expiry}.", err=True)
     if not upload and not is_file(client, file):
         click.echo(f"Warning: {file} does not exist yet, so the URL returns an error.", err=True)

@@ -39,11 +39,11 @@ class ExportedKey:
     problems: list[str] = field(default_factory=list)
     """A sentence for each permission that cannot be imported."""
 
-    def refuse(self, why: str) -> None:
+    def refuse(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
         self.policies = {"import-refused": _everything("Deny")}
         self.session_policy = ""
-        self.problems = [f"{why} The key is denied everything until it gets another policy."]
+        self.problems = [f"{reason} The key is denied everything until it gets another policy."]
 
 
 def read_export(archive: ZipFile) -> dict[str, Json]:
@@ -64,10 +64,10 @@ def list_external(export: Mapping[str, Json]) -> list[str]:
     return sorted(users | (export["group_mappings"].keys() - export["groups"].keys()))
 
 
-def list_keys(export: Mapping[str, Json], roots: Collection[str]) -> Iterator[ExportedKey]:
+def list_keys(export: Mapping[str, Json], root_users: Collection[str]) -> Iterator[ExportedKey]:
     """Yield all users and access keys.
 
-    `roots` lists possible names of MinIO's root user, which the export omits.
+    `root_users` lists possible names of MinIO's root user, which the export omits.
     """
     for name, user in sorted(export["users"].items()):
         key = ExportedKey(name, user["secretKey"], name)
@@ -75,11 +75,11 @@ def list_keys(export: Mapping[str, Json], roots: Collection[str]) -> Iterator[Ex
         yield _validated(key)
     for name, account in sorted(export["svcaccts"].items()):
         if name != "site-replicator-0":
-            yield _validated(_read_account(export, name, account, roots))
+            yield _validated(_read_account(export, name, account, root_users))
 
 
 def _read_account(
-    export: Mapping[str, Json], name: str, account: Json, roots: Collection[str]
+    export: Mapping[str, Json], name: str, account: Json, root_users: Collection[str]
 ) -> ExportedKey:
     key = ExportedKey(name, account["secretKey"], account["parent"])
     if (account.get("expiration") or "") > "1971":
@@ -91,7 +91,7 @@ def _read_account(
         key.refuse(f"Its user {key.user!r} comes from LDAP or OpenID, which is not supported.")
     elif key.user in export["users"]:
         _inherit(export, key)
-    elif key.user in roots:
+    elif key.user in root_users:
         key.policies = {"root": _everything("Allow")}
     else:
         key.refuse(
@@ -113,9 +113,11 @@ def _inherit(export: Mapping[str, Json], key: ExportedKey) -> None:
                 key.disabled = f"the group {name!r} is disabled in MinIO"
     if export["users"][key.user]["status"] != "enabled":
         key.disabled = f"the user {key.user!r} is disabled in MinIO"
-    names = {name.strip() for each in mappings if each for name in each["policy"].split(",")}
-    known = export["policies"]
-    key.policies = {name: _encode(known[name]) for name in sorted(names) if name in known}
+    names = {
+        name.strip() for mapping in mappings if mapping for name in mapping["policy"].split(",")
+    }
+    policies = export["policies"]
+    key.policies = {name: _encode(policies[name]) for name in sorted(names) if name in policies}
 
 
 def _validated(key: ExportedKey) -> ExportedKey:
@@ -133,17 +135,21 @@ def _validated(key: ExportedKey) -> ExportedKey:
     return key
 
 
-def _encode(value: Json) -> str:
+def _encode(policy: Json) -> str:
     """Return a policy as JSON. MinIO exports lists of strings in random order, so sort them."""
 
-    def sort(each: Any) -> Any:
-        if isinstance(each, dict):
-            return {name: sort(item) for name, item in each.items()}
-        if isinstance(each, list):
-            return sorted(each) if all(isinstance(i, str) for i in each) else [*map(sort, each)]
-        return each
+    def sort_lists(node: Any) -> Any:
+        if isinstance(node, dict):
+            return {name: sort_lists(item) for name, item in node.items()}
+        if isinstance(node, list):
+            return (
+                sorted(node)
+                if all(isinstance(item, str) for item in node)
+                else [*map(sort_lists, node)]
+            )
+        return node
 
-    return json.dumps(sort(value), ensure_ascii=False)
+    return json.dumps(sort_lists(policy), ensure_ascii=False)
 
 
 def _everything(effect: str) -> str:

@@ -96,9 +96,9 @@ def _leave_in_file(session: Session, conf: str, token: str) -> None:
         folder.write("admin", f"{token}\n")
     except ConfigError as error:
         raise Failure(f"The token was not replaced: {error}") from None
-    until = session.timing.now() + TAKE_S
+    deadline = session.timing.now() + TAKE_S
     while not _is_accepted(session, _own_login(config, folder.where / "ca.pem"), token):
-        if session.timing.now() > until:
+        if session.timing.now() > deadline:
             raise Failure(
                 f"The token is in {folder.where / 'admin'}, but is not valid yet. It takes effect "
                 "once this node runs with `access: keys` and can reach a majority of the nodes."
@@ -112,25 +112,25 @@ def _own_login(config: Config, ca: Path) -> Login:
     return Login(f"https://{config.advertise.api}", ca=read_ca(str(ca)) if exists(ca) else "")
 
 
-def _is_accepted(session: Session, place: Login, token: str) -> bool:
-    login = Login(place.node, admin_token=token, ca=place.ca or session.login.ca)
+def _is_accepted(session: Session, target: Login, token: str) -> bool:
+    login = Login(target.node, admin_token=token, ca=target.ca or session.login.ca)
     try:
-        answer = NodeClient(NodeList(place.node, None), session.timing, login).ask(
+        response = NodeClient(NodeList(target.node, None), session.timing, login).ask(
             "GET", "/v1/access"
         )
     except Failure:
         return False
-    return bool(answer.json()["client"] == "admin")
+    return bool(response.json()["client"] == "admin")
 
 
 def _renew_login(session: Session, token: str) -> None:
     """Update the saved CLI login if it is for this cluster. Warn if the old token still works."""
-    stored = read_login()
-    old = session.login.admin_token
-    if stored.admin_token and _is_accepted(session, stored, token):
-        store_login(stored._replace(admin_token=token))
+    saved_login = read_login()
+    old_token = session.login.admin_token
+    if saved_login.admin_token and _is_accepted(session, saved_login, token):
+        store_login(saved_login._replace(admin_token=token))
         click.echo("Your saved login now uses the new token.", err=True)
-    if old and _is_accepted(session, session.login, old):
+    if old_token and _is_accepted(session, session.login, old_token):
         click.echo(
             "The old token still works on nodes that have it as cluster.admin_token. Remove it "
             "from their configuration, and restart them.",

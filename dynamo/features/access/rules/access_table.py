@@ -64,11 +64,11 @@ class AccessTable:
             return
         right = right_of(entry.name)
         if right is not None:
-            place = (right.bucket_id, right.key_id)
-            others = self._rights.pop(place, frozenset()) - {right}
-            held = others | {right} if entry.exists else others
-            if held:
-                self._rights[place] = held
+            index_key = (right.bucket_id, right.key_id)
+            other_grants = self._rights.pop(index_key, frozenset()) - {right}
+            grants = other_grants | {right} if entry.exists else other_grants
+            if grants:
+                self._rights[index_key] = grants
 
     def allows(self, key_id: str | None, bucket: Bucket, action: Action, key: str = "") -> bool:
         """Return True if ownership or a grant allows `action` on the file or prefix `key`."""
@@ -76,9 +76,9 @@ class AccessTable:
             return False
         if key_id == self.owner_of(bucket):
             return True
-        needed = _NEEDED[action]
+        sufficient_rights = _NEEDED[action]
         return any(
-            right.right in needed and (key.startswith(right.prefix) or action == "see")
+            right.right in sufficient_rights and (key.startswith(right.prefix) or action == "see")
             for right in self._held(key_id, bucket)
         )
 
@@ -110,10 +110,12 @@ class AccessTable:
 
     def rights(self, bucket_id: bytes | None = None, key_id: str | None = None) -> list[Right]:
         """Return sorted grants, optionally filtered by bucket and by access key."""
-        found: Iterable[Right] = (
+        grants: Iterable[Right] = (
             right
-            for (place, holder), rights in self._rights.items()
-            if bucket_id in (None, place) and key_id in (None, holder)
+            for (grant_bucket_id, grant_key_id), rights in self._rights.items()
+            if bucket_id in (None, grant_bucket_id) and key_id in (None, grant_key_id)
             for right in rights
         )
-        return sorted(found, key=lambda r: (r.bucket_id, r.key_id, r.prefix, r.right))
+        return sorted(
+            grants, key=lambda grant: (grant.bucket_id, grant.key_id, grant.prefix, grant.right)
+        )

@@ -42,11 +42,11 @@ class Acl(msgspec.Struct, frozen=True, array_like=True):
 
     def allows(self, key_id: str | None, permission: Permission, *, ignores_groups: bool) -> bool:
         """Return True if the ACL grants a permission. `ignores_groups` skips group grants."""
-        names = {key_id} if key_id else set()
+        grantees = {key_id} if key_id else set()
         if not ignores_groups:
-            names |= PUBLIC_GROUPS if key_id else {EVERYBODY}
+            grantees |= PUBLIC_GROUPS if key_id else {EVERYBODY}
         return any(
-            grant.grantee in names and grant.permission in (permission, "FULL_CONTROL")
+            grant.grantee in grantees and grant.permission in (permission, "FULL_CONTROL")
             for grant in self.grants
         )
 
@@ -84,11 +84,13 @@ def private_acl(owner: str) -> Acl:
 
 def canned_acl(name: str, owner: str, bucket_owner: str) -> Acl | None:
     """Return the canned ACL with this name, or None if the name is unknown."""
-    own = private_acl(owner).grants
+    owner_grants = private_acl(owner).grants
     if name in _FOR_BUCKET_OWNER:
-        more = (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),) if bucket_owner != owner else ()
-        return Acl(owner, own + more)
-    return Acl(owner, own + _CANNED[name]) if name in _CANNED else None
+        extra_grants = (
+            (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),) if bucket_owner != owner else ()
+        )
+        return Acl(owner, owner_grants + extra_grants)
+    return Acl(owner, owner_grants + _CANNED[name]) if name in _CANNED else None
 
 
 def name_public_acl(acl: Acl) -> str | None:

@@ -76,57 +76,75 @@ def parse_document(text: str) -> dict[str, Any]:
     statements = document.get("Statement") or []
     if not isinstance(statements, list):
         statements = [statements]
-    if not all(isinstance(each, dict) for each in statements):
+    if not all(isinstance(statement, dict) for statement in statements):
         raise PolicyError("Each Statement must be a JSON object.")
     return {**document, "Statement": statements}
 
 
 def parse_policy(text: str, bucket: str) -> Policy:
     """Parse a bucket policy. Raise `PolicyError` if it is invalid or not fully supported."""
-    statements, with_variables = _read_statements(text)
-    found = []
-    for number, each in enumerate(statements, 1):
-        found.append(parsed := _statement(each, number, bucket, _actions, with_variables))
-        if not parsed.actions.is_negated:
-            _require_resource(parsed.actions, parsed.resources)
-    if sum(has_variables(text) for each in found for text in each.texts()) > VARIABLES_MAX:
+    elements, with_variables = _read_statements(text)
+    statements = []
+    for number, element in enumerate(elements, 1):
+        statements.append(
+            statement := _statement(element, number, bucket, _actions, with_variables)
+        )
+        if not statement.actions.is_negated:
+            _require_resource(statement.actions, statement.resources)
+    if (
+        sum(has_variables(text) for statement in statements for text in statement.texts())
+        > VARIABLES_MAX
+    ):
         raise PolicyError(f"Variables can appear in at most {VARIABLES_MAX} strings of a policy.")
-    return Policy(tuple(found), any(_needs_release_0_6(each, _KNOWN_ACTIONS) for each in found))
+    return Policy(
+        tuple(statements),
+        any(_needs_release_0_6(statement, _KNOWN_ACTIONS) for statement in statements),
+    )
 
 
 def parse_identity_policy(text: str) -> Policy:
     """Parse the policy of an access key. Raise `PolicyError` as `parse_policy` does."""
-    statements, with_variables = _read_statements(text)
-    actions = partial(_actions, names=_IDENTITY_ACTIONS)
-    found = []
+    elements, with_variables = _read_statements(text)
+    read_actions = partial(_actions, names=_IDENTITY_ACTIONS)
+    statements = []
     is_rewritten = False
-    for number, each in enumerate(statements, 1):
-        kept = _without_other_services(each)
-        is_rewritten |= kept != each
-        found.append(parse_identity_statement(kept, number, actions, with_variables=with_variables))
-    is_new = is_rewritten or any(_needs_release_0_6(each, _IDENTITY_ACTIONS) for each in found)
-    return Policy(tuple(found), is_new)
+    for number, element in enumerate(elements, 1):
+        s3_element = _without_other_services(element)
+        is_rewritten |= s3_element != element
+        statements.append(
+            parse_identity_statement(
+                s3_element, number, read_actions, with_variables=with_variables
+            )
+        )
+    needs_0_6 = is_rewritten or any(
+        _needs_release_0_6(statement, _IDENTITY_ACTIONS) for statement in statements
+    )
+    return Policy(tuple(statements), needs_0_6)
 
 
 def _without_other_services(statement: Mapping[str, Any]) -> dict[str, Any]:
     """Remove the actions and resources that exist only on AWS, and thus match nothing."""
-    kept = dict(statement)
+    s3_statement = dict(statement)
 
-    def keep(name: str, texts: list[str]) -> None:
+    def replace_element(name: str, texts: list[str]) -> None:
         if texts != read_texts(statement[name], name):
-            kept[name] = texts or _NOTHING
+            s3_statement[name] = texts or _NOTHING
 
     for name in statement.keys() & ("Action", "NotAction"):
         actions = read_texts(statement[name], "Action")
-        keep(name, [text for text in actions if not _is_foreign_action(text.lower())])
-    if kept.get("Action") is _NOTHING:
+        replace_element(name, [text for text in actions if not _is_foreign_action(text.lower())])
+    if s3_statement.get("Action") is _NOTHING:
         # Other services have their own condition keys and kinds of resources.
-        kept.pop("Condition", None)
-        return kept | dict.fromkeys(kept.keys() & ("Resource", "NotResource"), _NOTHING)
+        s3_statement.pop("Condition", None)
+        return s3_statement | dict.fromkeys(
+            s3_statement.keys() & ("Resource", "NotResource"), _NOTHING
+        )
     for name in statement.keys() & ("Resource", "NotResource"):
         arns = read_texts(statement[name], "Resource")
-        keep(name, [_WIDE_ARN.sub(_ARN, arn) for arn in arns if not _FOREIGN_RESOURCE.match(arn)])
-    return kept
+        replace_element(
+            name, [_WIDE_ARN.sub(_ARN, arn) for arn in arns if not _FOREIGN_RESOURCE.match(arn)]
+        )
+    return s3_statement
 
 
 def _is_foreign_action(text: str) -> bool:
@@ -149,16 +167,18 @@ def _matches_any(pattern: str, names: Iterable[str]) -> bool:
 
 
 def parse_identity_statement(
-    found: Mapping[str, Any],
+    element: Mapping[str, Any],
     number: int,
     read_actions: Callable[[Any], Iterable[str]],
     *,
     with_variables: bool,
 ) -> Statement:
     """Parse a statement that has no principal, and may name any bucket."""
-    if "Principal" in found or "NotPrincipal" in found:
+    if "Principal" in element or "NotPrincipal" in element:
         raise PolicyError("The policy of a key applies to that key. Remove the Principal.")
-    return _statement({**found, "Principal": EVERYBODY}, number, None, read_actions, with_variables)
+    return _statement(
+        {**element, "Principal": EVERYBODY}, number, None, read_actions, with_variables
+    )
 
 
 def _read_statements(text: str) -> tuple[list[dict[str, Any]], bool]:
@@ -174,32 +194,32 @@ def _read_statements(text: str) -> tuple[list[dict[str, Any]], bool]:
 
 
 def _statement(
-    found: Mapping[str, Any],
+    element: Mapping[str, Any],
     number: int,
     bucket: str | None,
     read_actions: Callable[[Any], Iterable[str]],
     with_variables: bool,
 ) -> Statement:
-    lists = ("Principal", "Action", "Resource")
+    list_names = ("Principal", "Action", "Resource")
     _reject_unknown(
-        found, ("Sid", "Effect", "Condition", *lists, *(f"Not{name}" for name in lists))
+        element, ("Sid", "Effect", "Condition", *list_names, *(f"Not{name}" for name in list_names))
     )
-    if found.get("Effect") not in ("Allow", "Deny"):
+    if element.get("Effect") not in ("Allow", "Deny"):
         raise PolicyError("The Effect of a statement must be Allow or Deny.")
-    principals = _choice(found, "Principal", _principals)
+    principals = _choice(element, "Principal", _principals)
     session_arns = frozenset(filter(SESSION_ARN.fullmatch, principals.items))
-    if session_arns and (found["Effect"] == "Allow" or principals.is_negated):
+    if session_arns and (element["Effect"] == "Allow" or principals.is_negated):
         raise PolicyError(
             f"{min(session_arns)!r} is no access key. Only the Principal of a Deny can be a role."
         )
     return Statement(
-        "allow" if found["Effect"] == "Allow" else "deny",
+        "allow" if element["Effect"] == "Allow" else "deny",
         principals,
-        _choice(found, "Action", read_actions),
-        _choice(found, "Resource", lambda value: _resources(value, bucket, with_variables)),
-        parse_conditions(found.get("Condition", {}), with_variables=with_variables),
-        f"statement {number}" + (f" ({found['Sid']!r})" if found.get("Sid") else ""),
-        _names_all_keys(found),
+        _choice(element, "Action", read_actions),
+        _choice(element, "Resource", lambda value: _resources(value, bucket, with_variables)),
+        parse_conditions(element.get("Condition", {}), with_variables=with_variables),
+        f"statement {number}" + (f" ({element['Sid']!r})" if element.get("Sid") else ""),
+        _names_all_keys(element),
         session_arns,
         is_of_key=bucket is None,
     )
@@ -220,11 +240,15 @@ def _names_all_keys(statement: Mapping[str, Any]) -> bool:
     A statement that shuts out every access key shuts out anonymous clients too. Otherwise any
     client could escape it by omitting its signature.
     """
-    admitted = statement.get("Principal" if statement["Effect"] == "Allow" else "NotPrincipal")
-    if not isinstance(admitted, dict):
+    principal = statement.get("Principal" if statement["Effect"] == "Allow" else "NotPrincipal")
+    if not isinstance(principal, dict):
         return False
-    kinds = admitted.keys() & _KINDS_OF_KEYS
-    texts = [text for kind in kinds for text in read_texts(admitted[kind], "Principal")]
+    principal_types = principal.keys() & _KINDS_OF_KEYS
+    texts = [
+        text
+        for principal_type in principal_types
+        for text in read_texts(principal[principal_type], "Principal")
+    ]
     return EVERYBODY not in texts and EVERYBODY in map(_principal, texts)
 
 
@@ -235,15 +259,15 @@ def _principals(value: Any) -> Iterable[str]:
         raise PolicyError('The Principal must be "*" or {"AWS": …}.')
     _reject_unknown(value, (*_KINDS_OF_KEYS, "Service", "Federated"))
     return [
-        _principal(item) if kind in _KINDS_OF_KEYS else _outsider(kind, item)
-        for kind in value
-        for item in read_texts(value[kind], "Principal")
+        _principal(item) if principal_type in _KINDS_OF_KEYS else _outsider(principal_type, item)
+        for principal_type in value
+        for item in read_texts(value[principal_type], "Principal")
     ]
 
 
-def _outsider(kind: str, text: str) -> str:
+def _outsider(principal_type: str, text: str) -> str:
     """Validate a Service or Federated principal, and return a placeholder for it."""
-    if kind == "Service" and not text.endswith(".amazonaws.com"):
+    if principal_type == "Service" and not text.endswith(".amazonaws.com"):
         raise PolicyError(f"The Principal {text!r} is not the name of a Service.")
     return NOBODY
 
@@ -293,25 +317,33 @@ def _require_resource(actions: Choice, resources: Choice) -> None:
     has_objects = any("/" in item or item.endswith("*") for item in resources.items)
     has_bucket = any("/" not in item for item in resources.items)
     for pattern in actions.items:
-        named = [known for low, known in _KNOWN_ACTIONS.items() if matches_pattern(pattern, low)]
-        kinds = {known not in ACTIONS or ACTIONS[known].kind != "bucket" for known in named}
-        is_offered = any(known in ACTIONS for known in named)
-        if is_offered and not ((True in kinds and has_objects) or (False in kinds and has_bucket)):
+        matching_actions = [
+            action
+            for lowercase, action in _KNOWN_ACTIONS.items()
+            if matches_pattern(pattern, lowercase)
+        ]
+        targets_object = {
+            action not in ACTIONS or ACTIONS[action].kind != "bucket" for action in matching_actions
+        }
+        is_supported = any(action in ACTIONS for action in matching_actions)
+        if is_supported and not (
+            (True in targets_object and has_objects) or (False in targets_object and has_bucket)
+        ):
             raise PolicyError(
                 f"The Action s3:{pattern} does not apply to any Resource of its statement."
             )
 
 
-def _reject_unknown(found: Mapping[str, Any], known: Iterable[str]) -> None:
+def _reject_unknown(element: Mapping[str, Any], known_names: Iterable[str]) -> None:
     """Reject unknown policy elements, because they could not be enforced."""
-    others = sorted(found.keys() - set(known))
-    if others:
-        raise PolicyError(f"The policy has an element that is not supported: {others[0]}.")
+    unknown_names = sorted(element.keys() - set(known_names))
+    if unknown_names:
+        raise PolicyError(f"The policy has an element that is not supported: {unknown_names[0]}.")
 
 
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object, rejecting duplicate keys instead of silently keeping the last."""
-    found = dict(pairs)
-    if len(found) < len(pairs):
+    json_object = dict(pairs)
+    if len(json_object) < len(pairs):
         raise PolicyError("The policy has an element twice.")
-    return found
+    return json_object

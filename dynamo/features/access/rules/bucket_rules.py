@@ -59,8 +59,8 @@ class BucketRules:
     @property
     def is_public(self) -> bool:
         """True if the bucket policy or an effective bucket ACL grants public access."""
-        counts = self.has_acls and not self.block.ignore_public_acls
-        return self.has_public_policy or (counts and self.acl.is_public)
+        acl_applies = self.has_acls and not self.block.ignore_public_acls
+        return self.has_public_policy or (acl_applies and self.acl.is_public)
 
 
 def rules_of(bucket: Bucket) -> BucketRules:

@@ -39,7 +39,11 @@ class ClaimReview:
 
     def list_warnings(self, policy: Policy, key_id: str | None) -> Iterator[str]:
         """Review the policy of an access key, or of a bucket for None."""
-        own = {folder for each in policy.statements for folder in self._list_folders(each, key_id)}
+        policy_folders = {
+            folder
+            for statement in policy.statements
+            for folder in self._list_folders(statement, key_id)
+        }
         for statement in policy.statements:
             for key in sorted(statement.claim_keys):
                 qualifier = qualifier_of(key)
@@ -51,8 +55,8 @@ class ClaimReview:
                         f"so it allows nothing. Replace {qualifier!r} with the name of an issuer."
                     )
             for parent, providers in self._list_folders(statement, key_id):
-                users = {each for place, each in own if place == parent}
-                if users.union(self._users.get(parent, ())) != {providers}:
+                folder_providers = {group for folder, group in policy_folders if folder == parent}
+                if folder_providers.union(self._users.get(parent, ())) != {providers}:
                     yield (
                         f"In {statement.label}, the people of another issuer also get folders in "
                         f"{parent!r}, so those with equal claims share their files. Give each "
@@ -60,8 +64,8 @@ class ClaimReview:
                     )
 
     def _is_ambiguous(self, qualifier: str, statement: Statement, key_id: str | None) -> bool:
-        shared = self.qualifiers.list_shared(key_id or statement.only_key)
-        return qualifier in shared and f"{ANY_ISSUER}:iss" not in statement.claim_keys
+        shared_qualifiers = self.qualifiers.list_shared(key_id or statement.only_key)
+        return qualifier in shared_qualifiers and f"{ANY_ISSUER}:iss" not in statement.claim_keys
 
     def _list_folders(self, statement: Statement, key_id: str | None) -> Iterator[_Folder]:
         if statement.effect == "deny" or statement.resources.is_negated:

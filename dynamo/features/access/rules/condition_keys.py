@@ -135,17 +135,19 @@ def depends_on_object(key: str, action: str) -> bool:
     return name == EXISTING_TAG or (name in _KEYS_OF_OBJECTS and can_have_value(key, action))
 
 
-def list_spellings(key: str, value: str, wanted: str) -> Iterable[str]:
-    """Return the equivalent forms of a condition value, to compare with a policy's `wanted`."""
-    if key == "aws:principalarn" and SHORT_ARN.fullmatch(wanted):
+def list_spellings(key: str, value: str, policy_value: str) -> Iterable[str]:
+    """Return the equivalent forms of a condition value, to compare with `policy_value`."""
+    if key == "aws:principalarn" and SHORT_ARN.fullmatch(policy_value):
         key_id = value.rpartition(":user/")[2]
         return value, f"arn:aws:iam::{key_id}:root", f"arn:aws:iam:::user/{key_id}"
-    role = ROLE_WITH_PATH.fullmatch(wanted) if key == "aws:principalarn" else None
+    role = ROLE_WITH_PATH.fullmatch(policy_value) if key == "aws:principalarn" else None
     if role and value.endswith(f":role/{role['name']}"):
         return value, value.replace(":role/", f":role/{role['path']}", 1)
     if key == "s3:x-amz-copy-source":
         names = {value, value.partition("?")[0]}
-        return {slash + form for n in names for form in (n, unquote(n)) for slash in ("", "/")}
+        return {
+            slash + form for name in names for form in (name, unquote(name)) for slash in ("", "/")
+        }
     if key in ("s3:if-match", "s3:if-none-match"):
         return value, value.replace('"', "")
     if key == "s3:object-lock-retain-until-date":
@@ -158,7 +160,7 @@ def list_spellings(key: str, value: str, wanted: str) -> Iterable[str]:
 def _spell_grantees(text: str, quote: str) -> str:
     grantees = []
     for grantee in text.replace('"', "").split(","):
-        kind, _, name = grantee.partition("=")
-        kind = kind.strip().lower().replace("address", "Address")
-        grantees.append(f"{kind}={quote}{name.strip()}{quote}")
+        grantee_type, _, name = grantee.partition("=")
+        grantee_type = grantee_type.strip().lower().replace("address", "Address")
+        grantees.append(f"{grantee_type}={quote}{name.strip()}{quote}")
     return ", ".join(grantees)

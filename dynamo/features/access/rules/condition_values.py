@@ -29,8 +29,8 @@ def find_values(operation: AccessOperation, key: str) -> tuple[str, ...]:
     """Return the values of a normalized condition key."""
     if not can_have_value(key, operation.action):
         return ()
-    if operation.assumed is not None and (assumed := operation.assumed[key]) is not None:
-        return (assumed,)
+    if operation.assumed is not None and (assumed_value := operation.assumed[key]) is not None:
+        return (assumed_value,)
     if key == "s3:requestobjecttagkeys":
         return tuple(operation.arguments.tags)
     if key not in _READERS and is_claim_key(key):
@@ -69,8 +69,8 @@ def _find_value(operation: AccessOperation, key: str) -> str | int | None:
         return operation.arguments.grants.get(GRANT_KEYS[key])
     if key.startswith(REQUEST_TAG):
         return operation.arguments.tags.get(key.removeprefix(REQUEST_TAG))
-    stored = operation.stored
-    return None if stored is None else stored.tags.get(key.removeprefix(EXISTING_TAG))
+    permissions = operation.stored
+    return None if permissions is None else permissions.tags.get(key.removeprefix(EXISTING_TAG))
 
 
 def _signature_age_ms(operation: AccessOperation) -> int | None:

@@ -57,21 +57,21 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def _has_headers(self, names: Iterable[str]) -> bool:
         patterns = [pattern.lower() for pattern in self.headers]
-        return all(any(matches_pattern(each, name) for each in patterns) for name in names)
+        return all(any(matches_pattern(pattern, name) for pattern in patterns) for name in names)
 
     def response_headers(self, origin: str) -> list[tuple[str, str]]:
         """Return the Access-Control-* and Vary headers for an allowed origin."""
-        is_for_all = "*" in self.origins
-        found = [("Access-Control-Allow-Origin", "*" if is_for_all else origin)]
-        if not is_for_all:
-            found.append(("Access-Control-Allow-Credentials", "true"))
-        found.append(("Access-Control-Allow-Methods", ", ".join(self.methods)))
+        allows_any_origin = "*" in self.origins
+        headers = [("Access-Control-Allow-Origin", "*" if allows_any_origin else origin)]
+        if not allows_any_origin:
+            headers.append(("Access-Control-Allow-Credentials", "true"))
+        headers.append(("Access-Control-Allow-Methods", ", ".join(self.methods)))
         if self.exposed:
-            found.append(("Access-Control-Expose-Headers", ", ".join(self.exposed)))
+            headers.append(("Access-Control-Expose-Headers", ", ".join(self.exposed)))
         if self.max_age_s is not None:
-            found.append(("Access-Control-Max-Age", str(self.max_age_s)))
+            headers.append(("Access-Control-Max-Age", str(self.max_age_s)))
         vary = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method"
-        return [*found, ("Vary", vary)]
+        return [*headers, ("Vary", vary)]
 
 
 _decoder = msgspec.json.Decoder(tuple[CorsRule, ...])
@@ -84,9 +84,9 @@ def check_rules(rules: Sequence[CorsRule]) -> None:
     for rule in rules:
         if not rule.origins or not rule.methods:
             raise InvalidCors("A CORS rule needs allowed origins and methods.", "MalformedXML")
-        if unknown := [method for method in rule.methods if method not in METHODS]:
+        if unknown_methods := [method for method in rule.methods if method not in METHODS]:
             raise InvalidCors(
-                f"Found unsupported HTTP method in CORS config: {unknown[0]!r}. "
+                f"Found unsupported HTTP method in CORS config: {unknown_methods[0]!r}. "
                 f"Use {', '.join(METHODS)}."
             )
         for pattern in (*rule.origins, *rule.headers):
@@ -116,5 +116,5 @@ def find_rule(
     rules: Iterable[CorsRule], origin: str, method: str, headers: Iterable[str] = ()
 ) -> CorsRule | None:
     """Return the first CORS rule that matches a request, or None."""
-    asked = tuple(headers)
-    return next((rule for rule in rules if rule.fits(origin, method, asked)), None)
+    header_names = tuple(headers)
+    return next((rule for rule in rules if rule.fits(origin, method, header_names)), None)

@@ -75,46 +75,54 @@ def decide(table: AccessTable, operation: AccessOperation) -> Decision:
         return COMPOSITE_ACTIONS[operation.action](table, operation)
     if session is not None and session.policy:
         return _decide_with_session_policy(table, operation, session)
-    own = _evaluate_key_policy(table, operation)
-    if own.verdict == "deny":
-        return _decision(own)
+    key_result = _evaluate_key_policy(table, operation)
+    if key_result.verdict == "deny":
+        return _decision(key_result)
     if operation.action not in ACTIONS:
-        return _decide_for_account(table, operation, own)
+        return _decide_for_account(table, operation, key_result)
     if not operation.bucket.exists:
-        return _decide_without_bucket(table, operation, own)
-    return _decide_in_bucket(table, operation, own)
+        return _decide_without_bucket(table, operation, key_result)
+    return _decide_in_bucket(table, operation, key_result)
 
 
 def decide_listing(
     table: AccessTable, operation: AccessOperation, buckets: Iterable[Bucket]
 ) -> Decision:
     """Authorize `ListAllMyBuckets`. MinIO also allows it for a key that can see any bucket."""
-    found = decide(table, replace(operation, bucket=Bucket("")))
-    if found.is_allowed or not is_imported(table, operation.key_id):
-        return found
+    decision = decide(table, replace(operation, bucket=Bucket("")))
+    if decision.is_allowed or not is_imported(table, operation.key_id):
+        return decision
     if not _is_within_session(operation):
-        return found
-    seen = (decide(table, replace(operation, action="SeeBucket", bucket=each)) for each in buckets)
-    return next((each for each in seen if each.is_allowed), found)
+        return decision
+    decisions = (
+        decide(table, replace(operation, action="SeeBucket", bucket=bucket)) for bucket in buckets
+    )
+    return next((visibility for visibility in decisions if visibility.is_allowed), decision)
 
 
 def _decide_with_session_policy(
     table: AccessTable, operation: AccessOperation, session: VerifiedSession
 ) -> Decision:
-    of_parent = decide(table, replace(operation, session=replace(session, policy="")))
-    limit = evaluate_session(session, _policy_request(operation))
-    if limit is SILENT and expires_beyond_session(operation):
-        limit = PolicyResult("deny", "the session policy, which does not allow deleting all files")
+    parent_decision = decide(table, replace(operation, session=replace(session, policy="")))
+    session_result = evaluate_session(session, _policy_request(operation))
+    if session_result is SILENT and expires_beyond_session(operation):
+        session_result = PolicyResult(
+            "deny", "the session policy, which does not allow deleting all files"
+        )
     # Some callers test only for an explicit Deny, which a lack of permission must not hide.
-    return of_parent if limit is SILENT or of_parent.is_explicit_deny else _decision(limit)
+    return (
+        parent_decision
+        if session_result is SILENT or parent_decision.is_explicit_deny
+        else _decision(session_result)
+    )
 
 
 def expires_beyond_session(operation: AccessOperation) -> bool:
     """Return True if lifecycle rules could delete files that a session policy protects."""
     if operation.action != "PutLifecycleConfiguration":
         return False
-    on_all = replace(operation, key="", scope="all")
-    return not all(_is_within_session(replace(on_all, action=name)) for name in _DELETES)
+    on_all_files = replace(operation, key="", scope="all")
+    return not all(_is_within_session(replace(on_all_files, action=name)) for name in _DELETES)
 
 
 def _is_within_session(operation: AccessOperation) -> bool:
@@ -123,12 +131,12 @@ def _is_within_session(operation: AccessOperation) -> bool:
 
 
 def _decide_for_account(
-    table: AccessTable, operation: AccessOperation, own: PolicyResult
+    table: AccessTable, operation: AccessOperation, key_result: PolicyResult
 ) -> Decision:
     """Authorize `CreateBucket` or `ListAllMyBuckets`, which bucket policies cannot name."""
     key_id = operation.key_id
-    if own is not SILENT or key_id is None:
-        return _decision(own)
+    if key_result is not SILENT or key_id is None:
+        return _decision(key_result)
     is_creation = operation.action == "CreateBucket"
     if is_creation and owns_new_buckets(table, key_id):
         return Decision(True, "the key's permission to create buckets")
@@ -137,12 +145,12 @@ def _decide_for_account(
 
 
 def _decide_without_bucket(
-    table: AccessTable, operation: AccessOperation, own: PolicyResult
+    table: AccessTable, operation: AccessOperation, key_result: PolicyResult
 ) -> Decision:
     """Decide whether the client may learn that a bucket is missing, or configure a new one."""
     key_id = operation.key_id
-    if own is not SILENT:
-        return _decision(own)
+    if key_result is not SILENT:
+        return _decision(key_result)
     if table.allows(key_id, operation.bucket, ACTIONS[operation.action].need, operation.key):
         return _BY_GRANT
     if policy_of(table, key_id) is None:
@@ -151,7 +159,7 @@ def _decide_without_bucket(
 
 
 def _decide_in_bucket(
-    table: AccessTable, operation: AccessOperation, own: PolicyResult
+    table: AccessTable, operation: AccessOperation, key_result: PolicyResult
 ) -> Decision:
     action = ACTIONS[operation.action]
     bucket = operation.bucket
@@ -165,21 +173,21 @@ def _decide_in_bucket(
     is_exempt = has_grant and operation.action in _OF_POLICIES
     if statement is not None and statement.effect == "deny" and not is_exempt:
         return Decision(False, f"{statement.label} of the bucket policy", is_explicit_deny=True)
-    if (stored := operation.stored) is not None:
-        if stored.is_own_upload:
+    if (permissions := operation.stored) is not None:
+        if permissions.is_own_upload:
             return _BY_ACL
-        if action.kind == "object" and stored.acl is not None and rules.has_acls:
-            if _is_allowed_by_acl(stored.acl, rules, action, operation.key_id):
+        if action.kind == "object" and permissions.acl is not None and rules.has_acls:
+            if _is_allowed_by_acl(permissions.acl, rules, action, operation.key_id):
                 return _BY_ACL
-            if stored.acl.owner != bucket.properties.owner:
+            if permissions.acl.owner != bucket.properties.owner:
                 return Decision(False, "the ACL of the object, which belongs to another key")
-    if own.verdict == "allow":
-        return _decision(own)
+    if key_result.verdict == "allow":
+        return _decision(key_result)
     return _BY_GRANT if has_grant else _decide_for_guest(table, operation, rules, statement)
 
 
 def _decide_for_guest(
-    table: AccessTable, operation: AccessOperation, rules: BucketRules, allowing: Statement | None
+    table: AccessTable, operation: AccessOperation, rules: BucketRules, statement: Statement | None
 ) -> Decision:
     """Authorize by bucket policy, public access or ACL, for a client that has no grant."""
     action = ACTIONS[operation.action]
@@ -189,11 +197,11 @@ def _decide_for_guest(
         # In MinIO, public access is for anonymous clients only.
         if policy is None:
             return _NO_PERMISSION
-        allowing = policy.naming(operation.key_id).find(_policy_request(operation))
-        if allowing is None:
+        statement = policy.naming(operation.key_id).find(_policy_request(operation))
+        if statement is None:
             return _NO_PERMISSION
-    if allowing is not None and policy is not None:
-        return Decision(True, f"{allowing.label} of the bucket policy")
+    if statement is not None and policy is not None:
+        return Decision(True, f"{statement.label} of the bucket policy")
     if not is_restricted and table.is_public(operation.bucket, action.need):
         return Decision(True, "the bucket's property `public`")
     if action.kind == "object" or not rules.has_acls:
@@ -216,8 +224,8 @@ def _see_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
     is_public = not operation.s3_action and operation.bucket.properties.public == "list"
     has_grant = key_id is not None and table.has_any_grant(key_id, operation.bucket)
     listing = replace(operation, action="ListAllMyBuckets", bucket=Bucket(""))
-    if (found := _allow_any(table, [listing], by_default=False)).is_allowed:
-        return found
+    if (decision := _allow_any(table, [listing], by_default=False)).is_allowed:
+        return decision
     if operation.session is not None and _is_within_session(listing):
         operation = replace(operation, session=replace(operation.session, policy=""))
     return _allow_any(table, _list_uses(table, operation), by_default=is_public or has_grant)
@@ -225,16 +233,22 @@ def _see_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
 
 def _describe_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize reading the properties of a visible bucket, unless each use of it is denied."""
-    uses = [decide(table, use) for use in _list_uses(table, operation)]
-    return uses[0] if all(use.is_explicit_deny for use in uses) else _see_bucket(table, operation)
+    decisions = [decide(table, use) for use in _list_uses(table, operation)]
+    return (
+        decisions[0]
+        if all(decision.is_explicit_deny for decision in decisions)
+        else _see_bucket(table, operation)
+    )
 
 
 def _list_uses(table: AccessTable, operation: AccessOperation) -> list[AccessOperation]:
     """Return the operations of which a client needs one to see a bucket."""
-    at_top = replace(operation, arguments=_TOP_FOLDER)
-    uses = [replace(at_top, action=name) for name in ("ListBucket", "GetBucketLocation")]
+    top_listing = replace(operation, arguments=_TOP_FOLDER)
+    uses = [replace(top_listing, action=name) for name in ("ListBucket", "GetBucketLocation")]
     if not is_imported(table, operation.key_id):
-        uses += [replace(operation, action=n, scope="some") for n in ("GetObject", "PutObject")]
+        uses += [
+            replace(operation, action=name, scope="some") for name in ("GetObject", "PutObject")
+        ]
     return uses
 
 
@@ -248,10 +262,10 @@ def _stage_upload(table: AccessTable, operation: AccessOperation) -> Decision:
 def _manage_grants(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize changing grants. An identity policy can only deny this, to prevent escalation."""
     change = replace(operation, action="PutBucketPolicy")
-    found = decide(table, change)
-    if found.is_allowed and operation.bucket.exists:
+    decision = decide(table, change)
+    if decision.is_allowed and operation.bucket.exists:
         return _decide_in_bucket(table, change, SILENT)
-    return found
+    return decision
 
 
 def _share_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
@@ -260,36 +274,38 @@ def _share_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
 
 
 def _delete_bucket_with_files(table: AccessTable, operation: AccessOperation) -> Decision:
-    needed = [decide(table, replace(operation, action="DeleteBucket"))]
+    decisions = [decide(table, replace(operation, action="DeleteBucket"))]
     if is_imported(table, operation.key_id):
         is_owner = table.allows(operation.key_id, operation.bucket, "configure")
-        forced = replace(operation, action=FORCE_DELETE)
-        needed.append(_allow_any(table, [forced], by_default=is_owner))
-    on_all = replace(operation, key="", scope="all")
-    needed += [decide(table, replace(on_all, action=name)) for name in _DELETES]
-    return next((each for each in needed if not each.is_allowed), needed[0])
+        force_delete = replace(operation, action=FORCE_DELETE)
+        decisions.append(_allow_any(table, [force_delete], by_default=is_owner))
+    on_all_files = replace(operation, key="", scope="all")
+    decisions += [decide(table, replace(on_all_files, action=name)) for name in _DELETES]
+    return next((decision for decision in decisions if not decision.is_allowed), decisions[0])
 
 
 def _mirror_files(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize copying the files under a prefix to another store, with tags and old versions."""
-    implied = ["GetObjectTagging"]
+    implied_actions = ["GetObjectTagging"]
     if operation.bucket.properties.document(VERSIONING):
-        implied += ["GetObjectVersion", "GetObjectVersionTagging"]
-    return _decide_with_implied(table, replace(operation, scope="all"), "GetObject", implied)
+        implied_actions += ["GetObjectVersion", "GetObjectVersionTagging"]
+    return _decide_with_implied(
+        table, replace(operation, scope="all"), "GetObject", implied_actions
+    )
 
 
 def _fetch_files(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize writing the files under a prefix back from a mirror."""
-    on_all = replace(operation, scope="all")
-    return _decide_with_implied(table, on_all, "PutObject", ["PutObjectTagging"])
+    on_all_files = replace(operation, scope="all")
+    return _decide_with_implied(table, on_all_files, "PutObject", ["PutObjectTagging"])
 
 
 def _copy_tags(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize reading the tags of a copy's source. For a version, either action is enough."""
     if operation.arguments.version_id is not None:
-        found = decide(table, replace(operation, action="GetObjectVersionTagging"))
-        if found.is_allowed or found.is_explicit_deny:
-            return found
+        decision = decide(table, replace(operation, action="GetObjectVersionTagging"))
+        if decision.is_allowed or decision.is_explicit_deny:
+            return decision
     return decide(table, replace(operation, action="GetObjectTagging"))
 
 
@@ -309,22 +325,22 @@ COMPOSITE_ACTIONS: dict[str, Callable[[AccessTable, AccessOperation], Decision]]
 
 
 def _decide_with_implied(
-    table: AccessTable, operation: AccessOperation, action: str, implied: list[str]
+    table: AccessTable, operation: AccessOperation, action: str, implied_actions: list[str]
 ) -> Decision:
-    """Authorize an action whose permission includes the `implied` ones, unless they are denied."""
-    for name in implied:
-        if (found := decide(table, replace(operation, action=name))).is_explicit_deny:
-            return found
+    """Authorize an action whose permission includes `implied_actions`, unless they are denied."""
+    for name in implied_actions:
+        if (decision := decide(table, replace(operation, action=name))).is_explicit_deny:
+            return decision
     return decide(table, replace(operation, action=action))
 
 
 def _allow_any(table: AccessTable, uses: list[AccessOperation], *, by_default: bool) -> Decision:
     """Allow if the key's policy allows any of `uses`. `by_default` applies where it is silent."""
     for use in filter(_is_within_session, uses):
-        own = _evaluate_key_policy(table, use)
-        if own.verdict == "allow":
-            return _decision(own)
-        if own is SILENT and by_default:
+        key_result = _evaluate_key_policy(table, use)
+        if key_result.verdict == "allow":
+            return _decision(key_result)
+        if key_result is SILENT and by_default:
             return _BY_GRANT
     return _NO_PERMISSION
 
@@ -380,10 +396,12 @@ def _evaluate_key_policy(table: AccessTable, operation: AccessOperation) -> Poli
     if policy is None:
         return SILENT
     if policy.minio_user and operation.action == "ListBucket":
-        main = operation.s3_action
-        if main in ACTIONS and ACTIONS[main].kind != "bucket":
+        main_action = operation.s3_action
+        if main_action in ACTIONS and ACTIONS[main_action].kind != "bucket":
             # To learn that an object is missing, AWS requires ListBucket. MinIO does not.
-            operation = replace(operation, action="GetObject" if main == "PutObject" else main)
+            operation = replace(
+                operation, action="GetObject" if main_action == "PutObject" else main_action
+            )
     return evaluate(policy, _policy_request(operation))
 
 
@@ -407,10 +425,10 @@ def _policy_request(operation: AccessOperation) -> PolicyRequest:
     )
 
 
-def _decision(own: PolicyResult) -> Decision:
-    if own is SILENT:
+def _decision(key_result: PolicyResult) -> Decision:
+    if key_result is SILENT:
         return _NO_PERMISSION
-    return Decision(own.verdict == "allow", own.reason, own.is_explicit_deny)
+    return Decision(key_result.verdict == "allow", key_result.reason, key_result.is_explicit_deny)
 
 
 def _is_allowed_by_acl(acl: Acl, rules: BucketRules, action: S3Action, key_id: str | None) -> bool:

@@ -118,8 +118,8 @@ class Right(msgspec.Struct, frozen=True):
 
     @property
     def entry_name(self) -> str:
-        holder = self.key_id.replace("/", ",")  # No id has a comma.
-        return f"{PERMISSION_PREFIX}{self.bucket_id.hex()}/{holder}/{self.right}/{self.prefix}"
+        escaped_id = self.key_id.replace("/", ",")  # No id has a comma.
+        return f"{PERMISSION_PREFIX}{self.bucket_id.hex()}/{escaped_id}/{self.right}/{self.prefix}"
 
 
 _stored_key = msgspec.msgpack.Decoder(StoredKey)
@@ -139,8 +139,8 @@ def right_of(name: str) -> Right | None:
     if not name.startswith(PERMISSION_PREFIX):
         return None
     try:
-        bucket_id, holder, right, prefix = name.removeprefix(PERMISSION_PREFIX).split("/", 3)
-        key_id = holder.replace(",", "/")
+        bucket_id, escaped_id, right, prefix = name.removeprefix(PERMISSION_PREFIX).split("/", 3)
+        key_id = escaped_id.replace(",", "/")
         return Right(bytes.fromhex(bucket_id), key_id, msgspec.convert(right, RightName), prefix)
     except (ValueError, msgspec.MsgspecError):
         return None

@@ -57,36 +57,36 @@ def denies_everything(policy: KeyPolicy) -> bool:
     return False
 
 
-def evaluate(policy: KeyPolicy, question: PolicyRequest) -> PolicyResult:
+def evaluate(policy: KeyPolicy, request: PolicyRequest) -> PolicyResult:
     """Evaluate an identity policy for a request. An unparsable policy denies."""
     try:
         if not policy.minio_user:
-            return _evaluate(policy, question)
-        asked = minio_rules.adapt_request(question, policy.minio_user)
-        found = _evaluate(policy, asked)
-        if asked.action == "ListBucketVersions" and found.verdict != "allow":
-            fallback = _evaluate(policy, attrs.evolve(asked, action="ListBucket"))
-            return found if fallback is SILENT else fallback
-        if question.action == "DeleteObjectVersion":
-            of_version = _evaluate(policy, attrs.evolve(asked, action=question.action))
-            return of_version if of_version.verdict == "deny" else found
-        return found
+            return _evaluate(policy, request)
+        minio_request = minio_rules.adapt_request(request, policy.minio_user)
+        result = _evaluate(policy, minio_request)
+        if minio_request.action == "ListBucketVersions" and result.verdict != "allow":
+            fallback = _evaluate(policy, attrs.evolve(minio_request, action="ListBucket"))
+            return result if fallback is SILENT else fallback
+        if request.action == "DeleteObjectVersion":
+            version_result = _evaluate(policy, attrs.evolve(minio_request, action=request.action))
+            return version_result if version_result.verdict == "deny" else result
+        return result
     except PolicyError:
         return PolicyResult("deny", "the key's policy, which this release cannot read")
 
 
-def _evaluate(policy: KeyPolicy, question: PolicyRequest) -> PolicyResult:
-    found = SILENT
+def _evaluate(policy: KeyPolicy, request: PolicyRequest) -> PolicyResult:
+    result = SILENT
     for name, text in policy.documents:
-        if statement := _parse(policy, text).find(question):
+        if statement := _parse(policy, text).find(request):
             source = f"policy {name!r}" if name else "the key's policy"
             reason = f"{statement.label} of {source}"
             if statement.effect == "deny":
                 return PolicyResult("deny", reason, is_explicit_deny=True)
-            found = PolicyResult("allow", reason)
+            result = PolicyResult("allow", reason)
     if policy.session:
-        return apply_session_policy(_parse(policy, policy.session), question, found)
-    return found
+        return apply_session_policy(_parse(policy, policy.session), request, result)
+    return result
 
 
 def apply_session_policy(

@@ -25,7 +25,9 @@ FORCE_DELETE = "ForceDeleteBucket"
 """MinIO's action for deleting a bucket together with its objects."""
 
 _OFFERED = [f"s3:{name}".lower() for name in (*ACTIONS, *ACCOUNT_ACTIONS, FORCE_DELETE)]
-_UNVERSIONED = {new: old for old, new in OF_VERSIONS.items() if "Attributes" not in old}
+_UNVERSIONED = {
+    versioned: plain for plain, versioned in OF_VERSIONS.items() if "Attributes" not in plain
+}
 _OF_UPLOADS = {"PutObjectTagging": "PutObject", "GetObjectTagging": "GetObject"}
 
 _WITHOUT_ACTION = re.compile(
@@ -57,16 +59,20 @@ _OTHER_VARIABLE = re.compile(r"\$\{(?!aws:user(name|id)\})[^}]*\}")
 def parse_minio_policy(text: str) -> Policy:
     """Parse a MinIO policy. Raise `PolicyError` if this store might evaluate it differently."""
     statements = enumerate(parse_document(text)["Statement"], 1)
-    return Policy(tuple(_statement(each, n) for n, each in statements if _concerns_s3(each)))
+    return Policy(
+        tuple(
+            _statement(element, number) for number, element in statements if _concerns_s3(element)
+        )
+    )
 
 
 def list_unsupported_actions(text: str) -> list[str]:
     """Return the actions that a valid policy allows but this store does not support."""
     return sorted(
         action
-        for each in parse_document(text)["Statement"]
-        if each.get("Effect") == "Allow" and each.get("Action")
-        for action in read_texts(each["Action"], "Action")
+        for statement in parse_document(text)["Statement"]
+        if statement.get("Effect") == "Allow" and statement.get("Action")
+        for action in read_texts(statement["Action"], "Action")
         if not any(matches_pattern(action.lower(), name) for name in _OFFERED)
     )
 
@@ -86,25 +92,25 @@ def _s3_actions(value: Any) -> list[str]:
     return [*names, "getobject"] if "getobjectversion" in names else names
 
 
-def _statement(found: Mapping[str, Any], number: int) -> Statement:
-    present = {name: value for name, value in found.items() if value}
-    parsed = parse_identity_statement(present, number, _s3_actions, with_variables=True)
-    for operator, pairs in present.get("Condition", {}).items():
+def _statement(element: Mapping[str, Any], number: int) -> Statement:
+    fields = {name: value for name, value in element.items() if value}
+    statement = parse_identity_statement(fields, number, _s3_actions, with_variables=True)
+    for operator, pairs in fields.get("Condition", {}).items():
         if _OTHER_OPERATOR.search(operator):
             raise PolicyError(f"The condition operator {operator} cannot be imported.")
         for key in pairs:
             if key.lower() not in _CONDITION_KEYS:
                 raise PolicyError(f"The condition key {key!r} cannot be imported.")
-    if variable := _OTHER_VARIABLE.search(str(present)):
+    if variable := _OTHER_VARIABLE.search(str(fields)):
         raise PolicyError(f"The variable {variable[0]} cannot be imported.")
-    return parsed
+    return statement
 
 
-def adapt_request(question: PolicyRequest, user: str) -> PolicyRequest:
+def adapt_request(request: PolicyRequest, user: str) -> PolicyRequest:
     """Translate a policy check into the one that MinIO would make for `user`."""
-    action = _UNVERSIONED.get(question.action, question.action)
-    resource = question.resource
-    if question.operation == "PutObject":
+    action = _UNVERSIONED.get(request.action, request.action)
+    resource = request.resource
+    if request.operation == "PutObject":
         action = _OF_UPLOADS.get(action, action)
     if _WITHOUT_ACTION.search(action):
         action = "GetBucketPolicy" if action.startswith("Get") else "PutBucketPolicy"
@@ -115,7 +121,7 @@ def adapt_request(question: PolicyRequest, user: str) -> PolicyRequest:
     def values(key: str) -> Iterable[str]:
         if key in _USER_KEYS:
             return (user,)
-        return tuple(question.values(key)) or (("",) if key in _ALWAYS_PRESENT else ())
+        return tuple(request.values(key)) or (("",) if key in _ALWAYS_PRESENT else ())
 
     alias = posixpath.normpath(resource)
-    return attrs.evolve(question, action=action, resource=resource, alias=alias, values=values)
+    return attrs.evolve(request, action=action, resource=resource, alias=alias, values=values)

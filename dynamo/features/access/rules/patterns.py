@@ -39,7 +39,7 @@ def has_variables(text: str) -> bool:
 
 def list_variables(text: str) -> list[str]:
     """Return the names of the variables in a normalized string."""
-    return [found[1] for found in _VARIABLE.finditer(text)]
+    return [variable[1] for variable in _VARIABLE.finditer(text)]
 
 
 def read_variables(text: str, read_key: Callable[[str], str]) -> str:
@@ -47,14 +47,14 @@ def read_variables(text: str, read_key: Callable[[str], str]) -> str:
     if "${" in _VARIABLE.sub(" ", text):
         raise ValueError(text)
 
-    def read(found: re.Match[str]) -> str:
-        name = found[1].strip()
+    def normalize(variable: re.Match[str]) -> str:
+        name = variable[1].strip()
         if name in _SIGNS:
             return f"${{{name}}}"
-        default = "" if found[2] is None else f", '{found[2]}'"
+        default = "" if variable[2] is None else f", '{variable[2]}'"
         return f"${{{read_key(name)}{default}}}"
 
-    return _VARIABLE.sub(read, text)
+    return _VARIABLE.sub(normalize, text)
 
 
 def to_wildcards(pattern: str, keys: Container[str]) -> str:
@@ -74,37 +74,40 @@ def fill(text: str, values: Values) -> str | None:
 
 def matches_filled(pattern: str, text: str, values: Values) -> bool:
     """Match a pattern after substituting its variables literally. A missing value never matches."""
-    shortest = _join(pattern, values, _without_stars, str)
-    if shortest is None or len(shortest) > len(text):
+    shortest_match = _join(pattern, values, _without_stars, str)
+    if shortest_match is None or len(shortest_match) > len(text):
         return False  # Avoid compiling a long pattern that cannot match.
-    filled = _join(pattern, values, _as_glob, glob.escape)
-    return filled is not None and _expression(filled).match(text) is not None
+    glob_pattern = _join(pattern, values, _as_glob, glob.escape)
+    return glob_pattern is not None and _expression(glob_pattern).match(text) is not None
 
 
 def _join(
-    text: str, values: Values, write: Callable[[str], str], write_value: Callable[[str], str]
+    text: str,
+    values: Values,
+    convert_text: Callable[[str], str],
+    convert_value: Callable[[str], str],
 ) -> str | None:
     """Substitute variables, or return None if one has no value.
 
-    `write_value` converts each value, and `write` the text between variables.
+    `convert_value` converts each value, and `convert_text` the text between variables.
     """
-    made = ""
+    output = ""
     end = 0
-    for found in _VARIABLE.finditer(text):
-        value = found[1] if found[1] in _SIGNS else _value(found, values)
+    for variable in _VARIABLE.finditer(text):
+        value = variable[1] if variable[1] in _SIGNS else _value(variable, values)
         if value is None:
             return None
-        made += write(text[end : found.start()]) + write_value(value)
-        end = found.end()
-    return made + write(text[end:])
+        output += convert_text(text[end : variable.start()]) + convert_value(value)
+        end = variable.end()
+    return output + convert_text(text[end:])
 
 
-def _value(found: re.Match[str], values: Values) -> str | None:
+def _value(variable: re.Match[str], values: Values) -> str | None:
     """Return a variable's value, or its default if it is missing or multivalued."""
-    given = tuple(values(found[1]))
-    if len(given) == 1:
-        return escape_claim(given[0]) if is_claim_key(found[1]) else given[0]
-    return None if found[2] is None else found[2].replace("''", "'")
+    candidates = tuple(values(variable[1]))
+    if len(candidates) == 1:
+        return escape_claim(candidates[0]) if is_claim_key(variable[1]) else candidates[0]
+    return None if variable[2] is None else variable[2].replace("''", "'")
 
 
 def _without_stars(pattern: str) -> str:

@@ -68,10 +68,10 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
 
     def list_ambiguous(self, keys: Collection[str], *, is_for_one_key: bool) -> set[str]:
         """Return the claim keys for which somebody of another issuer may have the same value."""
-        shared = self.shared_in_key if is_for_one_key else self.shared_in_cluster
-        if f"{ANY_ISSUER}:iss" in keys and to_qualifier(self.issuer) not in shared:
+        shared_qualifiers = self.shared_in_key if is_for_one_key else self.shared_in_cluster
+        if f"{ANY_ISSUER}:iss" in keys and to_qualifier(self.issuer) not in shared_qualifiers:
             return set()
-        return {key for key in keys if qualifier_of(key) in shared}
+        return {key for key in keys if qualifier_of(key) in shared_qualifiers}
 
 
 def is_claim_key(key: str) -> bool:

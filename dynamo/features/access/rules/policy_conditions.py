@@ -67,11 +67,11 @@ class Condition:
     """ForAnyValue or ForAllValues, for multivalued condition keys."""
 
     def holds(self, values: Values) -> bool:
-        found = list(values(self.key))
-        if not found:
+        request_values = list(values(self.key))
+        if not request_values:
             return self.holds_without
-        fit = (self._is_listed(value, values) != self.is_negated for value in found)
-        return all(fit) if self.of_many == "all" else any(fit)
+        matches = (self._is_listed(value, values) != self.is_negated for value in request_values)
+        return all(matches) if self.of_many == "all" else any(matches)
 
     def lists_any(self, names: Iterable[str], values: Values) -> bool:
         """Return True if the condition selects one of these names, as opposed to exempting it."""
@@ -82,19 +82,19 @@ class Condition:
         return [self.key, *(key for text in self.wanted for key in list_variables(text))]
 
     def _is_listed(self, value: str, values: Values) -> bool:
-        for wanted in self.wanted:
-            for spelling in list_spellings(self.key, value, wanted):
-                if self._fits(wanted, spelling, values):
+        for policy_value in self.wanted:
+            for spelling in list_spellings(self.key, value, policy_value):
+                if self._fits(policy_value, spelling, values):
                     return True
         return False
 
-    def _fits(self, wanted: str, value: str, values: Values) -> bool:
+    def _fits(self, policy_value: str, value: str, values: Values) -> bool:
         """Compare a request value with a policy value. An unresolved variable never matches."""
-        if not has_variables(wanted):
-            return self.test(wanted, value)
+        if not has_variables(policy_value):
+            return self.test(policy_value, value)
         if self.test is matches_pattern:
-            return matches_filled(wanted, value, values)
-        text = fill(wanted, values)
+            return matches_filled(policy_value, value, values)
+        text = fill(policy_value, values)
         return text is not None and self.test(text, value)
 
     @property
@@ -103,60 +103,64 @@ class Condition:
         if self.is_negated or self.holds_without:
             return False
         if self.test is _is_in_network:
-            return not any(_is_wide(_network(wanted)) for wanted in self.wanted)
+            return not any(_is_wide(_network(cidr)) for cidr in self.wanted)
         if self.key not in KEYS_OF_CLIENTS | KEYS_OF_NETWORKS:
             return False
         if self.key in KEYS_OF_ANONYMOUS and self._is_listed(ANONYMOUS, lambda _: ()):
             return False
-        signs = "$" if self.test is eq else "$*?"
-        return not any(sign in wanted for wanted in self.wanted for sign in signs)
+        special_chars = "$" if self.test is eq else "$*?"
+        return not any(char in text for text in self.wanted for char in special_chars)
 
 
-def parse_conditions(found: Any, *, with_variables: bool = True) -> tuple[Condition, ...]:
+def parse_conditions(element: Any, *, with_variables: bool = True) -> tuple[Condition, ...]:
     """Parse a Condition element. Raise `PolicyError` if any part is unsupported."""
-    if not isinstance(found, dict):
+    if not isinstance(element, dict):
         raise PolicyError("The Condition must be a JSON object.")
     conditions = []
-    for operator, pairs in found.items():
+    for operator, pairs in element.items():
         if not isinstance(pairs, dict) or not pairs:
             raise PolicyError(f"The condition {operator} must be a JSON object.")
         for key, value in pairs.items():
-            wanted = read_texts(_as_texts(value), f"value of {key}")
-            texts = tuple(read_text(text, with_variables=with_variables) for text in wanted)
+            policy_values = read_texts(_as_texts(value), f"value of {key}")
+            texts = tuple(read_text(text, with_variables=with_variables) for text in policy_values)
             conditions.append(_condition(operator, read_key(key), texts))
     return tuple(conditions)
 
 
-def _condition(operator: str, key: str, wanted: tuple[str, ...]) -> Condition:
-    prefix, colon, rest = operator.rpartition(":")
+def _condition(operator: str, key: str, policy_values: tuple[str, ...]) -> Condition:
+    prefix, colon, name = operator.rpartition(":")
     if colon and prefix not in ("ForAnyValue", "ForAllValues"):
         raise PolicyError(f"The condition operator {operator} is not supported.")
-    base = rest.removesuffix("IfExists")
-    if base == "Null" and rest == base and not colon:
-        return _presence(key, wanted)
-    is_negated = "Not" in base
-    known = OPERATORS.get(base.replace("Not", "", 1))
-    if known is None or (is_negated and base not in NEGATED):
+    base_name = name.removesuffix("IfExists")
+    if base_name == "Null" and name == base_name and not colon:
+        return _presence(key, policy_values)
+    is_negated = "Not" in base_name
+    definition = OPERATORS.get(base_name.replace("Not", "", 1))
+    if definition is None or (is_negated and base_name not in NEGATED):
         raise PolicyError(f"The condition operator {operator} is not supported.")
-    test, check = known
-    if test is _matches_arn and any(map(has_variables, wanted)):
+    test, is_valid = definition
+    if test is _matches_arn and any(map(has_variables, policy_values)):
         raise PolicyError(f"Variables are not supported for {operator}.")
-    for text in wanted:
-        if not check(text):
+    for text in policy_values:
+        if not is_valid(text):
             raise PolicyError(f"{text!r} is not a valid value for {operator}.")
-    for_all = prefix == "ForAllValues"
-    if_missing = for_all or rest != base or (is_negated and prefix != "ForAnyValue")
+    is_for_all_values = prefix == "ForAllValues"
+    holds_if_absent = (
+        is_for_all_values or name != base_name or (is_negated and prefix != "ForAnyValue")
+    )
     # "Not in this group" must fail for its members, whatever other groups they have.
-    tests_all = for_all or (is_negated and not colon and is_claim_key(key))
-    return Condition(key, wanted, test, is_negated, if_missing, "all" if tests_all else "any")
+    tests_all = is_for_all_values or (is_negated and not colon and is_claim_key(key))
+    return Condition(
+        key, policy_values, test, is_negated, holds_if_absent, "all" if tests_all else "any"
+    )
 
 
-def _presence(key: str, wanted: tuple[str, ...]) -> Condition:
+def _presence(key: str, policy_values: tuple[str, ...]) -> Condition:
     """Build a `Null` condition, which tests whether a condition key is absent."""
-    if len(wanted) != 1 or wanted[0].lower() not in ("true", "false"):
+    if len(policy_values) != 1 or policy_values[0].lower() not in ("true", "false"):
         raise PolicyError("The condition Null needs the value true or false.")
-    must_lack = wanted[0].lower() == "true"
-    return Condition(key, ("",), lambda _, value: not must_lack, holds_without=must_lack)
+    must_be_absent = policy_values[0].lower() == "true"
+    return Condition(key, ("",), lambda _, value: not must_be_absent, holds_without=must_be_absent)
 
 
 def read_key(text: str) -> str:
@@ -204,24 +208,24 @@ def read_text(text: str, *, with_variables: bool) -> str:
         raise PolicyError(f"The policy has a variable that is not complete: {text!r}.") from None
 
 
-def _equals_in_any_case(wanted: str, value: str) -> bool:
-    return wanted.casefold() == value.casefold()
+def _equals_in_any_case(policy_value: str, value: str) -> bool:
+    return policy_value.casefold() == value.casefold()
 
 
-def _matches_arn(wanted: str, value: str) -> bool:
+def _matches_arn(pattern: str, value: str) -> bool:
     """Match an ARN against a pattern, one colon-separated component at a time."""
-    patterns = wanted.split(":", 5)
+    patterns = pattern.split(":", 5)
     parts = value.split(":", 5)
     return len(patterns) == len(parts) and all(map(matches_pattern, patterns, parts))
 
 
-def _is_in_network(wanted: str, value: str) -> bool:
+def _is_in_network(cidr: str, value: str) -> bool:
     try:
         address = ip_address(value)
     except ValueError:
         return False
-    mapped = getattr(address, "ipv4_mapped", None)
-    return (mapped or address) in _network(wanted)
+    ipv4_address = getattr(address, "ipv4_mapped", None)
+    return (ipv4_address or address) in _network(cidr)
 
 
 @lru_cache(maxsize=1000)
@@ -244,8 +248,8 @@ def read_seconds(text: str) -> float:
 def _comparing(read: Callable[[str], float], compare: Callable[[float, float], bool]) -> Test:
     """Return a test that compares two values as numbers."""
 
-    def test(wanted: str, value: str) -> bool:
-        return _is_valid(read, value) and compare(read(value), read(wanted))
+    def test(policy_value: str, value: str) -> bool:
+        return _is_valid(read, value) and compare(read(value), read(policy_value))
 
     return test
 
@@ -278,8 +282,8 @@ OPERATORS: dict[str, tuple[Test, Callable[[str], bool]]] = {
     "Bool": (_equals_in_any_case, lambda text: text.lower() in ("true", "false")),
     "IpAddress": (_is_in_network, partial(_is_valid, _network)),
     **{
-        kind + name: (_comparing(read, compare), partial(_is_valid, read))
-        for kind, read in (("Numeric", float), ("Date", read_seconds))
+        family + name: (_comparing(read, compare), partial(_is_valid, read))
+        for family, read in (("Numeric", float), ("Date", read_seconds))
         for name, compare in COMPARISONS.items()
     },
 }

@@ -65,8 +65,8 @@ def _find_pattern_with_path(condition: Condition) -> str | None:
 def _find_session_name(condition: Condition) -> str | None:
     if condition.key == "aws:principaltype" and "AssumedRole" in condition.wanted:
         return "AssumedRole"
-    is_of_arn = condition.key == "aws:principalarn"
-    return next(filter(SESSION_ARN.fullmatch, condition.wanted), None) if is_of_arn else None
+    tests_arn = condition.key == "aws:principalarn"
+    return next(filter(SESSION_ARN.fullmatch, condition.wanted), None) if tests_arn else None
 
 
 def _explain_no_match(statement: Statement) -> str:
@@ -94,7 +94,7 @@ def _has_resource_for(resources: Choice, action: str) -> bool:
     if action == "ListAllMyBuckets":
         return any(not pattern.strip("*") for pattern in resources.items)
     if action in ACTIONS and ACTIONS[action].kind != "bucket":
-        return any(sign in pattern for pattern in resources.items for sign in "/*?")
+        return any(char in pattern for pattern in resources.items for char in "/*?")
     return any("/" not in pattern for pattern in resources.items)
 
 
@@ -107,10 +107,10 @@ def list_corrections(policy: Policy, *, is_of_bucket: bool) -> list[str]:
     ]
 
 
-def _find_corrections(statement: Statement, is_of_bucket: bool) -> Iterator[str]:
+def _find_corrections(statement: Statement, is_bucket_policy: bool) -> Iterator[str]:
     if statement.names_all_keys:
         yield "an ARN with a wildcard matches every access key, but no longer anonymous clients."
-    if is_of_bucket and statement.has_principal(None) and _tests_anonymous(statement):
+    if is_bucket_policy and statement.has_principal(None) and _tests_anonymous(statement):
         yield "aws:userid and aws:PrincipalAccount are now 'anonymous' for clients without a key."
     if any(map(_names_short_arn, statement.conditions)):
         yield "aws:PrincipalArn now matches arn:aws:iam::ID:root and arn:aws:iam:::user/ID."
@@ -121,9 +121,10 @@ def _tests_anonymous(statement: Statement) -> bool:
     if any(KEYS_OF_ANONYMOUS.intersection(list_variables(text)) for text in statement.texts()):
         return True
     return any(
-        each.holds(lambda key: [ANONYMOUS] * (key in KEYS_OF_ANONYMOUS)) != each.holds_without
-        for each in statement.conditions
-        if each.key in KEYS_OF_ANONYMOUS
+        condition.holds(lambda key: [ANONYMOUS] * (key in KEYS_OF_ANONYMOUS))
+        != condition.holds_without
+        for condition in statement.conditions
+        if condition.key in KEYS_OF_ANONYMOUS
     )
 
 

@@ -49,41 +49,45 @@ class FormPolicy:
         """
         if now > self.expires:
             raise _refusal("Policy expired.")
-        covered = {_field_of(condition) for condition in self.conditions}
+        covered_fields = {_field_of(condition) for condition in self.conditions}
         for condition in self.conditions:
             if not _holds(condition, fields):
                 raise _refusal(f"Policy Condition failed: {_shown(condition)}")
         for name in sorted(fields):
-            if name not in covered and name not in _FREE and not name.startswith(_FREE_PREFIX):
+            if (
+                name not in covered_fields
+                and name not in _FREE
+                and not name.startswith(_FREE_PREFIX)
+            ):
                 raise _refusal(f"Extra input fields: {name}")
 
     def size_range(self) -> tuple[int, int | None]:
         """Return the minimum and maximum file size in bytes. None means no maximum."""
-        ranges = [c for c in self.conditions if _is_range(c)]
-        least = max((int(c[1]) for c in ranges), default=0)
-        return least, min((int(c[2]) for c in ranges), default=None)
+        ranges = [condition for condition in self.conditions if _is_range(condition)]
+        min_bytes = max((int(bounds[1]) for bounds in ranges), default=0)
+        return min_bytes, min((int(bounds[2]) for bounds in ranges), default=None)
 
 
 def decode_policy(text: str) -> FormPolicy:
     """Decode a base64 POST policy. Raise `BadFormPolicy` if it is malformed."""
     try:
-        found = json.loads(_ESCAPE.sub(_unescape, base64.b64decode(text).decode()))
+        document = json.loads(_ESCAPE.sub(_unescape, base64.b64decode(text).decode()))
     except (binascii.Error, ValueError, RecursionError):
         raise BadFormPolicy("Invalid JSON.") from None
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise BadFormPolicy("Invalid JSON.")
     for name in ("expiration", "conditions"):
-        if name not in found:
+        if name not in document:
             raise BadFormPolicy(f"Policy missing {name}.")
-    others = sorted(found.keys() - {"expiration", "conditions"})
-    if others:
-        raise BadFormPolicy(f"Unexpected: '{others[0]}'")
-    conditions = found["conditions"]
+    unknown_names = sorted(document.keys() - {"expiration", "conditions"})
+    if unknown_names:
+        raise BadFormPolicy(f"Unexpected: '{unknown_names[0]}'")
+    conditions = document["conditions"]
     if not isinstance(conditions, list):
         raise BadFormPolicy("Invalid 'conditions' value: must be a List.")
     for condition in conditions:
         _check_form(condition)
-    return FormPolicy(_moment(found["expiration"]), tuple(conditions))
+    return FormPolicy(_moment(document["expiration"]), tuple(conditions))
 
 
 def _unescape(escape: re.Match[str]) -> str:
@@ -126,16 +130,16 @@ def _holds(condition: Any, fields: Mapping[str, str]) -> bool:
         return bool(value == next(iter(condition.values())))
     if _is_range(condition):
         return True
-    operator, name, wanted = condition
-    if not isinstance(name, str) or not name.startswith("$") or not isinstance(wanted, str):
+    operator, name, operand = condition
+    if not isinstance(name, str) or not name.startswith("$") or not isinstance(operand, str):
         return False
     if str(operator).lower() == "eq":
-        return value == wanted
+        return value == operand
     if str(operator).lower() != "starts-with":
         return False
     # Content-Type may be a list, and every item must match.
     parts = value.split(",") if name.lower() == "$content-type" else [value]
-    return all(part.strip().startswith(wanted) for part in parts)
+    return all(part.strip().startswith(operand) for part in parts)
 
 
 def _is_range(condition: Any) -> bool:
@@ -144,7 +148,8 @@ def _is_range(condition: Any) -> bool:
         isinstance(condition, list)
         and str(condition[0]).lower() == "content-length-range"
         and all(
-            type(n) is int or (isinstance(n, str) and _DIGITS.fullmatch(n)) for n in condition[1:]
+            type(bound) is int or (isinstance(bound, str) and _DIGITS.fullmatch(bound))
+            for bound in condition[1:]
         )
     )
 

@@ -53,8 +53,8 @@ class SignatureV2:
     """Signing time in seconds since the epoch, or None if unknown."""
 
     def is_made_with(self, secret: str, line: RequestLine) -> bool:
-        made = (sign_v2(secret, text) for text in self._texts(line))
-        return any(hmac.compare_digest(each, self.value) for each in made)
+        signatures = (sign_v2(secret, text) for text in self._texts(line))
+        return any(hmac.compare_digest(signature, self.value) for signature in signatures)
 
     def describe(self, line: RequestLine) -> dict[str, bytes]:
         """Return the expected StringToSign, for error responses."""
@@ -69,7 +69,7 @@ class SignatureV2:
             yield from self._texts_with({**fields, SESSION_TOKEN: token}, line)
 
     def _texts_with(self, fields: Fields, line: RequestLine) -> Iterator[bytes]:
-        amz = b"".join(
+        amz_headers = b"".join(
             name + b":" + b" ".join(fields[name].split()) + b"\n"
             for name in sorted(fields)
             if name.startswith(b"x-amz-")
@@ -80,13 +80,13 @@ class SignatureV2:
             for name, equals, value in split_query(line.query)
             if name in _SIGNED
         )
-        query = b"&".join(n if v is None else n + b"=" + v for n, v in parts)
-        about = (fields.get(b"content-md5", b""), fields.get(b"content-type", b""))
+        query = b"&".join(name if value is None else name + b"=" + value for name, value in parts)
+        content_headers = (fields.get(b"content-md5", b""), fields.get(b"content-type", b""))
         path = line.host_bucket + line.path
         # botocore signs a trailing slash after the bucket name, but does not send it.
-        for end in (b"", b"/") if path.count(b"/") == 1 else (b"",):
-            resource = path + end + (b"?" + query if query else b"")
-            yield b"\n".join((line.method, *about, self.date, amz + resource))
+        for suffix in (b"", b"/") if path.count(b"/") == 1 else (b"",):
+            resource = path + suffix + (b"?" + query if query else b"")
+            yield b"\n".join((line.method, *content_headers, self.date, amz_headers + resource))
 
 
 def sign_v2(secret: str, text: bytes) -> bytes:
@@ -96,23 +96,24 @@ def sign_v2(secret: str, text: bytes) -> bytes:
 
 def read_signature_v2(line: RequestLine, now: float) -> SignatureV2 | None:
     """Parse a request's SigV2 signature, if any. Raise `AccessDenied` if malformed or expired."""
-    scheme, _, given = line.fields.get(b"authorization", b"").partition(b" ")
+    scheme, _, credential = line.fields.get(b"authorization", b"").partition(b" ")
     if scheme == b"AWS":
         if b"Signature=" in line.query:
             raise AccessDenied(
                 "bad_signature",
                 "The request has two signatures, one in a header and one in the query.",
             )
-        return _from_header(given.strip(), line.fields, now)
+        return _from_header(credential.strip(), line.fields, now)
     return _from_query(line.query, now) if _is_link(line.query) else None
 
 
 def require_covered(query: bytes, operations: Iterable[str]) -> None:
     """Reject a SigV2 presigned URL with an unsigned subresource, which anyone could have added."""
-    uncovered = sorted(name for name in operations if name.encode() not in _SIGNED)
-    if uncovered and _is_link(query):
+    unsigned_names = sorted(name for name in operations if name.encode() not in _SIGNED)
+    if unsigned_names and _is_link(query):
         raise AccessDenied(
-            "bad_link", f"A presigned URL for ?{'&'.join(uncovered)} needs signature version 4."
+            "bad_link",
+            f"A presigned URL for ?{'&'.join(unsigned_names)} needs signature version 4.",
         )
 
 
@@ -120,28 +121,28 @@ def _is_link(query: bytes) -> bool:
     return b"AWSAccessKeyId=" in query and b"Signature=" in query
 
 
-def _from_header(given: bytes, fields: Fields, now: float) -> SignatureV2:
-    key_id, colon, value = given.rpartition(b":")
+def _from_header(credential: bytes, fields: Fields, now: float) -> SignatureV2:
+    key_id, colon, value = credential.rpartition(b":")
     if not colon or not key_id or not value:
         raise AccessDenied(
             "bad_credentials", "The Authorization header must be AWS, a space, ID:SIGNATURE."
         )
     date = fields.get(b"x-amz-date", fields.get(b"date", b""))
-    made = read_http_date(date)
-    if made is None:
+    signed_at = read_http_date(date)
+    if signed_at is None:
         raise AccessDenied("no_date", "A signed request needs a valid Date or X-Amz-Date header.")
-    require_recent(made, now)
+    require_recent(signed_at, now)
     # X-Amz-Date is signed among the other X-Amz-* headers instead.
     signed_date = b"" if b"x-amz-date" in fields else date
-    return SignatureV2(decode_credential(key_id), signed_date, value, made=made)
+    return SignatureV2(decode_credential(key_id), signed_date, value, made=signed_at)
 
 
 def _from_query(query: bytes, now: float) -> SignatureV2:
-    given = {name: unquote_to_bytes(value) for name, _, value in split_query(query)}
-    expires = given.get(b"Expires", b"")
+    parameters = {name: unquote_to_bytes(value) for name, _, value in split_query(query)}
+    expires = parameters.get(b"Expires", b"")
     if not expires.isdigit() or len(expires) > 18:
         raise AccessDenied("bad_expiry", "A presigned URL needs Expires, as a Unix timestamp.")
     if int(expires) < now:
         raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
-    key_id = decode_credential(given.get(b"AWSAccessKeyId", b""))
-    return SignatureV2(key_id, expires, given.get(b"Signature", b""), is_link=True)
+    key_id = decode_credential(parameters.get(b"AWSAccessKeyId", b""))
+    return SignatureV2(key_id, expires, parameters.get(b"Signature", b""), is_link=True)

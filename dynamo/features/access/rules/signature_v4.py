@@ -105,8 +105,8 @@ class ClientSignature(msgspec.Struct, frozen=True):
         # Some clients percent-encode the signed path differently from the path they send.
         paths = {_encode_once(line.path), line.path}
         return any(
-            hmac.compare_digest(sign(key, self._text(path, sent)), self.value)
-            for sent in _possible_originals(line)
+            hmac.compare_digest(sign(key, self._text(path, original)), self.value)
+            for original in _possible_originals(line)
             for path in paths
         )
 
@@ -125,8 +125,11 @@ class ClientSignature(msgspec.Struct, frozen=True):
         fields = line.fields
         if self.is_link and not all(name in fields for name in self.signed_headers):
             # The AWS SDK for JavaScript v2 signs headers, and then moves them into the query.
-            moved = {name.lower(): value for name, value in parse_query(line.query)}
-            fields = {**{n: v for n, v in moved.items() if n.startswith(b"x-amz-")}, **fields}
+            query_headers = {name.lower(): value for name, value in parse_query(line.query)}
+            fields = {
+                **{n: v for n, v in query_headers.items() if n.startswith(b"x-amz-")},
+                **fields,
+            }
         headers = b"".join(
             [
                 b"%b:%b\n" % (name, b" ".join(fields.get(name, b"").split()))
@@ -152,13 +155,13 @@ class FrameSigner:
     last: bytes
     """The previous signature in the chain, initially the request's seed signature."""
 
-    def check(self, given: bytes, kind: bytes, digest: bytes) -> None:
-        """Raise `AccessDenied` unless `given` signs a frame, or the trailers, with this digest."""
-        parts = [b"AWS4-HMAC-SHA256-" + kind, self.time, self.scope, self.last]
-        if kind == b"PAYLOAD":
+    def check(self, signature: bytes, frame_type: bytes, digest: bytes) -> None:
+        """Raise `AccessDenied` unless `signature` signs the frame or trailers with this digest."""
+        parts = [b"AWS4-HMAC-SHA256-" + frame_type, self.time, self.scope, self.last]
+        if frame_type == b"PAYLOAD":
             parts.append(EMPTY)
         self.last = sign(self.key, b"\n".join([*parts, digest]))
-        if not hmac.compare_digest(given, self.last):
+        if not hmac.compare_digest(signature, self.last):
             raise AccessDenied("wrong_signature", "A chunk signature in the body does not match.")
 
 
@@ -185,21 +188,23 @@ def read_session_token(fields: Fields, query: bytes) -> bytes:
 
 def _possible_originals(line: RequestLine) -> Iterator[RequestLine]:
     """Yield the equivalent requests that a proxy may have normalized to this one."""
-    framed = _restore_framing(line)
-    yield framed
+    framed_line = _restore_framing(line)
+    yield framed_line
     yield line
     host = line.fields.get(b"host", b"")
     if b":" not in host.rpartition(b"]")[2]:  # With HTTP/2, HAProxy removes a default port.
         for port in (b":443", b":80"):
-            yield msgspec.structs.replace(framed, fields={**framed.fields, b"host": host + port})
+            yield msgspec.structs.replace(
+                framed_line, fields={**framed_line.fields, b"host": host + port}
+            )
 
 
 def _restore_framing(line: RequestLine) -> RequestLine:
     """Add the framing headers that proxies remove, although some clients sign them."""
-    removed = {b"expect": b"100-continue"}
+    framing_headers = {b"expect": b"100-continue"}
     if b"transfer-encoding" not in line.fields:  # A signed length of 0 must not admit a body.
-        removed |= {b"transfer-encoding": b"chunked", b"content-length": b"0"}
-    return msgspec.structs.replace(line, fields={**removed, **line.fields})
+        framing_headers |= {b"transfer-encoding": b"chunked", b"content-length": b"0"}
+    return msgspec.structs.replace(line, fields={**framing_headers, **line.fields})
 
 
 def _from_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
@@ -217,33 +222,33 @@ def _from_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
         if fields.get(b"content-length", b"0") != b"0" or b"transfer-encoding" in fields:
             raise AccessDenied("no_hash", "The header X-Amz-Content-SHA256 is missing.")
         payload = EMPTY
-    signed = tuple(names.split(b";"))
-    _require_signed(signed, fields)
-    return ClientSignature(key_id, time, scope, signed, value, payload)
+    signed_headers = tuple(names.split(b";"))
+    _require_signed(signed_headers, fields)
+    return ClientSignature(key_id, time, scope, signed_headers, value, payload)
 
 
 def _from_query(line: RequestLine, now: float) -> ClientSignature:
-    given = dict(parse_query(line.query))
+    parameters = dict(parse_query(line.query))
     try:
-        algorithm, credential, time, names, value = _LINK(given)
-        lasts = int(given.get(b"X-Amz-Expires", b"604800"))
+        algorithm, credential, time, names, value = _LINK(parameters)
+        lifetime_s = int(parameters.get(b"X-Amz-Expires", b"604800"))
     except (KeyError, ValueError):
         raise AccessDenied(
             "bad_link", "The presigned URL is incomplete. Copy all of it, or create a new one."
         ) from None
-    if algorithm != ALGORITHM or lasts > LINK_S_MAX:
+    if algorithm != ALGORITHM or lifetime_s > LINK_S_MAX:
         raise AccessDenied(
             "bad_link", "The presigned URL has an unsupported algorithm, or lasts more than 7 days."
         )
     key_id, scope = read_scope(credential)
-    made = _seconds(time)
+    signed_at = _seconds(time)
     _require_day(time, scope)
-    if lasts < 1 or now > made + lasts or now < made - CLOCK_S:
+    if lifetime_s < 1 or now > signed_at + lifetime_s or now < signed_at - CLOCK_S:
         raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
-    signed = tuple(names.split(b";"))
-    _require_signed(signed, line.fields)
+    signed_headers = tuple(names.split(b";"))
+    _require_signed(signed_headers, line.fields)
     payload = line.fields.get(b"x-amz-content-sha256", UNSIGNED)
-    return ClientSignature(key_id, time, scope, signed, value, payload, is_link=True)
+    return ClientSignature(key_id, time, scope, signed_headers, value, payload, is_link=True)
 
 
 def presign_query(
@@ -273,8 +278,8 @@ def presign_query(
         )
     )
     draft = ClientSignature(key_id, time, scope, (b"host",), b"", UNSIGNED, is_link=True)
-    text = draft._text(path, RequestLine(method, path, query, {b"host": host}))
-    return query + b"&X-Amz-Signature=" + sign(signing_key(secret, scope), text)
+    string_to_sign = draft._text(path, RequestLine(method, path, query, {b"host": host}))
+    return query + b"&X-Amz-Signature=" + sign(signing_key(secret, scope), string_to_sign)
 
 
 @lru_cache(maxsize=1000)
@@ -304,31 +309,31 @@ def read_scope(credential: bytes) -> tuple[str, bytes]:
     return decode_credential(key_id), credential[len(key_id) + 1 :]
 
 
-def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:
+def _require_signed(signed_headers: Sequence[bytes], fields: Fields) -> None:
     """Reject a signature that omits Host or an `X-Amz-*` header, or lists a header twice.
 
     A long header listed thousands of times would take minutes to verify.
     """
-    covered = set(signed)
-    if len(covered) < len(signed):
+    covered_headers = set(signed_headers)
+    if len(covered_headers) < len(signed_headers):
         raise _bad("The signature names a header twice.")
     # Presigned URLs do not sign the payload hash.
-    covered.add(b"x-amz-content-sha256")
-    missing = [name for name in fields.keys() - covered if name[:6] == b"x-amz-"]
-    if b"host" not in covered:
-        missing.append(b"host")
-    if missing:
-        names = ", ".join(sorted(name.decode("latin-1") for name in missing))
+    covered_headers.add(b"x-amz-content-sha256")
+    unsigned_headers = [name for name in fields.keys() - covered_headers if name[:6] == b"x-amz-"]
+    if b"host" not in covered_headers:
+        unsigned_headers.append(b"host")
+    if unsigned_headers:
+        names = ", ".join(sorted(name.decode("latin-1") for name in unsigned_headers))
         raise AccessDenied("unsigned_header", f"These headers must be signed: {names}.")
 
 
-def require_recent(made: float, now: float) -> None:
+def require_recent(signed_at: float, now: float) -> None:
     """Reject a signature whose timestamp exceeds the allowed clock skew."""
-    age = now - made
-    if abs(age) > CLOCK_S:
+    age_s = now - signed_at
+    if abs(age_s) > CLOCK_S:
         raise AccessDenied(
             "clock_differs",
-            f"The signature was made {abs(age):.0f} s {'ago' if age > 0 else 'in the future'}. "
+            f"The signature was made {abs(age_s):.0f} s {'ago' if age_s > 0 else 'in the future'}. "
             f"At most {CLOCK_S} s are allowed. Set the clock of the client.",
         )
 
@@ -397,8 +402,8 @@ def _encode(text: bytes) -> bytes:
     return _RESERVED.sub(_escape, text)
 
 
-def _escape(found: re.Match[bytes]) -> bytes:
-    return b"%%%02X" % found[0][0]
+def _escape(match: re.Match[bytes]) -> bytes:
+    return b"%%%02X" % match[0][0]
 
 
 def _encode_once(path: bytes) -> bytes:

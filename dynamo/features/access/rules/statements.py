@@ -79,9 +79,9 @@ class Choice:
     items: tuple[str, ...]
     is_negated: bool = False
 
-    def has(self, found: bool) -> bool:
+    def has(self, is_match: bool) -> bool:
         """Apply the element's negation, if any, to the result of matching its items."""
-        return found != self.is_negated
+        return is_match != self.is_negated
 
 
 @attrs.frozen
@@ -124,15 +124,17 @@ class Statement:
     @property
     def only_key(self) -> str | None:
         """The access key that is the statement's only principal, if there is one."""
-        named = self.principals.items
-        is_one = len(named) == 1 and named != (EVERYBODY,) and not self.principals.is_negated
-        return named[0] if is_one and not self.session_arns else None
+        principals = self.principals.items
+        is_single_key = (
+            len(principals) == 1 and principals != (EVERYBODY,) and not self.principals.is_negated
+        )
+        return principals[0] if is_single_key and not self.session_arns else None
 
     def has_principal(self, key_id: str | None) -> bool:
-        named = self.principals.items
+        principals = self.principals.items
         if key_id is None:
-            return self.principals.has(EVERYBODY in named and not self.names_all_keys)
-        return self.principals.has(EVERYBODY in named or key_id in named)
+            return self.principals.has(EVERYBODY in principals and not self.names_all_keys)
+        return self.principals.has(EVERYBODY in principals or key_id in principals)
 
     def has_action(self, action: str) -> bool:
         name = action.lower()
@@ -141,77 +143,87 @@ class Statement:
                 return not self.actions.is_negated
         return self.actions.is_negated
 
-    def applies(self, question: PolicyRequest) -> bool:
+    def applies(self, request: PolicyRequest) -> bool:
         """Return True if the principal, action, resource and conditions all match."""
-        is_named = self.has_principal(question.key_id) or self._names_session(question)
-        if not (is_named and self.has_action(question.action)):
+        is_named = self.has_principal(request.key_id) or self._names_session(request)
+        if not (is_named and self.has_action(request.action)):
             return False
-        person = question.person
+        person = request.person
         if person is None or not self.claim_keys:
-            return self._matches(question)
+            return self._matches(request)
         is_for_one_key = self.is_of_key or self.only_key is not None
-        unknown = person.list_unknown(self.claim_keys)
-        unknown |= {key for key in self.claim_variables if len(person.find_values(key)) > 1}
-        ambiguous = person.list_ambiguous(self.claim_keys, is_for_one_key=is_for_one_key)
-        if not (unknown or ambiguous):
-            return self._matches(question)
-        return self.effect == "deny" and self._widen(unknown, ambiguous)._matches(question)
+        unknown_keys = person.list_unknown(self.claim_keys)
+        unknown_keys |= {key for key in self.claim_variables if len(person.find_values(key)) > 1}
+        ambiguous_keys = person.list_ambiguous(self.claim_keys, is_for_one_key=is_for_one_key)
+        if not (unknown_keys or ambiguous_keys):
+            return self._matches(request)
+        return self.effect == "deny" and self._widen(unknown_keys, ambiguous_keys)._matches(request)
 
-    def _names_session(self, question: PolicyRequest) -> bool:
-        if not self.session_arns or question.session_names is None:
+    def _names_session(self, request: PolicyRequest) -> bool:
+        if not self.session_arns or request.session_names is None:
             return False
-        return not self.session_arns.isdisjoint(question.session_names("aws:principalarn"))
+        return not self.session_arns.isdisjoint(request.session_names("aws:principalarn"))
 
-    def _widen(self, unknown: set[str], ambiguous: set[str]) -> Statement:
+    def _widen(self, unknown_keys: set[str], ambiguous_keys: set[str]) -> Statement:
         """Return a Deny without the tests of unknown claims, and exemptions by ambiguous ones."""
 
         def is_decided(keys: Iterable[str], is_negated: bool) -> bool:
-            return (unknown | ambiguous if is_negated else unknown).isdisjoint(keys)
+            return (unknown_keys | ambiguous_keys if is_negated else unknown_keys).isdisjoint(keys)
 
         resources = self.resources
         if not resources.is_negated:
-            resources = Choice(tuple(to_wildcards(each, unknown) for each in resources.items))
-        elif not all(is_decided(list_variables(each), True) for each in resources.items):
+            resources = Choice(
+                tuple(to_wildcards(pattern, unknown_keys) for pattern in resources.items)
+            )
+        elif not all(is_decided(list_variables(pattern), True) for pattern in resources.items):
             resources = Choice(("*",))
-        kept = tuple(c for c in self.conditions if is_decided(c.list_keys(), c.is_negated))
-        return attrs.evolve(self, resources=resources, conditions=kept)
+        conditions = tuple(
+            condition
+            for condition in self.conditions
+            if is_decided(condition.list_keys(), condition.is_negated)
+        )
+        return attrs.evolve(self, resources=resources, conditions=conditions)
 
-    def _holds(self, condition: Condition, question: PolicyRequest) -> bool:
+    def _holds(self, condition: Condition, request: PolicyRequest) -> bool:
         """Test a condition. A session's other names only ever deny more."""
-        if condition.holds(question.values):
+        if condition.holds(request.values):
             return True
-        if self.effect == "allow" or question.session_names is None:
+        if self.effect == "allow" or request.session_names is None:
             return False
-        return condition.lists_any(question.session_names(condition.key), question.values)
+        return condition.lists_any(request.session_names(condition.key), request.values)
 
-    def _matches(self, question: PolicyRequest) -> bool:
-        if question.scope != "one":
-            return self._applies_to_unread(question)
-        is_covered = self.resources.has(any(_covers(p, question) for p in self.resources.items))
-        return is_covered and all(self._holds(each, question) for each in self.conditions)
+    def _matches(self, request: PolicyRequest) -> bool:
+        if request.scope != "one":
+            return self._applies_to_unread(request)
+        is_covered = self.resources.has(
+            any(_covers(pattern, request) for pattern in self.resources.items)
+        )
+        return is_covered and all(self._holds(condition, request) for condition in self.conditions)
 
-    def _applies_to_unread(self, question: PolicyRequest) -> bool:
+    def _applies_to_unread(self, request: PolicyRequest) -> bool:
         """Match the statement against objects whose names or attributes are unknown.
 
         For scope "all", an Allow must apply to every possible object, and a Deny to any. For the
         other scopes it is the reverse.
         """
-        to_every = (self.effect == "allow") == (question.scope == "all")
-        must_cover = to_every != self.resources.is_negated
+        needs_every_object = (self.effect == "allow") == (request.scope == "all")
+        must_cover = needs_every_object != self.resources.is_negated
 
         def is_unknown(keys: list[str]) -> bool:
-            return any(depends_on_object(key, question.action) for key in keys)
+            return any(depends_on_object(key, request.action) for key in keys)
 
         def matches(pattern: str) -> bool:
             if is_unknown(list_variables(pattern)):
                 return not must_cover
-            if question.scope == "unread":
-                return _covers(pattern, question)
-            return (_covers_prefix if must_cover else _may_overlap)(pattern, question)
+            if request.scope == "unread":
+                return _covers(pattern, request)
+            return (_covers_prefix if must_cover else _may_overlap)(pattern, request)
 
         return self.resources.has(any(map(matches, self.resources.items))) and all(
-            not to_every if is_unknown(each.list_keys()) else self._holds(each, question)
-            for each in self.conditions
+            not needs_every_object
+            if is_unknown(condition.list_keys())
+            else self._holds(condition, request)
+            for condition in self.conditions
         )
 
     @property
@@ -219,7 +231,10 @@ class Statement:
         """True for an unconditional Deny of all actions on all resources."""
         if self.effect != "deny" or self.conditions:
             return False
-        return all("*" in c.items and not c.is_negated for c in (self.actions, self.resources))
+        return all(
+            "*" in element.items and not element.is_negated
+            for element in (self.actions, self.resources)
+        )
 
     def texts(self) -> Iterable[str]:
         """Yield the resources and condition values, which may contain policy variables."""
@@ -232,8 +247,10 @@ class Statement:
         """True if the statement is public, per "The meaning of public" in the AWS documentation."""
         if self.effect == "deny":
             return False
-        is_for_all = EVERYBODY in self.principals.items or self.principals.is_negated
-        return is_for_all and not any(condition.names_clients for condition in self.conditions)
+        is_for_everybody = EVERYBODY in self.principals.items or self.principals.is_negated
+        return is_for_everybody and not any(
+            condition.names_clients for condition in self.conditions
+        )
 
 
 @attrs.frozen
@@ -246,29 +263,33 @@ class Policy:
     @property
     def needs_release_0_7(self) -> bool:
         """True if earlier releases cannot parse the policy."""
-        return any(each.claim_keys or each.session_arns for each in self.statements)
+        return any(statement.claim_keys or statement.session_arns for statement in self.statements)
 
     @cached_property
     def denies_everything(self) -> bool:
         return any(statement.denies_everything for statement in self.statements)
 
-    def verdict(self, question: PolicyRequest) -> Verdict:
-        found = self.find(question)
-        return "silent" if found is None else found.effect
+    def verdict(self, request: PolicyRequest) -> Verdict:
+        statement = self.find(request)
+        return "silent" if statement is None else statement.effect
 
-    def find(self, question: PolicyRequest) -> Statement | None:
+    def find(self, request: PolicyRequest) -> Statement | None:
         """Return the deciding statement: the first Deny that applies, or else the first Allow."""
-        found = None
+        first_allow = None
         for statement in self.statements:
-            if statement.applies(question):
+            if statement.applies(request):
                 if statement.effect == "deny":
                     return statement
-                found = found or statement
-        return found
+                first_allow = first_allow or statement
+        return first_allow
 
     def naming(self, key_id: str | None) -> Policy:
         """Return the statements that name this access key as a principal."""
-        return Policy(tuple(each for each in self.statements if key_id in each.principals.items))
+        return Policy(
+            tuple(
+                statement for statement in self.statements if key_id in statement.principals.items
+            )
+        )
 
     @property
     def is_public(self) -> bool:
@@ -276,30 +297,30 @@ class Policy:
 
     @property
     def key_ids(self) -> frozenset[str]:
-        named = (item for each in self.statements for item in each.principals.items)
-        return frozenset(filterfalse(SESSION_ARN.fullmatch, named)) - {EVERYBODY, NOBODY}
+        principals = (item for statement in self.statements for item in statement.principals.items)
+        return frozenset(filterfalse(SESSION_ARN.fullmatch, principals)) - {EVERYBODY, NOBODY}
 
 
-def _covers(pattern: str, question: PolicyRequest) -> bool:
+def _covers(pattern: str, request: PolicyRequest) -> bool:
     """Return True if a resource pattern matches the requested resource."""
-    if question.alias and question.alias == fill(pattern, question.values):
+    if request.alias and request.alias == fill(pattern, request.values):
         return True
     if has_variables(pattern):
-        return matches_filled(pattern, question.resource, question.values)
-    return matches_pattern(pattern, question.resource)
+        return matches_filled(pattern, request.resource, request.values)
+    return matches_pattern(pattern, request.resource)
 
 
-def _covers_prefix(pattern: str, question: PolicyRequest) -> bool:
-    return pattern.endswith("*") and _covers(pattern, question)
+def _covers_prefix(pattern: str, request: PolicyRequest) -> bool:
+    return pattern.endswith("*") and _covers(pattern, request)
 
 
-def _may_overlap(pattern: str, question: PolicyRequest) -> bool:
+def _may_overlap(pattern: str, request: PolicyRequest) -> bool:
     """Return False only if the pattern cannot match any resource under the requested prefix."""
-    filled = fill(pattern, question.values)
-    prefix = question.resource
-    if filled is None:
+    resolved_pattern = fill(pattern, request.values)
+    prefix = request.resource
+    if resolved_pattern is None:
         # Other variables may have a value in the actual request, but a missing claim has none.
-        others = set(filterfalse(is_claim_key, list_variables(pattern)))
-        return fill(to_wildcards(pattern, others), question.values) is not None
-    head = re.split("[*?]", filled, maxsplit=1)[0]
-    return head.startswith(prefix) or (head != filled and prefix.startswith(head))
+        other_variables = set(filterfalse(is_claim_key, list_variables(pattern)))
+        return fill(to_wildcards(pattern, other_variables), request.values) is not None
+    head = re.split("[*?]", resolved_pattern, maxsplit=1)[0]
+    return head.startswith(prefix) or (head != resolved_pattern and prefix.startswith(head))

@@ -70,14 +70,16 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
     body |= {"url": url, "ca": read_ca(ca) if ca else ""}
     client = session.client()
     issuers = client.ask("GET", "/v1/issuers").json()["issuers"]
-    answer = client.ask("PUT", f"/v1/issuers/{quoted(name)}", body=body)
-    was_limited = any(each["name"] == name and each.get("max_session") for each in issuers)
+    response = client.ask("PUT", f"/v1/issuers/{quoted(name)}", body=body)
+    was_limited = any(issuer["name"] == name and issuer.get("max_session") for issuer in issuers)
     if was_limited and "max_session" not in body:
         warn("Its sessions are no longer shortened. To keep that, repeat this with --max-session.")
-    text = f"To grant access, run:  dynamo key trust KEY --issuer {name} --claim sub=SUBJECT"
-    if rules := answer.json()["rules"]:
-        text = f"The issuer {name} was updated, and keeps {format_count(len(rules), 'trust rule')}."
-    session.print_or_say(answer, text)
+    message = f"To grant access, run:  dynamo key trust KEY --issuer {name} --claim sub=SUBJECT"
+    if rules := response.json()["rules"]:
+        message = (
+            f"The issuer {name} was updated, and keeps {format_count(len(rules), 'trust rule')}."
+        )
+    session.print_or_say(response, message)
 
 
 @command.command("ls")
@@ -85,15 +87,20 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
 def list_issuers(session: Session) -> None:
     """List the issuers and their trust rules."""
     client = session.client()
-    answer = client.ask("GET", "/v1/issuers")
-    issuers = answer.json()["issuers"]
+    response = client.ask("GET", "/v1/issuers")
+    issuers = response.json()["issuers"]
     if session.as_json or not issuers:
         advice = "There are no issuers. Add one with `dynamo issuer add`."
-        session.print_or_say(answer, "" if issuers else advice)
+        session.print_or_say(response, "" if issuers else advice)
         return
     rows = [
-        (i["name"], i["url"], ", ".join(i["audiences"]) or MISSING, i["client_id"] or MISSING)
-        for i in issuers
+        (
+            issuer["name"],
+            issuer["url"],
+            ", ".join(issuer["audiences"]) or MISSING,
+            issuer["client_id"] or MISSING,
+        )
+        for issuer in issuers
     ]
     print_table(("NAME", "URL", "AUDIENCES", "CLIENT"), rows)
     keys = {key["id"]: format_access_key(key["id"], key["name"]) for key in fetch_keys(client)}
@@ -124,19 +131,19 @@ def log_out(session: Session, name: str, subject: str) -> None:
     subject begins with a hyphen, put `--` before it.
     """
     client = session.client()
-    answer = client.ask("POST", f"/v1/issuers/{quoted(name)}/logout", body={"subject": subject})
-    key_ids = answer.json()["keys"]
-    text = f"Any sessions of the subject {subject!r} at {name} have ended. "
+    response = client.ask("POST", f"/v1/issuers/{quoted(name)}/logout", body={"subject": subject})
+    key_ids = response.json()["keys"]
+    message = f"Any sessions of the subject {subject!r} at {name} have ended. "
     if key_ids:
-        text += "They may know the secrets of these keys, so rotate or remove them."
+        message += "They may know the secrets of these keys, so rotate or remove them."
     else:
-        text += "No key records them as its author."
-    session.print_or_say(answer, text)
-    for other in answer.json()["skipped_issuers"]:
+        message += "No key records them as its author."
+    session.print_or_say(response, message)
+    for skipped_issuer in response.json()["skipped_issuers"]:
         warn(
-            f"The issuer {other} was skipped. It has the same URL, but no signing key is known to "
-            f"be the same. If it has the same users, run:  dynamo issuer logout {other} "
-            f"{'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
+            f"The issuer {skipped_issuer} was skipped. It has the same URL, but no signing key "
+            "is known to be the same. If it has the same users, run:  dynamo issuer logout "
+            f"{skipped_issuer} {'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
         )
     if key_ids and not session.as_json:
         rows = [(key["name"], key["id"]) for key in fetch_keys(client) if key["id"] in key_ids]
@@ -150,10 +157,10 @@ def log_out(session: Session, name: str, subject: str) -> None:
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove an issuer and its trust rules, and end their sessions."""
     client = session.client()
-    issuer = next((each for each in fetch_issuers(client) if each["name"] == name), None)
+    issuer = next((issuer for issuer in fetch_issuers(client) if issuer["name"] == name), None)
     if issuer is None:
         raise Failure(f"There is no issuer {printable(name)}.", NOT_THERE)
     if issuer["rules"]:
-        rules = format_count(len(issuer["rules"]), "trust rule")
-        confirm(f"Remove the issuer {name} with {rules}, and end its sessions?", yes)
+        rule_count = format_count(len(issuer["rules"]), "trust rule")
+        confirm(f"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)
     client.ask("DELETE", f"/v1/issuers/{quoted(name)}")

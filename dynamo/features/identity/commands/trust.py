@@ -67,9 +67,9 @@ def trust(
     parent = None if key is None else find_key(client, key)
     key_id = None if parent is None else parent["id"]
     body = {"issuer": issuer, "claims": claims, "key_id": key_id, "admin": admin}
-    answer = client.ask("POST", "/v1/trust-rules", body=body)
-    rule = answer.json()
-    session.print_or_say(answer, f"The trust rule has the ID {rule['id']}.")
+    response = client.ask("POST", "/v1/trust-rules", body=body)
+    rule = response.json()
+    session.print_or_say(response, f"The trust rule has the ID {rule['id']}.")
     access = client.ask("GET", "/v1/access").json()
     if access["access"] == "open":
         warn("Trust rules have no effect until you set `access: keys`.")
@@ -78,7 +78,7 @@ def trust(
         parent = find_key(client, key_id)  # The rule may have caused warnings.
     for mistake in _find_mistakes(claims, parent):
         warn(mistake)
-    is_for_sts = any(each["name"] == issuer and each["audiences"] for each in issuers)
+    is_for_sts = any(settings["name"] == issuer and settings["audiences"] for settings in issuers)
     if admin or session.as_json or not is_for_sts:
         return
     click.echo("S3 clients need AWS_WEB_IDENTITY_TOKEN_FILE and these variables:", err=True)
@@ -101,9 +101,13 @@ def untrust(session: Session, rule: str) -> None:
     RULE is an ID from `dynamo issuer ls`.
     """
     client = session.client()
-    if all(each["id"] != rule for issuer in fetch_issuers(client) for each in issuer["rules"]):
-        text = f"There is no trust rule {printable(rule)}. `dynamo issuer ls` lists their IDs."
-        raise Failure(text, NOT_THERE)
+    if all(
+        trust_rule["id"] != rule
+        for issuer in fetch_issuers(client)
+        for trust_rule in issuer["rules"]
+    ):
+        message = f"There is no trust rule {printable(rule)}. `dynamo issuer ls` lists their IDs."
+        raise Failure(message, NOT_THERE)
     client.ask("DELETE", f"/v1/trust-rules/{rule}")
 
 

@@ -23,8 +23,8 @@ class KnownClaims(NamedTuple):
         verified its value."""
         if name in self.values:
             return bool(self.values[name]) and is_unverified(self.values, name)
-        distributed = self.values.get("_claim_names")  # OpenID Connect Core, section 5.6.2
-        if isinstance(distributed, dict) and name in distributed:
+        distributed_claims = self.values.get("_claim_names")  # OpenID Connect Core, section 5.6.2
+        if isinstance(distributed_claims, dict) and name in distributed_claims:
             return True
         return bool(self.gap) and self.gap_claim in ("", name)
 
@@ -46,10 +46,12 @@ def add_user_info(token: Claims, user_info: Claims) -> KnownClaims:
     """Prefer the token's claims, but never combine an address with the verification of another."""
     values = {**user_info, **token}
     if token.get("email_verified") is None:
-        verified = user_info.get("email_verified")
-        first, second = (token, user_info) if verified is None else (user_info, token)
-        values["email"] = first.get("email") or second.get("email")
-        values["email_verified"] = verified
+        email_verified = user_info.get("email_verified")
+        preferred_source, fallback_source = (
+            (token, user_info) if email_verified is None else (user_info, token)
+        )
+        values["email"] = preferred_source.get("email") or fallback_source.get("email")
+        values["email_verified"] = email_verified
     elif is_unverified(user_info, "email"):
         values["email_verified"] = False
     return KnownClaims(values)

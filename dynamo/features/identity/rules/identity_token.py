@@ -59,13 +59,15 @@ class IdentityToken:
 
     def require_current(self, now: float) -> None:
         """Check the validity period. PyJWT would use the system clock instead of the cluster's."""
-        clock = f"The cluster's time is {timestamp(int(now * 1000))}."
+        clock_hint = f"The cluster's time is {timestamp(int(now * 1000))}."
         if now >= self.registered.exp:
-            end = timestamp(int(self.registered.exp * 1000))
-            raise AccessDenied("identity_token_expired", f"The token expired at {end}. {clock}")
+            expires_at = timestamp(int(self.registered.exp * 1000))
+            raise AccessDenied(
+                "identity_token_expired", f"The token expired at {expires_at}. {clock_hint}"
+            )
         if now + CLOCK_SKEW_S < self.registered.nbf:
-            start = timestamp(int(self.registered.nbf * 1000))
-            raise bad_token(f"The token is not valid before {start}. {clock}")
+            valid_from = timestamp(int(self.registered.nbf * 1000))
+            raise bad_token(f"The token is not valid before {valid_from}. {clock_hint}")
 
     @property
     def issued_at(self) -> float | None:
@@ -77,8 +79,10 @@ class IdentityToken:
         claim = self.registered.aud
         return [claim] if isinstance(claim, str) else claim
 
-    def find_audience(self, accepted: Collection[str]) -> str | None:
-        return next((each for each in self.audiences if each in accepted), None)
+    def find_audience(self, accepted_audiences: Collection[str]) -> str | None:
+        return next(
+            (audience for audience in self.audiences if audience in accepted_audiences), None
+        )
 
     def select_keys(self, keys: Iterable[SigningKey]) -> list[SigningKey]:
         """Return the keys that have the token's key ID, which is optional on both sides."""
@@ -118,14 +122,14 @@ def parse_token(text: str, defaults: Claims | None = None) -> IdentityToken:
             f"The token's signature algorithm {quote_value(algorithm)} is not accepted. Configure "
             "the issuer to sign with an asymmetric algorithm, such as RS256 or ES256."
         )
-    kind = str(parts["header"].get("typ")).lower()
-    if kind.endswith(_EVENT_TYPES) or _LOGOUT_EVENT in str(claims.get("events")):
+    token_type = str(parts["header"].get("typ")).lower()
+    if token_type.endswith(_EVENT_TYPES) or _LOGOUT_EVENT in str(claims.get("events")):
         raise bad_token("The token reports an event, such as a logout. Send an ID token.")
     try:
-        registered = msgspec.convert({**(defaults or {}), **claims}, _RegisteredClaims)
+        registered_claims = msgspec.convert({**(defaults or {}), **claims}, _RegisteredClaims)
     except msgspec.ValidationError as error:
         raise bad_token(f"The token's claims are invalid: {error}.") from None
-    return IdentityToken(text, algorithm, parts["header"].get("kid"), registered, claims)
+    return IdentityToken(text, algorithm, parts["header"].get("kid"), registered_claims, claims)
 
 
 def parse_key_set(data: bytes) -> list[SigningKey]:
@@ -135,33 +139,33 @@ def parse_key_set(data: bytes) -> list[SigningKey]:
     """
     jwt = _import_jwt()
     try:
-        listed = msgspec.json.decode(data, type=_KeySet).keys
+        published_keys = msgspec.json.decode(data, type=_KeySet).keys
     except (ValueError, msgspec.MsgspecError, RecursionError) as error:
         raise ValueError(f"is not a JSON Web Key Set ({error})") from None
     keys: list[SigningKey] = []
-    for each in listed:
-        key = {name: each[name] for name in _PUBLIC_FIELDS if isinstance(each.get(name), str)}
+    for jwk in published_keys:
+        key = {name: jwk[name] for name in _PUBLIC_FIELDS if isinstance(jwk.get(name), str)}
         is_accepted = key.get("kty") != "oct" and key.get("alg") in (*ALGORITHMS, None)
-        operations = each.get("key_ops") or "verify"
+        operations = jwk.get("key_ops") or "verify"
         # Some issuers publish the operation of the private key.
         can_verify = "verify" in str(operations) or "sign" in str(operations)
-        if is_accepted and can_verify and each.get("use", "sig") == "sig":
+        if is_accepted and can_verify and jwk.get("use", "sig") == "sig":
             if "alg" in key:
                 key["alg"] = _generalize(key["alg"])
             with suppress(jwt.PyJWTError):
-                public = jwt.PyJWK(key)
-                if not public.Algorithm.check_key_length(public.key):
+                public_key = jwt.PyJWK(key)
+                if not public_key.Algorithm.check_key_length(public_key.key):
                     keys.append(key)
     return keys
 
 
-def have_common_key(some: Iterable[SigningKey], others: Iterable[SigningKey]) -> bool:
+def have_common_key(first_keys: Iterable[SigningKey], second_keys: Iterable[SigningKey]) -> bool:
     """Return True if two key sets have the same public key, whatever they call it."""
 
-    def list_numbers(keys: Iterable[SigningKey]) -> set[str]:
+    def public_numbers(keys: Iterable[SigningKey]) -> set[str]:
         return {key["n"] if key["kty"] == "RSA" else key["x"] for key in keys}
 
-    return not list_numbers(some).isdisjoint(list_numbers(others))
+    return not public_numbers(first_keys).isdisjoint(public_numbers(second_keys))
 
 
 def _generalize(algorithm: str) -> str:

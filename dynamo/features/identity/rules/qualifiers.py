@@ -19,27 +19,29 @@ class QualifierIndex:
         qualifiers = defaultdict[Provider, frozenset[str]](frozenset)
         for name, issuer in issuers.items():
             qualifiers[issuer.provider] |= {ANY_ISSUER, name.lower(), to_qualifier(issuer.url)}
-        trusted = defaultdict[str | None, set[Provider]](set)
+        trusted_providers = defaultdict[str | None, set[Provider]](set)
         for rule in rules:
             for key_id in (rule.key_id, None):
-                trusted[key_id].add(issuers[rule.issuer].provider)
-        self._of_issuers = {name: qualifiers[each.provider] for name, each in issuers.items()}
+                trusted_providers[key_id].add(issuers[rule.issuer].provider)
+        self._of_issuers = {name: qualifiers[issuer.provider] for name, issuer in issuers.items()}
         self._of_providers = qualifiers
-        self._trusted = trusted
+        self._trusted = trusted_providers
         self._shared: dict[str | None, frozenset[str]] = {}
-        for key_id, providers in trusted.items():
-            counts = Counter(each for provider in providers for each in qualifiers[provider])
-            self._shared[key_id] = frozenset(each for each in counts if counts[each] > 1)
+        for key_id, providers in trusted_providers.items():
+            counts = Counter(name for provider in providers for name in qualifiers[provider])
+            self._shared[key_id] = frozenset(name for name in counts if counts[name] > 1)
 
     def is_known(self, qualifier: str) -> bool:
-        return any(qualifier in each for each in self._of_issuers.values())
+        return any(qualifier in names for names in self._of_issuers.values())
 
     def list_shared(self, key_id: str | None) -> frozenset[str]:
         return self._shared.get(key_id, frozenset())
 
     def list_providers(self, qualifier: str, key_id: str | None) -> frozenset[Provider]:
-        trusted = self._trusted.get(key_id, ())
-        return frozenset(each for each in trusted if qualifier in self._of_providers[each])
+        trusted_providers = self._trusted.get(key_id, ())
+        return frozenset(
+            provider for provider in trusted_providers if qualifier in self._of_providers[provider]
+        )
 
     def qualify(self, person: Person, key_id: str | None) -> Person:
         """Return a person with the qualifiers that apply to their session of an access key."""

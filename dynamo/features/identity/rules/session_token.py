@@ -57,20 +57,22 @@ _facts_decoder = msgspec.msgpack.Decoder(LoginFacts)
 
 
 def derive_secret(sealing_key: bytes, session_id: str, parent_secret: str) -> str:
-    text = f"session secret\0{session_id}\0{parent_secret}"
-    return hmac.digest(sealing_key, text.encode(), "sha256")[:20].hex()
+    message = f"session secret\0{session_id}\0{parent_secret}"
+    return hmac.digest(sealing_key, message.encode(), "sha256")[:20].hex()
 
 
 def seal_token(sealing_key: bytes, content: TokenContent, facts: LoginFacts | None) -> str:
     """Omit the largest claims while the token is longer than `TOKEN_CHARS_MAX`."""
-    packed = _pack(content)
+    packed_content = _pack(content)
     while True:
-        data = packed if facts is None else packed + _pack(facts)
-        token = _encode(_cipher(sealing_key, content.session.id).encrypt(_NONCE, data, None))
+        plaintext = packed_content if facts is None else packed_content + _pack(facts)
+        token = _encode(_cipher(sealing_key, content.session.id).encrypt(_NONCE, plaintext, None))
         if len(token) <= TOKEN_CHARS_MAX or facts is None or not facts.claims:
             return token
-        kept = sorted(facts.claims.items(), key=lambda claim: sum(map(len, claim[1])))[:-1]
-        facts = replace(facts, claims=dict(kept))
+        smaller_claims = sorted(facts.claims.items(), key=lambda claim: sum(map(len, claim[1])))[
+            :-1
+        ]
+        facts = replace(facts, claims=dict(smaller_claims))
 
 
 def open_token(
@@ -78,12 +80,12 @@ def open_token(
 ) -> tuple[TokenContent, LoginFacts] | None:
     """Return None unless the token was sealed with this key, for this session."""
     try:
-        sealed = base64.urlsafe_b64decode(token + "==")
-        if _encode(sealed) != token:  # The decoder skips invalid characters.
+        ciphertext = base64.urlsafe_b64decode(token + "==")
+        if _encode(ciphertext) != token:  # The decoder skips invalid characters.
             return None
         stream = zlib.decompressobj()
-        packed = _cipher(sealing_key, session_id).decrypt(_NONCE, sealed, None)
-        content = _decoder.decode(stream.decompress(packed))
+        plaintext = _cipher(sealing_key, session_id).decrypt(_NONCE, ciphertext, None)
+        content = _decoder.decode(stream.decompress(plaintext))
         if stream.unused_data:
             return content, _facts_decoder.decode(zlib.decompress(stream.unused_data))
     except (InvalidTag, ValueError, msgspec.MsgspecError):
@@ -94,10 +96,10 @@ def open_token(
 def _correct_subject(content: TokenContent) -> TokenContent:
     """Release 0.6.0 gave the users of the console the subject `NAME (SUBJECT)`."""
     session = content.session
-    named = re.fullmatch(r".* \((.+)\)", session.subject, re.DOTALL)
-    if named is None or session.name != "console":
+    match = re.fullmatch(r".* \((.+)\)", session.subject, re.DOTALL)
+    if match is None or session.name != "console":
         return content
-    return replace(content, session=replace(session, subject=named[1]))
+    return replace(content, session=replace(session, subject=match[1]))
 
 
 def _pack(part: TokenContent | LoginFacts) -> bytes:
@@ -105,9 +107,9 @@ def _pack(part: TokenContent | LoginFacts) -> bytes:
 
 
 def _cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:
-    text = f"session token\0{session_id}"
-    return ChaCha20Poly1305(hmac.digest(sealing_key, text.encode(), "sha256"))
+    context = f"session token\0{session_id}"
+    return ChaCha20Poly1305(hmac.digest(sealing_key, context.encode(), "sha256"))
 
 
-def _encode(sealed: bytes) -> str:
-    return base64.urlsafe_b64encode(sealed).decode().rstrip("=")
+def _encode(ciphertext: bytes) -> str:
+    return base64.urlsafe_b64encode(ciphertext).decode().rstrip("=")

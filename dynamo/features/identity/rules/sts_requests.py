@@ -77,16 +77,20 @@ def check_policy(text: str) -> None:
     """Validate a session policy. Any key may write one, so it has the limits of a bucket policy."""
     if len(text.encode()) > POLICY_BYTES_MAX:
         raise BadRequest("session_too_large", f"A policy has at most {POLICY_BYTES_MAX} bytes.")
-    strings = [s for each in parse_session_policy(text).statements for s in each.texts()]
+    strings = [
+        string
+        for statement in parse_session_policy(text).statements
+        for string in statement.texts()
+    ]
     escapes = set("*?$")
-    if sum(not escapes.issuperset(list_variables(each)) for each in strings) > VARIABLES_MAX:
+    if sum(not escapes.issuperset(list_variables(string)) for string in strings) > VARIABLES_MAX:
         raise PolicyError(f"Variables can appear in at most {VARIABLES_MAX} strings of a policy.")
 
 
 def _read_duration_s(parameters: Mapping[str, str]) -> int:
     text = parameters.get("DurationSeconds", str(DURATION_S))
-    most = _TOKEN_LIFETIME_S_MAX if "WebIdentityToken" in parameters else DURATION_S_MAX
-    if not re.fullmatch("[0-9]{1,9}", text) or not DURATION_S_MIN <= int(text) <= most:
+    duration_s_max = _TOKEN_LIFETIME_S_MAX if "WebIdentityToken" in parameters else DURATION_S_MAX
+    if not re.fullmatch("[0-9]{1,9}", text) or not DURATION_S_MIN <= int(text) <= duration_s_max:
         raise _invalid(f"DurationSeconds must be from {DURATION_S_MIN} to {DURATION_S_MAX}.")
     return int(text)
 

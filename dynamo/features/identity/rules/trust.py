@@ -78,7 +78,7 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
     def clients(self) -> list[str]:
         """The accepted audiences, each with the way to log in for which it is accepted."""
         console = [name_client(self.client_id, is_console=True)] if self.client_id else []
-        return console + [name_client(each, is_console=False) for each in self.audiences]
+        return console + [name_client(audience, is_console=False) for audience in self.audiences]
 
     @property
     def needs_release_0_7(self) -> bool:
@@ -87,12 +87,15 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
     def find_admission(self, client: str) -> str | None:
         return self.admissions.get(client, "") if client in self.clients else None
 
-    def succeed(self, former: Issuer) -> Issuer:
-        """Return these settings as a change of `former`, which keeps its rules and sessions."""
-        kept = {client: former.find_admission(client) for client in self.clients}
-        admissions = {client: self.id if old is None else old for client, old in kept.items()}
+    def succeed(self, old_issuer: Issuer) -> Issuer:
+        """Return these settings as a change of `old_issuer`, which keeps its rules and sessions."""
+        old_admissions = {client: old_issuer.find_admission(client) for client in self.clients}
+        admissions = {
+            client: self.id if old_id is None else old_id
+            for client, old_id in old_admissions.items()
+        }
         return msgspec.structs.replace(
-            self, id=former.id, admissions=admissions, is_strict=former.is_strict
+            self, id=old_issuer.id, admissions=admissions, is_strict=old_issuer.is_strict
         )
 
 
@@ -134,17 +137,17 @@ def find_claim(claims: Claims, name: str) -> list[str]:
 
 
 def is_unverified(claims: Claims, name: str) -> bool:
-    verified = claims.get("email_verified")
-    return name == "email" and str(verified).lower() not in ("none", "true", "1")
+    email_verified = claims.get("email_verified")
+    return name == "email" and str(email_verified).lower() not in ("none", "true", "1")
 
 
 def _find_values(claims: Claims, path: str) -> Iterator[str]:
     """Follow a dotted path. Names may contain dots themselves, as `kubernetes.io` does."""
     for name, value in claims.items():
         if name == path:
-            for each in value if isinstance(value, list) else [value]:
-                if isinstance(each, str | int):
-                    yield str(each).lower() if isinstance(each, bool) else str(each)
+            for item in value if isinstance(value, list) else [value]:
+                if isinstance(item, str | int):
+                    yield str(item).lower() if isinstance(item, bool) else str(item)
         elif isinstance(value, dict) and path.startswith(f"{name}."):
             yield from _find_values(value, path[len(name) + 1 :])
 
