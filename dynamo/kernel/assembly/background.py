@@ -69,7 +69,7 @@ class BackgroundTasks:
         records = storage.records
         node_state = storage.node_state
         clock = env.reactor
-        tell = env.journal.tell
+        report_event = env.journal.tell
         rng = env.fork_rng()
         repair = settings.repair
         context = RepairContext(view, records, replica.tree_responder)
@@ -77,15 +77,17 @@ class BackgroundTasks:
         poll_s = min(1.0, repair.interval / 4)
 
         # Replica convergence and tombstone garbage collection.
-        isolated = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
-        self.hinted_handoff = HintedHandoff(view, records, isolated, node_state, clock, tell)
+        isolated_files = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
+        self.hinted_handoff = HintedHandoff(
+            view, records, isolated_files, node_state, clock, report_event
+        )
         new_owners = replica.read_dependencies.new_owners
         self.anti_entropy = AntiEntropy(
             context, repair.interval, poll_s, clock, rng, new_owners, self._sources()
         )
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = BucketExpiry(bucket_changes, records, storage.disk.health)
-        self.bucket_cleanup = BucketCleanup(records, isolated, expiry)
+        self.bucket_cleanup = BucketCleanup(records, isolated_files, expiry)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)))
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
@@ -93,11 +95,17 @@ class BackgroundTasks:
         replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
         # Disk recovery and rebalancing.
-        puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
-        self.disk_recovery = DiskRecovery(puller, node_state, poll_s)
-        puller = PartitionPuller(context, RecoveryProgress(view.name), clock, self._sources(), True)
+        recovery_puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
+        self.disk_recovery = DiskRecovery(recovery_puller, node_state, poll_s)
+        transfer_puller = PartitionPuller(
+            context, RecoveryProgress(view.name), clock, self._sources(), True
+        )
         self.transfer = OwnershipTransfer(
-            puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies, isolated
+            transfer_puller,
+            HintTransfer(context, clock),
+            view.layouts,
+            replica.read_dependencies,
+            isolated_files,
         )
         replica.local.handlers[PullAgain] = self.transfer.promise_pull
         self.cleanup = Cleanup(context, node_state, clock)
@@ -158,12 +166,18 @@ class BackgroundTasks:
         transfer = self.transfer
         now = self._clock.seconds()
         progress = transfer.copy_progress(now)
-        reasons = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
-        if self._cluster.view.layout.stage == "coming" and (paused := self.runner.paused):
-            if transfer.name in paused:  # Its last reason may be out of date.
+        reasons = [
+            reason
+            for reason in (self.disk_recovery.why_waiting(), transfer.why_waiting())
+            if reason
+        ]
+        if self._cluster.view.layout.stage == "coming" and (paused_tasks := self.runner.paused):
+            if transfer.name in paused_tasks:  # Its last reason may be out of date.
                 reasons = [f"The task {transfer.name} is paused. {RESUME}"]
             elif reasons:
-                reasons.append(f"It may need a task that is paused: {', '.join(paused)}. {RESUME}")
+                reasons.append(
+                    f"It may need a task that is paused: {', '.join(paused_tasks)}. {RESUME}"
+                )
         message = f"{self._cluster.view.name}: {' '.join(reasons)}" if reasons else ""
         return TransferReport(
             tuple(transfer.transfers(now)),

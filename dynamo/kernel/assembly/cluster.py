@@ -54,12 +54,14 @@ class ClusterParts:
         """Progress of rebuilding a lost disk from the other replicas."""
         self.memory = MemoryParts(settings.limits, env.reactor)
         cluster = settings.cluster
-        opens = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
-        self.signer = Signer(cluster.secrets, **opens)
-        nonce = partial(env.random_bytes, NONCE_BYTES)
-        self._codec = GossipCodec(cluster.name, cluster.secrets, nonce, **opens)
-        serial = partial(env.rng.randrange, 2, 2**64)
-        self.tls = member_certificate(settings, serial, env.reactor.seconds, on_new_authorities)
+        plaintext_options = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
+        self.signer = Signer(cluster.secrets, **plaintext_options)
+        make_nonce = partial(env.random_bytes, NONCE_BYTES)
+        self._codec = GossipCodec(cluster.name, cluster.secrets, make_nonce, **plaintext_options)
+        make_serial = partial(env.rng.randrange, 2, 2**64)
+        self.tls = member_certificate(
+            settings, make_serial, env.reactor.seconds, on_new_authorities
+        )
         http, self.peer_agent = peer_client(env.reactor, self.tls)
         self.client = PeerClient(
             http=http,
@@ -93,8 +95,11 @@ class ClusterParts:
         env = self._env
         storage = self._storage
         oldest, newest = self.speaks
-        speaks = (oldest if extensions.older_members else max(oldest, RESERVED_DOTS), newest)
-        versions = ProtocolStore(storage.engine, storage.committer)
+        protocol_range = (
+            oldest if extensions.older_members else max(oldest, RESERVED_DOTS),
+            newest,
+        )
+        protocol_store = ProtocolStore(storage.engine, storage.committer)
         return NodeIdentity(
             config=settings,
             node_state=storage.node_state,
@@ -114,8 +119,8 @@ class ClusterParts:
             disks=env.disks,
             protocol=ProtocolVersions(
                 settings.node.name,
-                speaks,
-                versions,
+                protocol_range,
+                protocol_store,
                 storage.layout_store,
                 storage.buckets.retaining,
             ),

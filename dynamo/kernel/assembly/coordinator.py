@@ -44,7 +44,7 @@ def build_coordinator(
     clock = env.reactor
     records = storage.records
     rng = env.fork_rng()
-    rep = settings.replication
+    quorums = settings.replication
     limits = settings.limits
     timeout = settings.limits.request_timeout
     stamps = StampClock(storage.hybrid, cluster.agreed_clock.wall_ms)
@@ -62,7 +62,9 @@ def build_coordinator(
         view=view,
         table=storage.buckets,
         clock=clock,
-        defaults=Defaults(n=rep.n, r=rep.r, w=rep.w, quorum=rep.quorum, timeout=timeout),
+        defaults=Defaults(
+            n=quorums.n, r=quorums.r, w=quorums.w, quorum=quorums.quorum, timeout=timeout
+        ),
         limits=BucketLimits(
             buckets=limits.buckets,
             buckets_per_key=limits.buckets_per_key,
@@ -82,8 +84,12 @@ def build_coordinator(
     size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
     bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
     secrets = settings.cluster.listed_secrets
-    older = cluster.older
-    tokens = ContextTokens(secrets, view) if older is None else older.context_tokens(secrets)
+    older_members = cluster.older
+    tokens = (
+        ContextTokens(secrets, view)
+        if older_members is None
+        else older_members.context_tokens(secrets)
+    )
     return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
 
 

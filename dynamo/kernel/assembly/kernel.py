@@ -44,9 +44,9 @@ class Kernel:
         self.settings = settings
         self.env = env
         self.extensions = extensions
-        shared = settings, env, extensions
+        common_args = settings, env, extensions
         self.storage = storage = StorageParts(settings, env, self._observe)
-        self.cluster = cluster = make_cluster(*shared, storage, self._reconnect_peers)
+        self.cluster = cluster = make_cluster(*common_args, storage, self._reconnect_peers)
         self.replica = replica = ReplicaParts(settings, env, storage, cluster)
         self.limits = SharedLimits(
             settings.limits,
@@ -57,7 +57,7 @@ class Kernel:
             cluster.view.patience_s,
         )
         self.coordinator = build_coordinator(
-            *shared, storage, cluster, replica, self.limits.clients
+            *common_args, storage, cluster, replica, self.limits.clients
         )
         self.background = BackgroundTasks(
             settings, env, storage, cluster, replica, self.coordinator.buckets
@@ -76,8 +76,8 @@ class Kernel:
     def start(self) -> None:
         """Start serving peers and join the cluster. Raise `CannotListenError` if a port is in
         use."""
-        shared = self.settings, self.env, self.extensions
-        self.peer_port = PeerPort(*shared, self.cluster, self.replica, self.limits)
+        common_args = self.settings, self.env, self.extensions
+        self.peer_port = PeerPort(*common_args, self.cluster, self.replica, self.limits)
         self.peer_port.open()
         self.join()
         self.cluster.view.watch_ring(self._prepare_reservations)
@@ -111,10 +111,10 @@ class Kernel:
         """
         storage = self.storage
         cluster = self.cluster
-        announced = cluster.view.announce_stop()
+        announcement = cluster.view.announce_stop()
         if last_requests is not None:
             await last_requests
-        await within(announced, ANNOUNCE_STOP_S, self.env.reactor)
+        await within(announcement, ANNOUNCE_STOP_S, self.env.reactor)
         await self.peer_port.close()
         self.background.runner.stop()
         self._outdated_recovery.stop()

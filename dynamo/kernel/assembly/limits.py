@@ -57,7 +57,7 @@ class SharedLimits:
         self._admission = admission
         reactor = env.reactor
         open_files = env.open_files
-        kept = min(FILES_KEPT_MAX, open_files // 2)
+        reserved_files = min(FILES_KEPT_MAX, open_files // 2)
         self.clients = memory.clients
         self.peers = memory.peers
         self._transfers = memory.transfers
@@ -70,8 +70,8 @@ class SharedLimits:
         )
         self._ignored = IgnoredOptions(reactor)
         self._connections = {
-            "api": Connections(reactor, min(limits.connections, open_files - kept)),
-            "cluster": Connections(reactor, kept // 2),
+            "api": Connections(reactor, min(limits.connections, open_files - reserved_files)),
+            "cluster": Connections(reactor, reserved_files // 2),
         }
 
     def serve_clients(
@@ -108,7 +108,7 @@ class SharedLimits:
             for_peers=True,
         )
 
-    def _serve(self, apps: Iterable[ApiRoutes], **of_port: Any) -> Site:
+    def _serve(self, apps: Iterable[ApiRoutes], **port_options: Any) -> Site:
         return site(
             *apps,
             reactor=self._env.reactor,
@@ -118,32 +118,36 @@ class SharedLimits:
             idle=self._limits.idle_timeout,
             observe=self._env.metrics.request_answered,
             foreground=self._admission.request_waited,
-            **of_port,
+            **port_options,
         )
 
     def readings(self) -> Iterable[Gauge]:
         """Yield gauges for memory, connections, the admission queue and ignored request options."""
         budgets = {"api": self.clients, "cluster": self.peers, "transfers": self._transfers}
         ports = self._connections.items()
-        used = {(port,): budget.used for port, budget in budgets.items()}
-        yield Gauge("request_memory_bytes", used, ("port",))
-        limit = {(port,): budget.limit for port, budget in budgets.items()}
-        yield Gauge("request_memory_limit_bytes", limit, ("port",))
-        waiting = {(port,): budget.streams_waiting for port, budget in budgets.items()}
-        yield Gauge("requests_waiting_for_memory", waiting, ("port",))
-        yield Gauge("connections", {(port,): len(c.open) for port, c in ports}, ("port",))
-        yield Gauge("connections_limit", {(port,): c.limit for port, c in ports}, ("port",))
-        at_work = {(port,): sum(each.is_busy for each in c.open) for port, c in ports}
-        yield Gauge("requests_in_progress", at_work, ("port",))
-        closed = {(port, "idle"): c.closed_idle for port, c in ports}
-        closed.update({(port, "stalled"): c.broken_off for port, c in ports})
-        yield Gauge("connections_closed", closed, ("port", "reason"), counter=True)
-        refused = {(port, "connections"): c.rejected_count for port, c in ports}
-        refused.update({(port, "memory"): budget.refused for port, budget in budgets.items()})
-        refused["api", "overload"] = self._queue.refused
-        yield Gauge("requests_refused", refused, ("port", "reason"), counter=True)
+        used_bytes = {(port,): budget.used for port, budget in budgets.items()}
+        yield Gauge("request_memory_bytes", used_bytes, ("port",))
+        limit_bytes = {(port,): budget.limit for port, budget in budgets.items()}
+        yield Gauge("request_memory_limit_bytes", limit_bytes, ("port",))
+        waiting_counts = {(port,): budget.streams_waiting for port, budget in budgets.items()}
+        yield Gauge("requests_waiting_for_memory", waiting_counts, ("port",))
+        yield Gauge("connections", {(port,): len(pool.open) for port, pool in ports}, ("port",))
+        yield Gauge("connections_limit", {(port,): pool.limit for port, pool in ports}, ("port",))
+        busy_counts = {
+            (port,): sum(connection.is_busy for connection in pool.open) for port, pool in ports
+        }
+        yield Gauge("requests_in_progress", busy_counts, ("port",))
+        closed_counts = {(port, "idle"): pool.closed_idle for port, pool in ports}
+        closed_counts.update({(port, "stalled"): pool.broken_off for port, pool in ports})
+        yield Gauge("connections_closed", closed_counts, ("port", "reason"), counter=True)
+        refused_counts = {(port, "connections"): pool.rejected_count for port, pool in ports}
+        refused_counts.update(
+            {(port, "memory"): budget.refused for port, budget in budgets.items()}
+        )
+        refused_counts["api", "overload"] = self._queue.refused
+        yield Gauge("requests_refused", refused_counts, ("port", "reason"), counter=True)
         yield Gauge("admission_queue_length", {(): len(self._queue.waiting)})
         yield Gauge("admission_queue_wait_seconds", {(): self._queue.wait_s})
         yield Gauge("admission_limit", {(): self._queue.limit})
-        ignored = {(kind,): count for kind, count in self._ignored.counts.items()}
-        yield Gauge("ignored_options", ignored, ("kind",), counter=True)
+        ignored_counts = {(kind,): count for kind, count in self._ignored.counts.items()}
+        yield Gauge("ignored_options", ignored_counts, ("kind",), counter=True)

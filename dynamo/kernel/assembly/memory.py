@@ -27,11 +27,11 @@ class MemoryParts:
     """The memory budgets for clients, peers and background transfers."""
 
     def __init__(self, limits: LimitsConfig, clock: IReactorTime) -> None:
-        whole = limits.memory_bytes
+        total_bytes = limits.memory_bytes
         timeout = limits.request_timeout
-        for_peers = int(whole * PEERS_PART)
-        for_transfers = int(whole * TRANSFERS_PART)
-        self.clients = MemoryBudget(clock, whole - for_peers - for_transfers, timeout)
-        self.peers = MemoryBudget(clock, for_peers, timeout)
+        peer_bytes = int(total_bytes * PEERS_PART)
+        transfer_bytes = int(total_bytes * TRANSFERS_PART)
+        self.clients = MemoryBudget(clock, total_bytes - peer_bytes - transfer_bytes, timeout)
+        self.peers = MemoryBudget(clock, peer_bytes, timeout)
         wait_s = TRANSFER_TIMEOUT_FACTOR * timeout
-        self.transfers = ReservedBudget(clock, for_transfers, wait_s, self.clients)
+        self.transfers = ReservedBudget(clock, transfer_bytes, wait_s, self.clients)

@@ -58,5 +58,5 @@ class PeerPort:
 
     def _takes_plain(self) -> bool:
         """Return True if members may still talk to this node without TLS."""
-        members = (known.member for known in self._cluster.view.peers.by_name.values())
+        members = (peer.member for peer in self._cluster.view.peers.by_name.values())
         return accepts_plaintext(self._settings.cluster, members)

@@ -27,8 +27,8 @@ class ReplicaParts:
         records = storage.records
         buckets = storage.buckets
         view = cluster.view
-        keeper = ChunkLeases(records, env.reactor, storage.disk.health)
-        self.admission = AdmissionControl(settings.limits.background_latency, keeper)
+        leases = ChunkLeases(records, env.reactor, storage.disk.health)
+        self.admission = AdmissionControl(settings.limits.background_latency, leases)
         """Throttles background work when client latency rises."""
         exchanges = ExchangeHistory()
         new_owners = NewOwners(view, buckets, storage.merkle_index, exchanges)
@@ -58,5 +58,5 @@ class ReplicaParts:
         self.tombstone_responder = TombstoneResponder(
             records, view, storage.node_state, storage.standing, cluster.agreed_clock.wall_ms
         )
-        for responder in (self.tombstone_responder, view.layouts, self.tree_responder, keeper):
+        for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())

@@ -20,8 +20,8 @@ PATIENCE_MAX_S = 5.0
 
 def compute_patience_s(latencies: Iterable[PeerLatency], now: float) -> float:
     """Return for how long a live member may be silent because of the current load."""
-    oldest = now - SAMPLE_AGE_MAX_S
-    delays = [latency.last_delay_s for latency in latencies if latency.responded_at > oldest]
+    cutoff = now - SAMPLE_AGE_MAX_S
+    delays = [latency.last_delay_s for latency in latencies if latency.responded_at > cutoff]
     if len(delays) < 2:
         return 0.0
     return min(FACTOR * median_low(delays), PATIENCE_MAX_S)

@@ -118,57 +118,57 @@ class GossipCodec:
 
     def encode(self, message: Message) -> bytes:
         """Return the message as a datagram of at most `DATAGRAM_BYTES_MAX` bytes."""
-        inner = self._cluster + _encode(message)
+        payload = self._cluster + _encode(message)
         if self._seals and self._nonce is not None:
             nonce = self._nonce()
-            sealed = self._ciphers[0].encrypt(nonce, inner, self._sealed_as)
-            data = bytes([VERSION | SEALED]) + nonce + sealed
+            ciphertext = self._ciphers[0].encrypt(nonce, payload, self._sealed_as)
+            datagram = bytes([VERSION | SEALED]) + nonce + ciphertext
         else:
-            data = bytes([VERSION]) + zlib.crc32(inner).to_bytes(CRC_BYTES) + inner
-        assert len(data) <= DATAGRAM_BYTES_MAX, "a message leaves room for its envelope"
-        return data
+            datagram = bytes([VERSION]) + zlib.crc32(payload).to_bytes(CRC_BYTES) + payload
+        assert len(datagram) <= DATAGRAM_BYTES_MAX, "a message leaves room for its envelope"
+        return datagram
 
-    def decode(self, data: bytes) -> Message:
+    def decode(self, datagram: bytes) -> Message:
         """Return the message in a datagram. Raises only `BadDatagram`."""
-        if not data:
+        if not datagram:
             raise BadDatagram("empty")
-        if len(data) > DATAGRAM_BYTES_MAX:
+        if len(datagram) > DATAGRAM_BYTES_MAX:
             raise BadDatagram("too_long")
-        if data[0] & ~SEALED != VERSION:
+        if datagram[0] & ~SEALED != VERSION:
             raise BadDatagram("version")
-        inner = self._unseal(data) if data[0] & SEALED else self._uncheck(data)
-        if inner[:CLUSTER_BYTES] != self._cluster:
+        payload = self._unseal(datagram) if datagram[0] & SEALED else self._uncheck(datagram)
+        if payload[:CLUSTER_BYTES] != self._cluster:
             raise BadDatagram("other_cluster")
         try:
-            message: Message = _decode(inner[CLUSTER_BYTES:])
+            message: Message = _decode(payload[CLUSTER_BYTES:])
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BadDatagram("malformed") from error
         _check(message)
         return message
 
-    def _unseal(self, data: bytes) -> bytes:
+    def _unseal(self, datagram: bytes) -> bytes:
         if not self._ciphers:
             raise BadDatagram("sealed")
-        if len(data) < 1 + NONCE_BYTES + TAG_BYTES + CLUSTER_BYTES:
+        if len(datagram) < 1 + NONCE_BYTES + TAG_BYTES + CLUSTER_BYTES:
             raise BadDatagram("truncated")
-        nonce = data[1 : 1 + NONCE_BYTES]
-        sealed = data[1 + NONCE_BYTES :]
+        nonce = datagram[1 : 1 + NONCE_BYTES]
+        ciphertext = datagram[1 + NONCE_BYTES :]
         for cipher in self._ciphers:
             try:
-                return cipher.decrypt(nonce, sealed, self._sealed_as)
+                return cipher.decrypt(nonce, ciphertext, self._sealed_as)
             except InvalidTag:
                 continue
         raise BadDatagram("key")
 
-    def _uncheck(self, data: bytes) -> bytes:
+    def _uncheck(self, datagram: bytes) -> bytes:
         if not self._accepts_open:
             raise BadDatagram("not_sealed")
-        if len(data) < 1 + CRC_BYTES + CLUSTER_BYTES:
+        if len(datagram) < 1 + CRC_BYTES + CLUSTER_BYTES:
             raise BadDatagram("truncated")
-        inner = data[1 + CRC_BYTES :]
-        if zlib.crc32(inner).to_bytes(CRC_BYTES) != data[1 : 1 + CRC_BYTES]:
+        payload = datagram[1 + CRC_BYTES :]
+        if zlib.crc32(payload).to_bytes(CRC_BYTES) != datagram[1 : 1 + CRC_BYTES]:
             raise BadDatagram("checksum")
-        return inner
+        return payload
 
 
 def encode_state(state: State) -> bytes:
@@ -176,16 +176,16 @@ def encode_state(state: State) -> bytes:
     return bytes([VERSION]) + _encode(state)
 
 
-def decode_state(data: bytes, cluster: str) -> State:
+def decode_state(body: bytes, cluster: str) -> State:
     """Decode and validate a full state. Raise only `BadDatagram`."""
-    if not data:
+    if not body:
         raise BadDatagram("empty")
-    if len(data) > STATE_BYTES_MAX:
+    if len(body) > STATE_BYTES_MAX:
         raise BadDatagram("too_long")
-    if data[0] != VERSION:
+    if body[0] != VERSION:
         raise BadDatagram("version")
     try:
-        state = _decode_state(data[1:])
+        state = _decode_state(body[1:])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadDatagram("malformed") from error
     if state.cluster != cluster:

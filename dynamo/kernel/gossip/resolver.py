@@ -42,7 +42,7 @@ def format_address(ip: str, port: int) -> str:
 @implementer(IResolutionReceiver)
 @attrs.define(eq=False)
 class _Addresses:
-    """The receiver of one lookup. It calls `ended` with all IP addresses that were found."""
+    """The receiver of one lookup. It calls `on_complete` with all IP addresses found."""
 
     ended: Callable[[list[str]], None]
     _found: list[str] = attrs.field(factory=list)
@@ -57,12 +57,14 @@ class _Addresses:
         self.ended(self._found)
 
 
-def resolve_host(reactor: Any, host: str, port: int, ended: Callable[[list[str]], None]) -> None:
-    """Call `ended` with all IPv4 and IPv6 addresses of a host, or with none if the lookup fails."""
+def resolve_host(
+    reactor: Any, host: str, port: int, on_complete: Callable[[list[str]], None]
+) -> None:
+    """Call `on_complete` with a host's IPv4 and IPv6 addresses, or none if the lookup fails."""
     try:
-        reactor.nameResolver.resolveHostName(_Addresses(ended), host, port, None, "UDP")
+        reactor.nameResolver.resolveHostName(_Addresses(on_complete), host, port, None, "UDP")
     except ValueError:  # The name cannot be encoded.
-        ended([])
+        on_complete([])
 
 
 @attrs.define(eq=False)
@@ -116,21 +118,21 @@ class Resolver:
         ip = without_mapping(source[0])
         port = source[1]
         if address and (entry := self._cache.get(address)) and entry.expires_at < inf:
-            found = self.now(address)
-            if found is not None and (without_mapping(found[0]), found[1]) == (ip, port):
+            resolved = self.now(address)
+            if resolved is not None and (without_mapping(resolved[0]), resolved[1]) == (ip, port):
                 return address
             entry.expires_at = min(entry.expires_at, self._clock.seconds() + AGAIN_S)
         return format_address(ip, port)
 
     def is_of_other_family(self, address: str) -> bool:
         """Return True if `address` resolved to an IP version that the socket cannot send to."""
-        known = self._cache.get(address, _CacheEntry()).found
-        return known is not None and (":" in known[0]) != (":" in self.own_ip)
+        resolved = self._cache.get(address, _CacheEntry()).found
+        return resolved is not None and (":" in resolved[0]) != (":" in self.own_ip)
 
-    def _choose(self, found: list[str]) -> str:
+    def _choose(self, ips: list[str]) -> str:
         """Choose a destination IP. Prefer IPv4 if usable, as a node listening on a name does."""
         has_ipv4 = ":" not in self.own_ip or self.own_ip == "::"
-        ip = min(found, key=lambda each: (":" in each) == has_ipv4)
+        ip = min(ips, key=lambda candidate: (":" in candidate) == has_ipv4)
         return MAPPED + ip if self.own_ip == "::" and ":" not in ip else ip
 
     def _look_up(self, entry: _CacheEntry, host: str, port: int) -> None:
@@ -139,11 +141,11 @@ class Resolver:
         entry.expires_at = self._clock.seconds() + KEPT_S
         self._lookups_in_flight += 1
 
-        def ended(found: list[str]) -> None:
+        def on_complete(ips: list[str]) -> None:
             self._lookups_in_flight -= 1
-            if found:
-                entry.found = (self._choose(found), port)
+            if ips:
+                entry.found = (self._choose(ips), port)
             else:
                 entry.expires_at = self._clock.seconds() + AGAIN_S
 
-        resolve_host(self._clock, host, port, ended)
+        resolve_host(self._clock, host, port, on_complete)

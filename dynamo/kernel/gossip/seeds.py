@@ -39,28 +39,30 @@ class Seeds:
         configured: Iterable[Where],
         clock: Any,
         listener: SeedListener,
-        bound: Where = ("", 0),
+        listen_address: Where = ("", 0),
         is_local: Callable[[str], bool] = is_local_address,
     ) -> None:
-        """`bound` is the address of this node's cluster port."""
+        """`listen_address` is the address of this node's cluster port."""
         self._clock = clock
         self._listener = listener
-        self._bound = bound
+        self._bound = listen_address
         self._is_local = is_local
         self._found = {seed: [seed] if _is_numeric(seed) else [] for seed in configured}
-        names = (seed for seed, found in self._found.items() if not found)
-        self._lookups = [Repeater(clock, partial(self._resolve, seed)) for seed in names]
+        named_seeds = (seed for seed, addresses in self._found.items() if not addresses)
+        self._lookups = [Repeater(clock, partial(self._resolve, seed)) for seed in named_seeds]
         self._stopped = False
 
     @property
     def addresses(self) -> list[str]:
         """All addresses known so far, as "ip:port"."""
-        return [format_address(*address) for found in self._found.values() for address in found]
+        return [
+            format_address(*address) for addresses in self._found.values() for address in addresses
+        ]
 
     @property
     def unresolved(self) -> list[str]:
         """The host names for which no lookup has succeeded yet."""
-        return [host for (host, _), found in self._found.items() if not found]
+        return [host for (host, _), addresses in self._found.items() if not addresses]
 
     def start(self) -> None:
         """Resolve the host names, now and periodically."""
@@ -73,13 +75,13 @@ class Seeds:
             lookup.stop()
 
     async def _resolve(self, seed: Where) -> float:
-        resolved = Deferred[list[str]]()
-        resolve_host(self._clock, *seed, resolved.callback)
-        ips = await resolved
+        lookup = Deferred[list[str]]()
+        resolve_host(self._clock, *seed, lookup.callback)
+        ips = await lookup
         delay_s = AGAIN_S if self._listener.needs_seeds else KEPT_S
         if ips and not self._stopped:  # While DNS fails, the last addresses stay in use.
-            usable = self._without_own_aliases(ips[:ADDRESSES_MAX], seed[1])
-            self._found[seed] = [(ip, seed[1]) for ip in usable]
+            usable_ips = self._without_own_aliases(ips[:ADDRESSES_MAX], seed[1])
+            self._found[seed] = [(ip, seed[1]) for ip in usable_ips]
             self._listener.seeds_resolved()
         return delay_s
 

@@ -139,8 +139,8 @@ class GossipProtocol(DatagramProtocol):
     @property
     def mute_s(self) -> float:
         """How long gossip has been blocked on a disk write."""
-        since = self._persisting_since
-        return 0.0 if since is None else self._clock.seconds() - since
+        blocked_since = self._persisting_since
+        return 0.0 if blocked_since is None else self._clock.seconds() - blocked_since
 
     # Events.
 
@@ -177,8 +177,8 @@ class GossipProtocol(DatagramProtocol):
         self.bytes["in"] += len(datagram)
         try:
             message = self._codec.decode(datagram)
-        except BadDatagram as bad:
-            self.dropped[bad.reason] += 1
+        except BadDatagram as error:
+            self.dropped[error.reason] += 1
             return
         self.packets["in", KINDS[type(message)]] += 1
         if self._stopped:
@@ -189,20 +189,22 @@ class GossipProtocol(DatagramProtocol):
         self._execute(self.swim.receive(now, sender, message))
         self._record_contact(message.origin, now)
 
-    def receive_state(self, remote: State, asked: str | None) -> None:
-        """Merge a peer's full state. `asked` is its address if this node initiated the exchange."""
+    def receive_state(self, remote: State, peer_address: str | None) -> None:
+        """Merge a peer's full state. `peer_address` is None if the peer initiated the exchange."""
         now = self._clock.seconds()
-        self._execute(self.swim.receive_state(now, remote, asked))
+        self._execute(self.swim.receive_state(now, remote, peer_address))
         self._record_contact(remote.origin, now)
 
     def state(self, address: str | None = None) -> State:
         """Return `SwimMachine.state`, with this node's last persisted incarnation."""
         state = self.swim.state(address)
-        durable = self._durable
-        if state.origin.incarnation == durable.incarnation:
+        durable_record = self._durable
+        if state.origin.incarnation == durable_record.incarnation:
             return state
-        origin = MemberId(durable.name, durable.identity, durable.incarnation)
-        return msgspec.structs.replace(state, origin=origin, members=(durable, *state.members[1:]))
+        origin = MemberId(durable_record.name, durable_record.identity, durable_record.incarnation)
+        return msgspec.structs.replace(
+            state, origin=origin, members=(durable_record, *state.members[1:])
+        )
 
     def report_request(self, name: str, ok: bool) -> None:
         """Feed the outcome of a peer request to the failure detector."""
@@ -216,14 +218,14 @@ class GossipProtocol(DatagramProtocol):
         """
         self._reminders_begun += 1
         number = self._reminders_begun % NUMBER_MAX + 1
-        ended = self._reminders[number] = Deferred()
+        completion = self._reminders[number] = Deferred()
         # The machine's own timers are suspended while the local disk hangs.
-        ended.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
-        ended.addBoth(self._forget_reminder, number)
+        completion.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
+        completion.addBoth(self._forget_reminder, number)
         self._execute(
             self.swim.remind(self._clock.seconds(), name, number, is_unsupported=is_unsupported)
         )
-        return ended
+        return completion
 
     def _forget_reminder(self, result: Any, number: int) -> Any:
         del self._reminders[number]
@@ -242,11 +244,11 @@ class GossipProtocol(DatagramProtocol):
 
         A flood requires drops in two consecutive polls, since a process pause also causes drops.
         """
-        lost = _count_overflows(self.transport)
-        is_losing = lost > self.dropped["overflow"]
+        overflows = _count_overflows(self.transport)
+        is_losing = overflows > self.dropped["overflow"]
         self.is_flooded = is_losing and self._was_losing
         self._was_losing = is_losing
-        self.dropped["overflow"] = lost
+        self.dropped["overflow"] = overflows
 
     def _yield_to_reactor(self) -> None:
         """Yield to the reactor before reading more datagrams.
@@ -271,8 +273,8 @@ class GossipProtocol(DatagramProtocol):
             if isinstance(effect, Reminded):
                 self._host.reminded(effect)  # Bypass the queue, which a failing disk blocks.
                 continue
-            kept = isinstance(effect, PersistIncarnation | MemberChanged | GossipStopped)
-            if kept or len(self._pending) < PENDING_MAX:
+            is_essential = isinstance(effect, PersistIncarnation | MemberChanged | GossipStopped)
+            if is_essential or len(self._pending) < PENDING_MAX:
                 self._pending.append(effect)
             else:
                 self.dropped["unsendable"] += 1
@@ -295,20 +297,20 @@ class GossipProtocol(DatagramProtocol):
                 self._persisting = True
                 if self._persisting_since is None:
                     self._persisting_since = self._clock.seconds()
-                saved = self._host.save_incarnation(effect.incarnation)
-                saved.addBoth(self._persisted, effect)
+                saving = self._host.save_incarnation(effect.incarnation)
+                saving.addBoth(self._persisted, effect)
             case PersistMembers():
                 self._host.save_members(effect)
             case ProbeByStream():
-                asked = self._host.probe(effect)
-                asked.addCallback(self._streamed, effect.number)
-                asked.addErrback(_log_failure)
+                probe = self._host.probe(effect)
+                probe.addCallback(self._streamed, effect.number)
+                probe.addErrback(_log_failure)
             case ExchangeState():
-                answered = self._host.exchange_state(effect, self.state(effect.address))
-                answered.addCallbacks(
+                exchange = self._host.exchange_state(effect, self.state(effect.address))
+                exchange.addCallbacks(
                     self.receive_state, lambda _: None, callbackArgs=(effect.address,)
                 )
-                answered.addErrback(_log_failure)
+                exchange.addErrback(_log_failure)
             case MemberChanged():
                 self._host.member_changed(effect)
             case OperatorNotice():
@@ -319,15 +321,15 @@ class GossipProtocol(DatagramProtocol):
                 self._host.gossip_stopped(effect)
 
     def _send(self, effect: SendDatagram) -> None:
-        where = self.resolver.now(effect.address)
-        if where is None:
+        destination = self.resolver.now(effect.address)
+        if destination is None:
             return  # Not resolved yet; treat as packet loss.
-        data = self._codec.encode(effect.message)
+        datagram = self._codec.encode(effect.message)
         self.packets["out", KINDS[type(effect.message)]] += 1
-        self.bytes["out"] += len(data)
+        self.bytes["out"] += len(datagram)
         transport: Any = self.transport
         try:
-            transport.write(data, where)
+            transport.write(datagram, destination)
         except (OSError, ValueError, OverflowError) as error:
             # Unusable port or address family; treat as packet loss.
             self.dropped["unsendable"] += 1

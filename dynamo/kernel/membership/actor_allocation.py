@@ -62,8 +62,8 @@ class ActorAllocator:
 
     def note(self, name: str, actor: str) -> None:
         """Record a member's newest actor id, ignoring older ones that reappear after a rollback."""
-        known = self._node_state.actors.get(name)
-        if actor and (not known or _number(actor) > _number(known)):
+        known_actor = self._node_state.actors.get(name)
+        if actor and (not known_actor or _number(actor) > _number(known_actor)):
             self._node_state.actors[name] = actor
             self._unwritten = True
             if not self._writing:
@@ -86,8 +86,10 @@ class ActorAllocator:
 
 def _unused(name: str, hellos: Iterable[NodeInfo]) -> str:
     """Return the node's name, or "name~2" and so on if members have seen earlier actors of it."""
-    seen = [hello.actors[name] for hello in hellos if hello.actors.get(name)]
-    return f"{name}~{max(_number(a) for a in seen) + 1}" if seen else name
+    earlier_actors = [hello.actors[name] for hello in hellos if hello.actors.get(name)]
+    return (
+        f"{name}~{max(_number(actor) for actor in earlier_actors) + 1}" if earlier_actors else name
+    )
 
 
 def _number(actor: str) -> int:

@@ -64,35 +64,35 @@ class PeerAdmission:
         """Return True for a node of another cluster."""
         return standing is not None and not self._lineages.admits(standing.lineage)
 
-    def admit(self, name: str, boot: str, layout: int, theirs: Standing | None) -> bool:
+    def admit(self, name: str, boot: str, layout: int, peer_standing: Standing | None) -> bool:
         """Handle the standing of a peer, which is None in releases before 0.7.0.
 
         Return False if the peer belongs to another cluster.
         """
-        if self.is_foreign(theirs):
+        if self.is_foreign(peer_standing):
             return False
-        if theirs is not None:
-            self._compare(name, boot, layout, theirs)
+        if peer_standing is not None:
+            self._compare(name, boot, layout, peer_standing)
         return True
 
-    def _compare(self, name: str, boot: str, layout: int, theirs: Standing) -> None:
+    def _compare(self, name: str, boot: str, layout: int, peer_standing: Standing) -> None:
         store = self._identity.standing
-        mine = store.current
-        before = self.testimonies.get(name, NO_TESTIMONY)
-        if (testimony := before.with_message(boot, theirs)) is not before:
+        local_standing = store.current
+        old_testimony = self.testimonies.get(name, NO_TESTIMONY)
+        if (testimony := old_testimony.with_message(boot, peer_standing)) is not old_testimony:
             self.testimonies[name] = testimony
-            self.generation = max(self.generation, theirs.prepared)
-        if max(theirs.prepared, theirs.purged) <= mine.prepared:
+            self.generation = max(self.generation, peer_standing.prepared)
+        if max(peer_standing.prepared, peer_standing.purged) <= local_standing.prepared:
             return
-        if not mine.is_outdated and self._is_newcomer(theirs):
-            _log_failure(store.prepare(max(theirs.prepared, theirs.purged)))
-        elif mine.is_behind(theirs):
+        if not local_standing.is_outdated and self._is_newcomer(peer_standing):
+            _log_failure(store.prepare(max(peer_standing.prepared, peer_standing.purged)))
+        elif local_standing.is_behind(peer_standing):
             self.purge_layout = max(self.purge_layout, layout)
-            if not mine.is_outdated:
+            if not local_standing.is_outdated:
                 self.mark_outdated()
-            if theirs.purged > mine.purged:
+            if peer_standing.purged > local_standing.purged:
                 # A peer that has missed this purge too then learns of it, and confirms no record.
-                _log_failure(store.record_purge(theirs.purged))
+                _log_failure(store.record_purge(peer_standing.purged))
 
     def mark_outdated(self) -> None:
         """Stop serving until the records have been verified."""
@@ -105,29 +105,29 @@ class PeerAdmission:
         for watcher in self.watchers:
             watcher()
 
-    def why_refused(self, theirs: Standing | None, *, has_records: bool) -> str:
+    def why_refused(self, peer_standing: Standing | None, *, has_records: bool) -> str:
         """Return why this node rejects a batch of requests, or ""."""
-        mine = self._identity.standing.current
+        local_standing = self._identity.standing.current
         name = self._identity.config.node.name
-        if self.is_foreign(theirs):
+        if self.is_foreign(peer_standing):
             return f"{name} belongs to another cluster."
         if self.is_displaced:
             return f"Another node has the name {name}."
-        if mine.is_outdated:
+        if local_standing.is_outdated:
             return OUTDATED.format(name=name)
-        if has_records and theirs is not None and theirs.is_behind(mine):
+        if has_records and peer_standing is not None and peer_standing.is_behind(local_standing):
             return OUTDATED.format(name="the sender")
         return ""
 
-    def _is_newcomer(self, theirs: Standing) -> bool:
+    def _is_newcomer(self, peer_standing: Standing) -> bool:
         """Return True if the peer's purges did not need this node, which is new to its cluster."""
         identity = self._identity
         layout = identity.layout_store.layout
         name = identity.config.node.name
         is_member = bool(identity.node_state.actor) and layout.may_hold_data(name)
-        return not is_member or theirs.lineage not in (0, layout.lineage)
+        return not is_member or peer_standing.lineage not in (0, layout.lineage)
 
 
-def _log_failure(saved: Deferred[None]) -> None:
+def _log_failure(saving: Deferred[None]) -> None:
     """Peers report their standing again after a restart, so a failed write loses nothing."""
-    saved.addErrback(lambda f: log.debug("The purge generation was not stored: {f}", f=f.value))
+    saving.addErrback(lambda f: log.debug("The purge generation was not stored: {f}", f=f.value))

@@ -53,25 +53,26 @@ class AgreedClock:
         return int((self.clock.seconds() + self._offset) * 1000)
 
     def _compare(self, now: float) -> None:
-        self._recompute_at, self._revision = now + RECOMPUTE_S, self.peers.revision
-        own = self.wall_clock()
-        known = self.peers.by_name.values()
-        asked = [peer for peer in known if peer.is_running or peer.info is not None]
+        self._recompute_at = now + RECOMPUTE_S
+        self._revision = self.peers.revision
+        wall_time = self.wall_clock()
+        peers = self.peers.by_name.values()
+        sampled_peers = [peer for peer in peers if peer.is_running or peer.info is not None]
         # A host's members share a clock, so use only its most recent sample.
-        asked.sort(key=lambda peer: peer.hello_times)
-        by_host = {host_of(peer.member.name): peer for peer in asked}
+        sampled_peers.sort(key=lambda peer: peer.hello_times)
+        by_host = {host_of(peer.member.name): peer for peer in sampled_peers}
         by_host.pop(host_of(self.peers.name), None)
-        correction = find_correction(peer.clock_ahead(own, now) for peer in by_host.values())
-        self._offset = own + correction - now
+        correction = find_correction(peer.clock_ahead(wall_time, now) for peer in by_host.values())
+        self._offset = wall_time + correction - now
 
 
-def find_correction(ahead: Iterable[float]) -> float:
-    """Return the correction for the local clock, given how far each other host is `ahead`.
+def find_correction(host_offsets: Iterable[float]) -> float:
+    """Return the correction for the local clock, given how far each other host is ahead.
 
     The result is 0 unless a majority of all hosts differ in the same direction.
     """
-    offsets = sorted((0.0, *ahead))
+    offsets = sorted((0.0, *host_offsets))
     low = offsets[(len(offsets) - 1) // 2]
     high = offsets[len(offsets) // 2]
-    nearest = nearest_to_zero(low, high)
-    return nearest if abs(nearest) > TOLERATED_S else 0.0
+    correction = nearest_to_zero(low, high)
+    return correction if abs(correction) > TOLERATED_S else 0.0

@@ -21,51 +21,54 @@ TIED_S = 0.5
 log = make_logger()
 
 
-def must_yield(mine: NodeInfo, other: NodeInfo) -> bool:
-    """Return True if the process described by `mine` has to stop in favour of the other one."""
+def must_yield(local_info: NodeInfo, clone_info: NodeInfo) -> bool:
+    """Return True if the local process has to stop in favour of its clone."""
     for is_superseded in (_has_missed_purges, _is_copy_of):
-        if is_superseded(mine, other) != is_superseded(other, mine):
-            return is_superseded(mine, other)
-    ahead = mine.uptime - other.uptime
-    return ahead < 0 if abs(ahead) > TIED_S else mine.boot > other.boot
+        if is_superseded(local_info, clone_info) != is_superseded(clone_info, local_info):
+            return is_superseded(local_info, clone_info)
+    uptime_lead_s = local_info.uptime - clone_info.uptime
+    return uptime_lead_s < 0 if abs(uptime_lead_s) > TIED_S else local_info.boot > clone_info.boot
 
 
-def _has_missed_purges(node: NodeInfo, other: NodeInfo) -> bool:
-    if node.standing is None or other.standing is None:
+def _has_missed_purges(node: NodeInfo, rival: NodeInfo) -> bool:
+    if node.standing is None or rival.standing is None:
         return False
-    return node.standing.is_behind(other.standing)
+    return node.standing.is_behind(rival.standing)
 
 
-def _is_copy_of(node: NodeInfo, other: NodeInfo) -> bool:
-    """Return True if `node` was rolled back, and `other` started from the state that it lost."""
+def _is_copy_of(node: NodeInfo, rival: NodeInfo) -> bool:
+    """Return True if `node` was rolled back, and `rival` started from the state that it lost."""
     if node.lost is None:
         return False
-    boot, commit = other.opened
+    boot, commit = rival.opened
     return boot == node.lost[0] and commit >= node.lost[1]
 
 
-def _is_foreign(node: NodeInfo, other: NodeInfo) -> bool:
-    lineages = {info.standing.lineage for info in (node, other) if info.standing is not None}
+def _is_foreign(node: NodeInfo, rival: NodeInfo) -> bool:
+    lineages = {info.standing.lineage for info in (node, rival) if info.standing is not None}
     return len(lineages - {0}) > 1
 
 
 async def has_to_yield(identity: NodeIdentity, peer: Peer, address: str) -> bool:
     """Probe `address` for a clone of this node. Return True if this process must stop serving."""
     try:
-        other = await peer.hello(TIMEOUT_S)
+        peer_info = await peer.hello(TIMEOUT_S)
     except (DynamoError, ValueError):
         return False  # No other process of this cluster answers there.
-    mine = identity.info()
-    same = (other.name, other.cluster_name) == (mine.name, mine.cluster_name)
-    if not same or other.boot == mine.boot or _is_foreign(mine, other):
+    local_info = identity.info()
+    is_same_node = (peer_info.name, peer_info.cluster_name) == (
+        local_info.name,
+        local_info.cluster_name,
+    )
+    if not is_same_node or peer_info.boot == local_info.boot or _is_foreign(local_info, peer_info):
         return False
-    stops = must_yield(mine, other)
+    must_stop = must_yield(local_info, peer_info)
     log.error(
         "Another process runs as {name} at {address}, on a copy of this data directory. "
         "{which} process stops serving. Give it a node.name of its own, and set its "
         "node.data_dir to a new directory. Keep the old directory.",
-        name=mine.name,
+        name=local_info.name,
         address=address,
-        which="This" if stops else "That",
+        which="This" if must_stop else "That",
     )
-    return stops
+    return must_stop

@@ -132,19 +132,19 @@ class Handshakes:
     def begin(self, peer: PeerState) -> Deferred[None]:
         """Start or join a handshake with a member. The result fires even if the handshake fails."""
         if peer.asking is None and not self._stopped:
-            asking: Deferred[None] = Deferred()
-            finished = self._slots.run(self._start_handshake, peer)
-            finished.addErrback(
+            handshake: Deferred[None] = Deferred()
+            attempt = self._slots.run(self._start_handshake, peer)
+            attempt.addErrback(
                 lambda f: log.failure("A handshake with a member failed unexpectedly", failure=f)
             )
-            finished.addCallback(asking.callback)
-            peer.asking = None if asking.called else asking
-        done: Deferred[None] = Deferred()
+            attempt.addCallback(handshake.callback)
+            peer.asking = None if handshake.called else handshake
+        completion: Deferred[None] = Deferred()
         if peer.asking is None:
-            done.callback(None)
+            completion.callback(None)
         else:
-            peer.asking.addCallback(lambda _: done.callback(None))
-        return done
+            peer.asking.addCallback(lambda _: completion.callback(None))
+        return completion
 
     def _start_handshake(self, peer: PeerState) -> Deferred[None]:
         if self._stopped:  # The node may have stopped while the handshake waited.
@@ -153,10 +153,10 @@ class Handshakes:
 
     async def _shake_hands(self, peer: PeerState) -> None:
         name = peer.member.name
-        appeared = peer.appeared
-        missed = peer.missed
-        again = None
-        before = peer.health
+        appearances = peer.appeared
+        invalidations = peer.missed
+        retry_s = None
+        old_health = peer.health
         try:
             hello = await self._hello(peer)
             await self._host.learn_layout(peer.replica, hello)
@@ -164,12 +164,12 @@ class Handshakes:
             has_ranges = hello.versions[1] >= BUCKET_RANGES
             note_update = partial(self._note_update, name)
             sync = BucketSync(self._buckets, peer.replica, self._clock, has_ranges, note_update)
-            differs = not self._buckets.has_digest(hello.buckets)
-            if differs:
+            buckets_differ = not self._buckets.has_digest(hello.buckets)
+            if buckets_differ:
                 await sync.pull()
             self._peers.ahead.discard(name)
-            if peer.missed == missed:
-                if peer.appeared == appeared and self._peers.by_name.get(name) is peer:
+            if peer.missed == invalidations:
+                if peer.appeared == appearances and self._peers.by_name.get(name) is peer:
                     self._peers.unmerged.discard(name)
                 self._host.caught_up_with(name)
             await sync.push()
@@ -177,33 +177,33 @@ class Handshakes:
             peer.silent = False
             peer.failure = ""
             self._peers.revise(peer)
-            if peer.appeared == appeared:
-                before = peer.health
-                again = self._record_success(peer, hello)
+            if peer.appeared == appearances:
+                old_health = peer.health
+                retry_s = self._record_success(peer, hello)
         except DynamoError as error:
             log.debug("The handshake with {name} failed: {why}", name=name, why=error)
             peer.silent = isinstance(error, PeerUnreachable) and error.sent
             peer.failure = str(error)
-            again = RETRY_S if peer.is_running else None
+            retry_s = RETRY_S if peer.is_running else None
         finally:
             peer.asking = None
             self._peers.ahead.discard(name)
             # If this node was suspected meanwhile, the member may have stored more hints.
-            peer.asked = peer.missed == missed
+            peer.asked = peer.missed == invalidations
             # If the member came back during the handshake, that is repeated too.
-            is_current = peer.asked and peer.appeared == appeared
+            is_current = peer.asked and peer.appeared == appearances
             # A member that changed its address needs a separate handshake.
             if self._peers.by_name.get(name) is peer and (is_current or not peer.health.is_asked):
                 self._peers.unmet.discard(name)
-            again = again if is_current or not peer.is_running else 0.0
+            retry_s = retry_s if is_current or not peer.is_running else 0.0
             self._peers.update_hint_holder(peer)
         self._host.update_readiness(peer)
-        if peer.health is not before and (
-            peer.is_unusable or (peer.health.has_handshake and not before.has_handshake)
+        if peer.health is not old_health and (
+            peer.is_unusable or (peer.health.has_handshake and not old_health.has_handshake)
         ):
             self._host.notify_watchers(name)
-        if again is not None:
-            self._schedule(peer, again)
+        if retry_s is not None:
+            self._schedule(peer, retry_s)
 
     def _note_update(self, name: str) -> None:
         # A member that was merged before has only changes that are still being delivered.
@@ -213,17 +213,17 @@ class Handshakes:
     async def _hello(self, peer: PeerState) -> NodeInfo:
         """Fetch a member's `NodeInfo`. Raise `PeerBroke` if it is incompatible with this
         cluster."""
-        began = self._clock.seconds()
-        appeared = peer.appeared
+        started_at = self._clock.seconds()
+        appearances = peer.appeared
         try:
             hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
-            if peer.appeared != appeared:
+            if peer.appeared != appearances:
                 peer.suspected_until = 0.0  # The request predates the member's return.
             elif peer.is_running:
-                self._record_no_response(peer, began)
+                self._record_no_response(peer, started_at)
             raise
-        peer.hello_times = (began, self._clock.seconds())
+        peer.hello_times = (started_at, self._clock.seconds())
         peer.failing_since = None
         if peer.info is not None:  # The rest of the answer counts only if the handshake succeeds.
             peer.info = replace(peer.info, time=hello.time)
@@ -242,11 +242,11 @@ class Handshakes:
             raise NotReady(peer.outdated)
         return hello
 
-    def _record_no_response(self, peer: PeerState, asked_at: float) -> None:
+    def _record_no_response(self, peer: PeerState, sent_at: float) -> None:
         """Record that a member did not respond to `hello`."""
         now = self._clock.seconds()
         if peer.failing_since is None:
-            peer.failing_since = asked_at
+            peer.failing_since = sent_at
         self._peers.apply(peer, Observation.FAILED)
         if peer.member.liveness is not Liveness.ALIVE:
             return  # The process may be gone, which is for gossip to decide.
@@ -274,28 +274,28 @@ class Handshakes:
         return BLOCKED_POLL_S if self._buckets.unstored or hello.moved.blocker else None
 
     def _problem(self, peer: PeerState, hello: NodeInfo) -> str:
-        mine = self._mine
+        local_info = self._mine
         if hello.name != peer.member.name:
             return f"answers as {hello.name!r}"
-        if hello.cluster_name != mine.cluster_name:
-            return f"belongs to cluster {hello.cluster_name!r}, not to {mine.cluster_name!r}"
+        if hello.cluster_name != local_info.cluster_name:
+            return f"belongs to cluster {hello.cluster_name!r}, not to {local_info.cluster_name!r}"
         if not self._host.admit(hello):
             return "belongs to another cluster of the same name"
-        if hello.partitions != mine.partitions:
+        if hello.partitions != local_info.partitions:
             return (
-                f"has cluster.partitions {hello.partitions} and this node {mine.partitions}; "
+                f"has cluster.partitions {hello.partitions} and this node {local_info.partitions}; "
                 "they must be equal on all nodes"
             )
-        return self._protocol.why_incompatible(hello, mine.version)
+        return self._protocol.why_incompatible(hello, local_info.version)
 
-    def _schedule(self, peer: PeerState, seconds: float) -> None:
-        """Schedule a handshake within `seconds`, using at most one timer per member."""
+    def _schedule(self, peer: PeerState, delay_s: float) -> None:
+        """Schedule a handshake within `delay_s`, using at most one timer per member."""
         timer = peer.timer
         if timer is not None and timer.active():
-            if timer.getTime() > self._clock.seconds() + seconds:
-                timer.reset(seconds)
+            if timer.getTime() > self._clock.seconds() + delay_s:
+                timer.reset(delay_s)
         elif not self._stopped:
-            peer.timer = self._clock.callLater(seconds, self._again, peer)
+            peer.timer = self._clock.callLater(delay_s, self._again, peer)
 
     def _again(self, peer: PeerState) -> None:
         if self._peers.by_name.get(peer.member.name) is peer and peer.is_running:

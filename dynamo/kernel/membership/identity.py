@@ -89,19 +89,20 @@ class NodeIdentity:
         self.opened = (self.node_state.previous_boot, self.records.engine.number())
         self.node_state.boot = self.boot
         self.node_state.store_epoch = self.node_state.store_epoch or self.boot
-        self._began, self._started = self.clock.seconds(), self.wall_clock()
+        self._began = self.clock.seconds()
+        self._started = self.wall_clock()
 
     def member(self) -> MemberRecord:
         """Return the record with which this node begins to gossip."""
         config = self.config
         layout = self.layout_store.layout
-        serves = self.node_state.actor and layout.in_ring(config.node.name)
+        is_serving = self.node_state.actor and layout.in_ring(config.node.name)
         return MemberRecord(
             name=config.node.name,
             identity=self.directory,
             address=str(config.advertise.cluster),
             incarnation=self.node_state.incarnation,
-            role=Role.ACTIVE if serves else Role.JOINING,
+            role=Role.ACTIVE if is_serving else Role.JOINING,
             api=str(config.advertise.api),
             zone=config.node.zone,
             weight=config.node.weight,
@@ -138,16 +139,16 @@ class NodeIdentity:
         tls = SPEAKS_TLS if self.config.cluster.secrets else b""
         return tls + encode_version(self.protocol.release[1])
 
-    def info(self, asker: str = "") -> NodeInfo:
+    def info(self, requester: str = "") -> NodeInfo:
         """Return this node's `NodeInfo`. `Membership.answer_hello` completes it for peers.
 
-        With an `asker`, per-member fields cover only that member, which keeps the response small.
+        With a `requester`, per-member fields cover only that member, to keep the response small.
         """
         config = self.config
         node_state = self.node_state
         actors = node_state.actors
-        seen = self.sightings.by_name
-        about = [asker] if asker else sorted({*actors, *seen})
+        watermarks = self.sightings.by_name
+        names = [requester] if requester else sorted({*actors, *watermarks})
         objects, size = self.records.totals()
         return NodeInfo(
             name=config.node.name,
@@ -160,12 +161,12 @@ class NodeIdentity:
             actor=node_state.actor,
             boot=self.boot,
             joined=bool(node_state.actor),
-            actors={name: actors[name] for name in about if name in actors},
+            actors={name: actors[name] for name in names if name in actors},
             hints=dict(self.records.hints.counts),
             buckets=self.buckets.digest(),
             objects=objects,
             bytes=size,
-            seen={name: self.sightings.seen_of(name) for name in about if name in seen},
+            seen={name: self.sightings.seen_of(name) for name in names if name in watermarks},
             refill=self.refilling.progress(self.clock.seconds()) if node_state.refilling else None,
             layout=self.layout_store.layout.version,
             birth=self.layout_store.layout.birth,

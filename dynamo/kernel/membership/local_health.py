@@ -50,10 +50,10 @@ class LocalHealth:
         """Handle a staleness or reachability notification by repeating all handshakes."""
         now = self.clock.seconds()
         if effect.is_unreachable:
-            is_known = bool(self.complainers())
-            first, _ = self._complaints.get(effect.name, (now, now))
-            self._complaints[effect.name] = (first, now)
-            if is_known:
+            has_complaints = bool(self.complainers())
+            first_at, _ = self._complaints.get(effect.name, (now, now))
+            self._complaints[effect.name] = (first_at, now)
+            if has_complaints:
                 return
         if self.reminded_at is None:
             self.reminded_at = now
@@ -64,8 +64,10 @@ class LocalHealth:
         """Record a metadata sync with a member. Syncing with a majority covers every change."""
         if self.reminded_at is not None:
             self._synced_with.add(name)
-            synced = sum(host == self.name or host in self._synced_with for host in layout.hosts)
-            if not layout.members or synced >= majority(len(layout.hosts)):
+            synced_count = sum(
+                host == self.name or host in self._synced_with for host in layout.hosts
+            )
+            if not layout.members or synced_count >= majority(len(layout.hosts)):
                 self.reminded_at = None
 
     def why_behind(self, layout: Layout) -> str:
@@ -77,51 +79,64 @@ class LocalHealth:
             return ""
         if self.peers.unmet and self.clock.seconds() - self.reminded_at < REFRESH_S * 0.99:
             return ""  # Requests wait for the answers.
-        others = [self.peers.by_name.get(host) for host in layout.hosts if host != self.name]
-        alive = [k for k in others if k is not None and k.member.liveness is Liveness.ALIVE]
-        silent = [peer for peer in alive if peer.member.name not in self._synced_with]
-        if not silent or len(alive) + (self.name in layout.hosts) < majority(len(layout.hosts)):
+        peers = [self.peers.by_name.get(host) for host in layout.hosts if host != self.name]
+        live_peers = [
+            peer for peer in peers if peer is not None and peer.member.liveness is Liveness.ALIVE
+        ]
+        silent_peers = [peer for peer in live_peers if peer.member.name not in self._synced_with]
+        if not silent_peers or len(live_peers) + (self.name in layout.hosts) < majority(
+            len(layout.hosts)
+        ):
             return ""
-        where = format_names([peer.member.address for peer in silent])
-        why = next((f": {peer.failure.rstrip('.')}" for peer in silent if peer.failure), "")
+        addresses = format_names([peer.member.address for peer in silent_peers])
+        reason = next(
+            (f": {peer.failure.rstrip('.')}" for peer in silent_peers if peer.failure), ""
+        )
         return (
             f"{self.name} may have missed changes of buckets and keys, and gets no answer about "
-            f"them over TCP from {where}{why}."
+            f"them over TCP from {addresses}{reason}."
         )
 
     def list_unmerged(
-        self, layout: Layout, heard: Mapping[str, float], *, needs_tcp: bool = False
+        self, layout: Layout, last_contact: Mapping[str, float], *, needs_tcp: bool = False
     ) -> list[str]:
         """Return the reachable members that have, or may have, newer permissions than this node.
 
         Each acknowledged change is on a majority, so merging a majority's tables rules out the
-        latter. `heard` has the time of each member's last datagram. With `needs_tcp`, a member is
-        not reachable if only its datagrams arrive.
+        latter. `last_contact` has the time of each member's last datagram. With `needs_tcp`, a
+        member is not reachable if only its datagrams arrive.
         """
         peers = self.peers
         if peers.ahead or not peers.unmerged:
             return sorted(peers.ahead)
-        since = self.clock.seconds() - HEARD_S
+        cutoff = self.clock.seconds() - HEARD_S
 
         def is_reachable(name: str) -> bool:
             peer = peers.by_name[name]
             if peer.is_outdated or peer.problem or (needs_tcp and peer.is_unusable):
                 return False
             return (
-                peer.is_running and max(heard.get(name, -inf), peer.hello_times[1] or -inf) > since
+                peer.is_running
+                and max(last_contact.get(name, -inf), peer.hello_times[1] or -inf) > cutoff
             )
 
-        reachable = sorted(filter(is_reachable, peers.unmerged))
-        merged = {self.name, *peers.by_name} - peers.unmerged if reachable else set()
-        is_covered = len(merged.intersection(layout.hosts)) >= majority(len(layout.hosts))
-        return [] if is_covered else reachable
+        reachable_members = sorted(filter(is_reachable, peers.unmerged))
+        merged_members = (
+            {self.name, *peers.by_name} - peers.unmerged if reachable_members else set()
+        )
+        is_covered = len(merged_members.intersection(layout.hosts)) >= majority(len(layout.hosts))
+        return [] if is_covered else reachable_members
 
     def complainers(self, lasting_s: float = 0.0) -> list[str]:
         """Return the members that have reported this node unreachable for at least `lasting_s`."""
-        oldest = self.clock.seconds() - 2 * (self.timeout + RETRY_S)
-        self._complaints = {n: at for n, at in self._complaints.items() if at[1] > oldest}
+        cutoff = self.clock.seconds() - 2 * (self.timeout + RETRY_S)
+        self._complaints = {
+            name: times for name, times in self._complaints.items() if times[1] > cutoff
+        }
         return sorted(
-            n for n, (first, last) in self._complaints.items() if last - first >= lasting_s
+            name
+            for name, (first_at, last_at) in self._complaints.items()
+            if last_at - first_at >= lasting_s
         )
 
     @property
@@ -136,9 +151,9 @@ class LocalHealth:
 
     def _is_host_majority(self, names: list[str]) -> bool:
         """Return True if these members span a majority of the other live hosts."""
-        own = {host_of(self.name)}
-        hosts = set(map(host_of, names)) - own
+        local_host = {host_of(self.name)}
+        hosts = set(map(host_of, names)) - local_host
         if not hosts:
             return False
-        running = {host_of(name) for name, peer in self.peers.by_name.items() if peer.is_running}
-        return 2 * len(hosts) > len(running - own)
+        live_hosts = {host_of(name) for name, peer in self.peers.by_name.items() if peer.is_running}
+        return 2 * len(hosts) > len(live_hosts - local_host)

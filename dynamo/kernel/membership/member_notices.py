@@ -24,8 +24,8 @@ class MemberNotices:
     failure of a single process.
     """
 
-    def __init__(self, tell: Tell, me: str = "") -> None:
-        self._tell = tell
+    def __init__(self, report_event: Tell, me: str = "") -> None:
+        self._tell = report_event
         self._running: dict[str, set[str]] = {host_of(me): {me}}
         """The processes of each host that are up."""
 
@@ -47,39 +47,41 @@ class MemberNotices:
 
     def _notice(self, change: MemberChanged, now: float) -> Notice | None:
         member = change.member
-        before = change.before
+        old_record = change.before
         cause = change.cause
         host = host_of(member.name)
-        running = self._running.setdefault(host, set())
+        live_processes = self._running.setdefault(host, set())
         if member.is_running:
-            is_only = not running - {member.name}
-            since = self._down_since.pop(host, None)
-            running.add(member.name)
+            is_only_process = not live_processes - {member.name}
+            down_since = self._down_since.pop(host, None)
+            live_processes.add(member.name)
             self.died.pop(member.name, None)
             if change.event == "replaced" and self._is_new_replacement(member.name, now):
-                text = f"{host} runs with a new disk. It copies its data from the other nodes."
-                return Notice("replaced", host, text, cause)
-            if change.event == "returned" and is_only:
-                after = "" if since is None else f" after {format_time(now - since)}"
-                return Notice("returned", host, f"{host} is back{after}.", cause)
+                message = f"{host} runs with a new disk. It copies its data from the other nodes."
+                return Notice("replaced", host, message, cause)
+            if change.event == "returned" and is_only_process:
+                downtime = "" if down_since is None else f" after {format_time(now - down_since)}"
+                return Notice("returned", host, f"{host} is back{downtime}.", cause)
             return None
-        running.discard(member.name)
-        if not running:
+        live_processes.discard(member.name)
+        if not live_processes:
             self._down_since.setdefault(host, now)
         # `dynamo.ops.events.ring_notices` reports members that leave the ring.
-        if before is None or not before.is_running or member.has_left:
+        if old_record is None or not old_record.is_running or member.has_left:
             return None
         if member.liveness is Liveness.LEFT:
-            return None if running else Notice("stopped", host, f"{host} was stopped.", cause)
+            return (
+                None if live_processes else Notice("stopped", host, f"{host} was stopped.", cause)
+            )
         self.died[member.name] = now
-        text = f"{host} is down: it does not respond."
-        return None if running else Notice("died", host, text, cause)
+        message = f"{host} is down: it does not respond."
+        return None if live_processes else Notice("died", host, message, cause)
 
     def _is_new_replacement(self, name: str, now: float) -> bool:
         """Return False if another process of the host has just reported the same disk
         replacement."""
-        at, names = self._replaced.get(host_of(name), (now, {name}))
-        if name in names or now - at > TOGETHER_S:
+        reported_at, names = self._replaced.get(host_of(name), (now, {name}))
+        if name in names or now - reported_at > TOGETHER_S:
             self._replaced[host_of(name)] = now, {name}
             return True
         names.add(name)
@@ -126,12 +128,12 @@ class MemberEvent:
         # Suspicions are usually brief, and a confirmed failure gets its own line.
         is_transient = self.event in ("changed", "suspected", "cleared")
         # A host's processes share one log, so report each host once.
-        is_of_process = is_one_of_several and self.event in ("failed", "returned")
-        is_reported = is_first(me) and (is_first(self.member) or is_of_process)
-        name = format_process(self.member) if is_of_process else self.member
-        level = log.info if is_reported and not is_transient else log.debug
-        words = _EVENT_TEXTS.get(self.event, self.event)
-        level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)
+        is_process_event = is_one_of_several and self.event in ("failed", "returned")
+        is_reported = is_first(me) and (is_first(self.member) or is_process_event)
+        name = format_process(self.member) if is_process_event else self.member
+        emit = log.info if is_reported and not is_transient else log.debug
+        description = _EVENT_TEXTS.get(self.event, self.event)
+        emit("{name} {words} ({cause})", name=name, words=description, cause=self.cause)
 
 
 def log_notice(notice: OperatorNotice) -> None:
@@ -139,5 +141,5 @@ def log_notice(notice: OperatorNotice) -> None:
     is_harmless = notice.code == "udp_blocked" or (
         notice.code == "stalled" and float(notice.detail) < STALLED_S
     )
-    level = log.debug if is_harmless else log.warn
-    level(_NOTICE_TEXTS[notice.code], name=notice.name, detail=notice.detail)
+    emit = log.debug if is_harmless else log.warn
+    emit(_NOTICE_TEXTS[notice.code], name=notice.name, detail=notice.detail)

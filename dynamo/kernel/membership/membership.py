@@ -133,10 +133,10 @@ class Membership:
         in_thread: Run,
         transfers: MemoryBudget,
     ) -> None:
-        me = identity.info()
+        local_info = identity.info()
         clock = identity.clock
         protocol = identity.protocol
-        self.name = me.name
+        self.name = local_info.name
         self.identity = identity
         self.protocol = protocol
         self._clock = clock
@@ -150,26 +150,30 @@ class Membership:
         self._ring_watchers: list[Callable[[], None]] = []
         self.left: Deferred[None] = Deferred()
         """Fires when this node has permanently left the ring and can be stopped."""
-        ring_member = RingMember(me.name, me.zone, me.weight)
-        empty_ring = Ring((), me.partitions, me.copies)
+        ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
+        empty_ring = Ring((), local_info.partitions, local_info.copies)
         in_flight = identity.records.in_flight
         self.layouts = LayoutService(
             ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
-        self.notices = MemberNotices(identity.journal.tell, me.name)
+        self.notices = MemberNotices(identity.journal.tell, local_info.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
-        others = [seed for seed in identity.config.cluster.seeds if str(seed) != swim.me.address]
-        self._seeds = Seeds(others, clock, self, identity.config.listen.cluster)
+        other_seeds = [
+            seed for seed in identity.config.cluster.seeds if str(seed) != swim.me.address
+        ]
+        self._seeds = Seeds(other_seeds, clock, self, identity.config.listen.cluster)
         self.admission = PeerAdmission(identity, swim.lineages)
         self.strangers: BoundedMap[str, tuple[str, float]] = BoundedMap(STRANGERS_KEPT)
         """The name and last contact of nodes of other clusters with this name, by address."""
         self.tcp_fallback = TcpFallback(
-            self, timeout, me.cluster_name, self.admission, self.gossip.dropped
+            self, timeout, local_info.cluster_name, self.admission, self.gossip.dropped
         )
-        self.peers = peers = PeerTable(me.name, protocol, clock, self)
-        self.handshakes = Handshakes(me, peers, protocol, self._buckets, clock, timeout, self)
-        self.own = LocalHealth(me.name, peers, self.handshakes, clock, timeout)
+        self.peers = peers = PeerTable(local_info.name, protocol, clock, self)
+        self.handshakes = Handshakes(
+            local_info, peers, protocol, self._buckets, clock, timeout, self
+        )
+        self.own = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
         )
@@ -246,10 +250,10 @@ class Membership:
         return self.readiness.joined
 
     def why_not_joined(self) -> str:
-        why = self.readiness.why_not_joined()
-        if why and self.needs_seeds and (names := self._seeds.unresolved):
-            why += f" DNS has returned no address for {', '.join(names)}."
-        return why
+        reason = self.readiness.why_not_joined()
+        if reason and self.needs_seeds and (names := self._seeds.unresolved):
+            reason += f" DNS has returned no address for {', '.join(names)}."
+        return reason
 
     def fence(self) -> MessageOrigin | None:
         return self.origin() if self.identity.has_own_incarnation else None
@@ -293,15 +297,15 @@ class Membership:
         return self.layouts.may_be_read_early
 
     async def catch_up(self) -> None:
-        began = self._clock.seconds()
+        started_at = self._clock.seconds()
         if self.gossip.is_mute and not self.peers.unmet:
             self.handshakes.repeat_all()  # Peers may consider it dead and send it nothing.
         while self.peers.unmet and not self._stopped:
             # Another process pause restarts the timeout.
-            left = REFRESH_S - min(self._clock.seconds() - began, self._since_stale_s())
-            if left < SOON_S:
+            remaining_s = REFRESH_S - min(self._clock.seconds() - started_at, self._since_stale_s())
+            if remaining_s < SOON_S:
                 return
-            await self._handshake_with(sorted(self.peers.unmet), left)
+            await self._handshake_with(sorted(self.peers.unmet), remaining_s)
 
     def may_lack_metadata(self) -> bool:
         return self.may_be_stale() or bool(self.own.list_unmerged(self.layout, self.gossip.heard))
@@ -340,35 +344,35 @@ class Membership:
         is_unsupported = is_older and self.peers.health(name) is not PeerHealth.HANDSHAKING
         return self.gossip.remind(name, is_unsupported=is_unsupported)
 
-    def watch_members(self, changed: Callable[[str, LivenessWord], None]) -> None:
-        self._watchers.append(changed)
+    def watch_members(self, watcher: Callable[[str, LivenessWord], None]) -> None:
+        self._watchers.append(watcher)
 
-    def watch_ring(self, changed: Callable[[], None]) -> None:
-        """Call `changed()` whenever the layout, or a member's acknowledged layout version,
+    def watch_ring(self, watcher: Callable[[], None]) -> None:
+        """Call `watcher()` whenever the layout, or a member's acknowledged layout version,
         changes."""
-        self._ring_watchers.append(changed)
+        self._ring_watchers.append(watcher)
 
     def _notify_ring_watchers(self) -> None:
-        for changed in self._ring_watchers:
-            changed()
+        for watcher in self._ring_watchers:
+            watcher()
 
     def members(self) -> list[MemberStatus]:
         return sorted(self.members_after(-1), key=lambda m: m.name)
 
     def members_after(self, revision: int) -> list[MemberStatus]:
         """Return the status of this node, and of members updated since this `peers.revision`."""
-        mine = member_status(self._swim.me, self.identity.info(), None, self.layout)
-        return [mine, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
+        local_status = member_status(self._swim.me, self.identity.info(), None, self.layout)
+        return [local_status, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
 
     async def refresh(self) -> None:
         await self._handshake_with(list(self.peers.by_name), REFRESH_S)
 
-    async def _handshake_with(self, names: Sequence[str], seconds: float) -> None:
-        """Handshake with those of these members that are up, waiting at most `seconds`."""
+    async def _handshake_with(self, names: Sequence[str], timeout_s: float) -> None:
+        """Handshake with those of these members that are up, waiting at most `timeout_s`."""
         states = [self.peers.by_name[name] for name in names]
-        asked = [self.handshakes.begin(peer) for peer in states if peer.health.is_asked]
-        both = DeferredList(asked, consumeErrors=True)
-        await both.addTimeout(seconds, self._clock, lambda result, seconds: None)
+        handshakes = [self.handshakes.begin(peer) for peer in states if peer.health.is_asked]
+        all_handshakes = DeferredList(handshakes, consumeErrors=True)
+        await all_handshakes.addTimeout(timeout_s, self._clock, lambda result, seconds: None)
 
     def members_without_udp(self) -> frozenset[str]:
         """Return the members that answered last over TCP, but not over UDP."""
@@ -399,31 +403,31 @@ class Membership:
 
     def speaks_tls(self, name: str) -> bool:
         peer = self.peers.by_name.get(name)
-        is_certain = self.identity.config.cluster.tls.cert is not None
-        return is_certain or peer is None or peer.member.speaks_tls
+        requires_tls = self.identity.config.cluster.tls.cert is not None
+        return requires_tls or peer is None or peer.member.speaks_tls
 
-    def answer_hello(self, asker: str) -> NodeInfo:
-        self.peers.expect_return(asker)
+    def answer_hello(self, requester: str) -> NodeInfo:
+        self.peers.expect_return(requester)
         if not self._is_reached:
             self._is_reached = True
             self.layouts.check_soon()
-        moved = TransferReport() if self._mover is None else self._mover.moving()
-        moved = replace(moved, blocker=self.blocker(self.name))
-        is_older = UNKNOWN < self.protocol.version_of(asker) < BUCKET_RANGES
+        transfer_report = TransferReport() if self._mover is None else self._mover.moving()
+        transfer_report = replace(transfer_report, blocker=self.blocker(self.name))
+        is_older = UNKNOWN < self.protocol.version_of(requester) < BUCKET_RANGES
         return replace(
-            self.identity.info(asker),
+            self.identity.info(requester),
             buckets=self._buckets.digest(for_older_release=is_older),
-            moved=moved,
+            moved=transfer_report,
             flooded=self.gossip.is_flooded,
-            testimony=self.admission.testimonies.get(asker, NO_TESTIMONY),
+            testimony=self.admission.testimonies.get(requester, NO_TESTIMONY),
             outdated=self.readiness.why_outdated(),
         )
 
     def answer_exchange(self, body: bytes) -> bytes:
         try:
             remote = decode_state(body, self.identity.config.cluster.name)
-        except BadDatagram as bad:
-            self.gossip.dropped[bad.reason] += 1
+        except BadDatagram as error:
+            self.gossip.dropped[error.reason] += 1
             raise
         self.gossip.receive_state(remote, None)
         sender = remote.sender
@@ -450,42 +454,42 @@ class Membership:
         return self._node_state.save_incarnation(self._swim.me.identity, incarnation)
 
     def save_members(self, effect: PersistMembers) -> None:
-        saved = self._node_state.save_remembered(effect.members, effect.addresses)
-        why = "The list of members could not be stored for the next start: {f}"
-        saved.addErrback(lambda f: log.error(why, f=f.value))
+        saving = self._node_state.save_remembered(effect.members, effect.addresses)
+        log_format = "The list of members could not be stored for the next start: {f}"
+        saving.addErrback(lambda f: log.error(log_format, f=f.value))
 
     def probe(self, effect: ProbeByStream) -> Deferred[Outcome]:
         return Deferred.fromCoroutine(self.tcp_fallback.probe(effect.member))
 
     def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
-        exchanged = Deferred.fromCoroutine(self.tcp_fallback.exchange(effect, state))
-        return exchanged.addCallback(self._after_exchange)
+        exchange = Deferred.fromCoroutine(self.tcp_fallback.exchange(effect, state))
+        return exchange.addCallback(self._after_exchange)
 
     def member_changed(self, effect: MemberChanged) -> None:
         member = effect.member
-        happened = MemberEvent(self.identity.wall_clock(), member.name, effect.event, effect.cause)
-        self.events.append(happened)
+        event = MemberEvent(self.identity.wall_clock(), member.name, effect.event, effect.cause)
+        self.events.append(event)
         if not self.notices.report_change(effect, self._clock.seconds()):
             processes = self.layout.members_of(host_of(member.name))
-            happened.write(self.name, is_one_of_several=len(processes) > 1)
+            event.write(self.name, is_one_of_several=len(processes) > 1)
         if effect.event == "reaped":
             if member.has_left:
                 self.peers.forget(member.name)
             return
-        was = self.peers.by_name.get(member.name)
-        before = was.member.liveness if was is not None else None
+        peer = self.peers.by_name.get(member.name)
+        old_liveness = peer.member.liveness if peer is not None else None
         self.handshakes.meet(member, appeared=effect.event in APPEARED)
         self.layouts.layout_heard(member.name, member.layout)
         self.layouts.check_soon()
         self._notify_ring_watchers()
-        if before is not member.liveness:
+        if old_liveness is not member.liveness:
             self.notify_watchers(member.name)
 
     def log_notice(self, effect: OperatorNotice) -> None:
         if effect.code == "elsewhere":
-            asked = Deferred.fromCoroutine(self._yield_if_duplicate(effect.detail))
-            why = "The search for another process under this node's name failed"
-            asked.addErrback(lambda f: log.failure(why, failure=f))
+            clone_check = Deferred.fromCoroutine(self._yield_if_duplicate(effect.detail))
+            log_format = "The search for another process under this node's name failed"
+            clone_check.addErrback(lambda f: log.failure(log_format, failure=f))
             return
         if effect.code == "other_lineage":
             is_known = effect.detail in self.strangers
@@ -518,11 +522,11 @@ class Membership:
             assert effect.winner is not None, "a directory is replaced by another"
             self._fence_directory(effect.winner.address)
         elif effect.cause == "name_taken":
-            where = f" at {effect.winner.address}" if effect.winner is not None else ""
+            location = f" at {effect.winner.address}" if effect.winner is not None else ""
             self.readiness.trouble = (
-                f"The name {self.name!r} belongs to another node{where}. This node serves no more "
-                "requests. Stop it. It can join again under another node.name, with node.data_dir "
-                "set to a new directory. Keep the old directory."
+                f"The name {self.name!r} belongs to another node{location}. This node serves no "
+                "more requests. Stop it. It can join again under another node.name, with "
+                "node.data_dir set to a new directory. Keep the old directory."
             )
             log.critical("{why}", why=self.readiness.trouble)
         elif self._stop_announced is not None and not self._stop_announced.called:
@@ -533,9 +537,9 @@ class Membership:
         self.readiness.trouble = describe_replacement(self.identity.config, successor)
         log.critical("{why} This node serves no more requests.", why=self.readiness.trouble)
         self.handshakes.stop()
-        saved = self.identity.standing.save_successor(successor)
-        why = "This node could not store that it was replaced: {f}"
-        saved.addErrback(lambda f: log.error(why, f=f.value))
+        saving = self.identity.standing.save_successor(successor)
+        log_format = "This node could not store that it was replaced: {f}"
+        saving.addErrback(lambda f: log.error(log_format, f=f.value))
 
     # The methods of `Dialer` and `HandshakeHost`.
 
@@ -614,15 +618,15 @@ class Membership:
     def invite_processes(self) -> None:
         if is_first(self.name) and (self._swim.joined or self.layout.version):
             me = self._swim.me
-            invited = self.processes.invited(self.layout)
-            disks = digest_disks(self.identity.disks.listed)
-            if (invited, disks) != (me.invited, me.disks_digest):
-                meta = with_disks_digest(with_invited(me.meta, invited), disks)
+            invited_count = self.processes.invited(self.layout)
+            disks_digest = digest_disks(self.identity.disks.listed)
+            if (invited_count, disks_digest) != (me.invited, me.disks_digest):
+                meta = with_disks_digest(with_invited(me.meta, invited_count), disks_digest)
                 self.update_description(meta=meta)
-            why = self.why_fewer_processes()
-            if why and why != self._why_fewer:
-                log.warn("{why}", why=why)
-            self._why_fewer = why
+            reason = self.why_fewer_processes()
+            if reason and reason != self._why_fewer:
+                log.warn("{why}", why=reason)
+            self._why_fewer = reason
 
     def update_description(self, **changes: Any) -> None:
         if not self._stopped and self._stop_announced is None:
@@ -633,15 +637,15 @@ class Membership:
         self._notify_ring_watchers()
         if out and not self.left.called:
             self.has_handed_over = has_handed_over
-            why = (
+            reason = (
                 "because it has left. The other members have all its data."
                 if has_handed_over
                 else "because it left or was removed. Others hold its data. But if it was down "
                 "when it was removed, they lack the files that had no other replica."
             )
             if is_first(self.name):
-                why += " To let it join again, set node.data_dir to a new directory."
-            self.readiness.trouble = f"{self.name} is not in the ring any more, {why}"
+                reason += " To let it join again, set node.data_dir to a new directory."
+            self.readiness.trouble = f"{self.name} is not in the ring any more, {reason}"
             log.info("{why}", why=self.readiness.trouble)
             self.gossip.update_description(role=Role.LEAVING)
             self.left.callback(None)

@@ -95,16 +95,16 @@ class PeerState:
             return "its data directory is outdated"
         return self.info.moved.blocker if self.info is not None and self.is_running else ""
 
-    def clock_ahead(self, wall: float, now: float) -> float:
+    def clock_ahead(self, wall_time: float, now: float) -> float:
         """Return the member's clock offset (positive if ahead), net of round-trip uncertainty.
 
-        `wall` and `now` are this node's wall clock and monotonic time.
+        `wall_time` and `now` are this node's wall clock and monotonic time.
         """
         if self.info is None or not self.info.time:
             return 0.0
-        began, ended = self.hello_times
-        ahead = self.info.time - wall + now
-        return nearest_to_zero(ahead - ended, ahead - began)
+        sent_at, received_at = self.hello_times
+        raw_offset = self.info.time - wall_time + now
+        return nearest_to_zero(raw_offset - received_at, raw_offset - sent_at)
 
     @property
     def lacks_actor(self) -> bool:
@@ -119,8 +119,8 @@ class PeerState:
     def can_join(self, layout: Layout) -> bool:
         """Return True if the member has a handshake, an actor id and exactly this layout
         version."""
-        is_named = self.health.has_handshake and not self.lacks_actor
-        return is_named and self.member.layout == layout.version
+        has_actor = self.health.has_handshake and not self.lacks_actor
+        return has_actor and self.member.layout == layout.version
 
 
 class Dialer(Protocol):
@@ -228,18 +228,18 @@ class PeerTable:
 
     def apply(self, peer: PeerState, *observations: Observation) -> None:
         """Apply observations to a member's health state machine."""
-        before = peer.health
+        old_health = peer.health
         was_unusable = peer.is_unusable
-        for each in observations:
-            peer.health = peer.health.after(each)
+        for observation in observations:
+            peer.health = peer.health.after(observation)
         self.update_hint_holder(peer)
-        if peer.health is before:
+        if peer.health is old_health:
             return
         self.health_revision += 1
         if was_unusable or peer.is_unusable:
             self.revise(peer)
         # A member that stops still answers what it has received.
-        if before.is_asked and not peer.health.is_asked and not _has_stopped(peer):
+        if old_health.is_asked and not peer.health.is_asked and not _has_stopped(peer):
             self._clock.callLater(0, peer.replica.give_up)
 
     def update_hint_holder(self, peer: PeerState) -> None:
@@ -266,9 +266,9 @@ class PeerTable:
         peer = self.by_name.get(name)
         return peer.member if peer is not None else None
 
-    def all_running(self, holds: Callable[[PeerState], bool]) -> bool:
+    def all_running(self, predicate: Callable[[PeerState], bool]) -> bool:
         """Return True if every live member satisfies the predicate."""
-        return all(holds(peer) for peer in self.by_name.values() if peer.is_running)
+        return all(predicate(peer) for peer in self.by_name.values() if peer.is_running)
 
     def can_allocate_actor(self) -> bool:
         """Return True if enough members have responded for this new node to choose an actor id.
@@ -276,21 +276,23 @@ class PeerTable:
         Any member may know an earlier id of this node. Unreachable ones are skipped only if at
         least half of the live hosts have responded.
         """
-        running = [peer for peer in self.by_name.values() if peer.is_running]
-        asked = [peer for peer in running if peer.health.is_asked]
-        if any(peer.info is None or peer.problem for peer in asked):
+        live_peers = [peer for peer in self.by_name.values() if peer.is_running]
+        usable_peers = [peer for peer in live_peers if peer.health.is_asked]
+        if any(peer.info is None or peer.problem for peer in usable_peers):
             return False
-        hosts_asked = {host_of(peer.member.name) for peer in asked}
-        if 2 * len(hosts_asked) < len({host_of(peer.member.name) for peer in running}):
+        usable_hosts = {host_of(peer.member.name) for peer in usable_peers}
+        if 2 * len(usable_hosts) < len({host_of(peer.member.name) for peer in live_peers}):
             return False
-        best = max((peer.info.layout for peer in asked if peer.info), default=-1)
+        newest_layout = max((peer.info.layout for peer in usable_peers if peer.info), default=-1)
         return all(
-            best >= min(peer.member.layout, 1) for peer in running if not peer.health.is_asked
+            newest_layout >= min(peer.member.layout, 1)
+            for peer in live_peers
+            if not peer.health.is_asked
         )
 
     def unreachable(self) -> list[PeerState]:
         """Return the members that are up, and whose TCP port does not answer."""
-        return [k for k in self.by_name.values() if k.health is PeerHealth.UNREACHABLE]
+        return [peer for peer in self.by_name.values() if peer.health is PeerHealth.UNREACHABLE]
 
     def why_waiting(self, *, named: bool, joined: bool) -> str:
         """Return a sentence that says why this node does not serve yet.
@@ -303,12 +305,12 @@ class PeerTable:
             problem = next(problems, "")
         if problem:
             return f"A member {problem}."
-        if closed := [peer.member.address for peer in self.unreachable()]:
+        if closed_addresses := [peer.member.address for peer in self.unreachable()]:
             # After a restart, members are assumed to be up, so gossip may not have heard them.
             return (
-                f"This node is starting, and has no answer over TCP from {format_names(closed)} "
-                "yet. If this persists, check that the members are running and not overloaded, "
-                "and that no firewall blocks their cluster ports."
+                "This node is starting, and has no answer over TCP from "
+                f"{format_names(closed_addresses)} yet. If this persists, check that the members "
+                "are running and not overloaded, and that no firewall blocks their cluster ports."
             )
         if not joined and not self.by_name:
             return "No seed has answered yet, and this node knows no other members."
@@ -325,10 +327,10 @@ class PeerTable:
             for peer in self.by_name.values()
             if peer.is_running and peer.speaks is not None
         ]
-        older = [problem for speaks, problem in members if speaks[1] < oldest]
-        newer = [problem for speaks, problem in members if newest < speaks[0]]
-        if older or (newer and len(newer) == len(members)):
-            return (older or newer)[0]
+        too_old = [problem for versions, problem in members if versions[1] < oldest]
+        too_new = [problem for versions, problem in members if newest < versions[0]]
+        if too_old or (too_new and len(too_new) == len(members)):
+            return (too_old or too_new)[0]
         return ""
 
     def founders(self, me: RingMember) -> list[RingMember]:
@@ -339,7 +341,7 @@ class PeerTable:
         """
         if self.absent_cluster():
             return []
-        found = [me]
+        founders = [me]
         for peer in self.by_name.values():
             member = peer.member
             hello = peer.info
@@ -349,8 +351,8 @@ class PeerTable:
                 return []
             if member.name < me.name or not is_first(member.name):
                 return []
-            found.append(RingMember(member.name, member.zone, member.weight))
-        return found
+            founders.append(RingMember(member.name, member.zone, member.weight))
+        return founders
 
     def absent_cluster(self) -> list[str]:
         """Return the names of the members that have a layout and are down or unreachable."""
@@ -390,23 +392,25 @@ class PeerTable:
         ]
 
     def statuses(
-        self, layout: Layout, heard: Mapping[str, float], after: int = -1
+        self, layout: Layout, last_contact: Mapping[str, float], after_revision: int = -1
     ) -> list[MemberStatus]:
-        """Return the status of members updated since revision `after`.
+        """Return the status of members updated since revision `after_revision`.
 
-        `heard` has the time of each member's last message.
+        `last_contact` has the time of each member's last message.
         """
         now = self._clock.seconds()
-        found = []
+        statuses = []
         for peer in self.listed(layout):
-            if peer.revision > after:
+            if peer.revision > after_revision:
                 name = peer.member.name
-                since = round(now - heard[name], 3) if name in heard else None
+                silence_s = round(now - last_contact[name], 3) if name in last_contact else None
                 member = peer.member
                 if peer.is_unusable:  # Shown as unresponsive.
                     member = member.with_liveness(Liveness.SUSPECT)
-                found.append(member_status(member, peer.info, since, layout, peer.hello_times))
-        return found
+                statuses.append(
+                    member_status(member, peer.info, silence_s, layout, peer.hello_times)
+                )
+        return statuses
 
     def infos(self) -> list[NodeInfo]:
         """Return each member's last `hello` response."""
@@ -444,12 +448,12 @@ def nearest_to_zero(low: float, high: float) -> float:
 def member_status(
     member: MemberRecord,
     hello: NodeInfo | None,
-    seconds_since: float | None,
+    silence_s: float | None,
     layout: Layout,
     hello_times: tuple[float, float] | None = None,
 ) -> MemberStatus:
     """Build a member's entry in `/v1/cluster` from gossip and its last `hello` response."""
-    running = hello if member.is_running else None
+    live_info = hello if member.is_running else None
     return MemberStatus(
         name=member.name,
         api=member.api,
@@ -462,14 +466,14 @@ def member_status(
         objects=hello.objects if hello else 0,
         bytes=hello.bytes if hello else 0,
         hints=sum(hello.hints.values()) if hello else 0,
-        last_heard=seconds_since,
+        last_heard=silence_s,
         refill=hello.refill if hello else None,
-        version=(running.version or None) if running else None,
-        started=(running.started or None) if running else None,
-        disk=running.disk if running else None,
-        traffic=running.traffic if running else None,
-        sync=running.speed.sync if running else None,
-        round_trip=round(hello_times[1] - hello_times[0], 5) if running and hello_times else None,
+        version=(live_info.version or None) if live_info else None,
+        started=(live_info.started or None) if live_info else None,
+        disk=live_info.disk if live_info else None,
+        traffic=live_info.traffic if live_info else None,
+        sync=live_info.speed.sync if live_info else None,
+        round_trip=round(hello_times[1] - hello_times[0], 5) if live_info and hello_times else None,
         s3=(hello.s3 or None) if hello else None,
         disks=hello.disks if hello else (),
     )

@@ -52,9 +52,9 @@ class ProtocolVersions:
         self.release = release
         self._store = store
         self._layouts = layouts
-        self._raised, known = store.load()
-        self._members = known.members
-        self.met = known.met
+        self._raised, known_versions = store.load()
+        self._members = known_versions.members
+        self.met = known_versions.met
         """The protocol versions older than release 0.2.0 that this cluster has ever run."""
         self._counted: Layout | None = None
         """The layout for which the common protocol version is cached; None if invalidated."""
@@ -80,8 +80,8 @@ class ProtocolVersions:
             return max(self._raised, EVICTIONS)
         if layout.balances_fragments:
             return max(self._raised, BALANCED_FRAGMENTS)
-        for_processes = HOSTS_AND_FEEDS if layout.has_secondary_members else UNKNOWN
-        return max(self._raised, DISK_SIZES if layout.has_disks else for_processes)
+        process_version = HOSTS_AND_FEEDS if layout.has_secondary_members else UNKNOWN
+        return max(self._raised, DISK_SIZES if layout.has_disks else process_version)
 
     @property
     def speaks(self) -> tuple[int, int]:
@@ -102,8 +102,8 @@ class ProtocolVersions:
         """True if any member of this cluster has ever run the first release."""
         layout = self._layouts.layout
         # That release's layouts have no shared key; upgraded ones use the numeric lineage id.
-        lacks_key = layout.version > 0 and layout.shared_key.isdigit()
-        return lacks_key or FORWARDED_WRITES in self.met
+        has_legacy_key = layout.version > 0 and layout.shared_key.isdigit()
+        return has_legacy_key or FORWARDED_WRITES in self.met
 
     def all_support(self, version: int) -> bool:
         """Return True if all ring members support protocol `version`. The result is cached.
@@ -114,8 +114,8 @@ class ProtocolVersions:
         layout = self._layouts.layout
         if layout is not self._counted:
             self._counted = layout
-            common = min(map(self.version_of, layout.names()), default=UNKNOWN)
-            self._common = max(common, self._needed_by_ring)
+            common_version = min(map(self.version_of, layout.names()), default=UNKNOWN)
+            self._common = max(common_version, self._needed_by_ring)
         return version <= self._common or version <= self._raised
 
     def members_before(self, version: int) -> list[str]:
@@ -126,8 +126,10 @@ class ProtocolVersions:
         """Return the newest protocol version that a member supports, or `UNKNOWN`."""
         if name == self._name:
             return self.release[1]
-        known = self._members.get(name)
-        return UNKNOWN if known is None else known.newest or self._likely_version()
+        member_version = self._members.get(name)
+        return (
+            UNKNOWN if member_version is None else member_version.newest or self._likely_version()
+        )
 
     async def raise_oldest(self, version: int) -> None:
         """Refuse members that do not speak `version` from now on, also after a restart.
@@ -143,59 +145,61 @@ class ProtocolVersions:
 
     def is_refused(self, name: str) -> bool:
         """Return True if a member's protocol version is known to be below the required minimum."""
-        needed = self._needed
-        return needed > UNKNOWN and UNKNOWN < self.version_of(name) < needed
+        required_version = self._needed
+        return required_version > UNKNOWN and UNKNOWN < self.version_of(name) < required_version
 
-    def why_incompatible(self, hello: NodeInfo, my_release: str) -> str:
+    def why_incompatible(self, hello: NodeInfo, local_release: str) -> str:
         """Return why this member's release is incompatible with this node, or ""."""
         (oldest, newest) = hello.versions
-        runs = f"runs release {hello.version or '0.1'}"
+        release_clause = f"runs release {hello.version or '0.1'}"
         if newest < self.release[0] or self.release[1] < oldest:
-            word = "old" if newest < self.release[0] else "new"
+            adjective = "old" if newest < self.release[0] else "new"
             return (
-                f"{runs}, which is too {word} for release {my_release} on this node; do not skip a "
-                "release when you upgrade"
+                f"{release_clause}, which is too {adjective} for release {local_release} on "
+                "this node; do not skip a release when you upgrade"
             )
         if newest < self.oldest:
             return (
-                f"{runs}, which would damage data that later releases have written to this "
-                f"cluster; upgrade it to release {my_release}"
+                f"{release_clause}, which would damage data that later releases have written to "
+                f"this cluster; upgrade it to release {local_release}"
             )
         if newest < RETAINED_BUCKETS and self._retaining:
             return (
-                f"{runs}, which would free the data of deleted and undeleted buckets; upgrade it "
-                f"to release {my_release}, or purge those buckets first"
+                f"{release_clause}, which would free the data of deleted and undeleted buckets; "
+                f"upgrade it to release {local_release}, or purge those buckets first"
             )
         if newest < self._needed and self._layouts.layout.evicted:
             return (
-                f"{runs}, which cannot work with evicted members; upgrade it to release "
-                f"{my_release}, or first remove them as `dynamo doctor` advises"
+                f"{release_clause}, which cannot work with evicted members; upgrade it to release "
+                f"{local_release}, or first remove them as `dynamo doctor` advises"
             )
         if newest < self._needed and self._layouts.layout.balances_fragments:
             return (
-                f"{runs}, which cannot compute the placement of a cluster that was created with "
-                f"several disks by a later release; upgrade it to release {my_release}"
+                f"{release_clause}, which cannot compute the placement of a cluster that was "
+                "created with several disks by a later release; upgrade it to release "
+                f"{local_release}"
             )
         if newest < self._needed and self._layouts.layout.has_disks:
             return (
-                f"{runs}, which cannot work with hosts that have several disks; upgrade it to "
-                f"release {my_release}"
+                f"{release_clause}, which cannot work with hosts that have several disks; upgrade "
+                f"it to release {local_release}"
             )
         if newest < self._needed:
             return (
-                f"{runs}, which cannot work with hosts that have several processes; upgrade it to "
-                f"release {my_release}, or set node.processes to 1 on all hosts first"
+                f"{release_clause}, which cannot work with hosts that have several processes; "
+                f"upgrade it to release {local_release}, or set node.processes to 1 on all hosts "
+                "first"
             )
         return ""
 
     def update_from_gossip(self, member: MemberRecord) -> None:
         """Record the protocol version that a member advertises by gossip."""
         newest = decode_version(member.meta)
-        known = self._members.get(member.name)
-        if known is not None and known.identity == member.identity:
-            if member.incarnation < known.incarnation:
+        member_version = self._members.get(member.name)
+        if member_version is not None and member_version.identity == member.identity:
+            if member.incarnation < member_version.incarnation:
                 return
-            if newest == UNKNOWN and known.newest <= RESERVED_DOTS:
+            if newest == UNKNOWN and member_version.newest <= RESERVED_DOTS:
                 return
         self._set_version(member, newest)
 
@@ -204,9 +208,11 @@ class ProtocolVersions:
         newest = hello.versions[1]
         if decode_version(member.meta) == UNKNOWN and newest <= RESERVED_DOTS:
             self._set_version(member, newest)
-        met = tuple(sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS}))
-        if met != self.met:
-            self.met = met
+        legacy_versions = tuple(
+            sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS})
+        )
+        if legacy_versions != self.met:
+            self.met = legacy_versions
             self._counted = None
             self._save()
         if self.oldest < hello.format <= self.release[1] and self._layouts.layout.knows(
@@ -227,8 +233,8 @@ class ProtocolVersions:
         return FORWARDED_WRITES if is_first and self._raised < RESERVED_DOTS else RESERVED_DOTS
 
     def _set_version(self, member: MemberRecord, newest: int) -> None:
-        known = self._members.get(member.name)
-        has_changed = known is None or known.newest != newest
+        member_version = self._members.get(member.name)
+        has_changed = member_version is None or member_version.newest != newest
         self._members[member.name] = MemberVersion(newest, member.identity, member.incarnation)
         if has_changed:
             self._counted = None
@@ -241,9 +247,9 @@ class ProtocolVersions:
             self._is_saving = True
             self._store.save_members(KnownVersions(self._members, self.met)).addBoth(self._saved)
 
-    def _saved(self, outcome: Failure | None) -> None:
+    def _saved(self, failure: Failure | None) -> None:
         self._is_saving = False
-        if outcome is not None:
-            log.debug("The versions of the members were not stored: {why}", why=outcome.value)
+        if failure is not None:
+            log.debug("The versions of the members were not stored: {why}", why=failure.value)
         elif self._is_unsaved:
             self._save()

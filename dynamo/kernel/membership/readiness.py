@@ -51,7 +51,7 @@ class Readiness:
         identity: NodeIdentity,
         gossip: GossipProtocol,
         layouts: LayoutService,
-        own: LocalHealth,
+        local_health: LocalHealth,
         admission: PeerAdmission,
         rng: Random,
     ) -> None:
@@ -59,15 +59,15 @@ class Readiness:
         self._swim = gossip.swim
         self._node_state = identity.node_state
         self._layouts = layouts
-        self._own = own
-        self._peers = own.peers
-        self._name = own.name
+        self._own = local_health
+        self._peers = local_health.peers
+        self._name = local_health.name
         self._admission = admission
         self._opened = identity.standing.current
         self._was_recovering = identity.node_state.refilling
         self._actors = ActorAllocator(self._node_state, identity.config, identity.clock, rng)
-        opened = identity.origin(layouts.acked_version)
-        self.rollback = RollbackDetector(opened, identity, gossip, rng)
+        initial_origin = identity.origin(layouts.acked_version)
+        self.rollback = RollbackDetector(initial_origin, identity, gossip, rng)
 
     def start(self) -> None:
         """Begin evaluating readiness. Gossip must have started."""
@@ -101,8 +101,8 @@ class Readiness:
             return self.trouble
         if self.joined:
             return ""
-        if why := self.why_outdated() or self._own.why_behind(self._layouts.layout):
-            return why
+        if reason := self.why_outdated() or self._own.why_behind(self._layouts.layout):
+            return reason
         if self.contended and not self._swim.joined:
             return self.contended
         if not (is_first(self._name) or self._swim.joined or self._layouts.layout.version):
@@ -110,17 +110,17 @@ class Readiness:
                 f"This process waits until {host_of(self._name)} has found its cluster, and all "
                 "members run this release."
             )
-        if why := self._actors.fault.why:
-            return f"{self._name} cannot store its own state, so it cannot join. {why}"
+        if reason := self._actors.fault.why:
+            return f"{self._name} cannot store its own state, so it cannot join. {reason}"
         if self._began and not self._layouts.layout.version:
             if self._own.is_inbound_blocked:
                 return f"TCP connections to {self._swim.me.address} fail, so {self._name} waits."
-            absent = self._peers.absent_cluster()
-            if absent:
-                verb = "belongs" if len(absent) == 1 else "belong"
+            absent_members = self._peers.absent_cluster()
+            if absent_members:
+                verb = "belongs" if len(absent_members) == 1 else "belong"
                 return (
-                    f"{format_names(absent)} {verb} to this cluster and must answer first. If a "
-                    "node is permanently lost, start an empty one with its name."
+                    f"{format_names(absent_members)} {verb} to this cluster and must answer first. "
+                    "If a node is permanently lost, start an empty one with its name."
                 )
             return "No cluster exists yet. The live node whose name comes first will bootstrap it."
         return self._peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
@@ -129,50 +129,56 @@ class Readiness:
         """Return True if this node may propose layouts."""
         # A node with a layout belongs to a cluster, even if no other member has answered since its
         # start. An operator may remove those that are gone for good.
-        belongs = self._swim.joined or self._layouts.layout.version > 0
+        has_cluster = self._swim.joined or self._layouts.layout.version > 0
         # An unreachable node could store no replicas, so it must not bootstrap or join a ring.
         is_useless = not self._layouts.layout.knows(self._name) and self._own.is_inbound_blocked
         is_useless = is_useless or self._admission.is_outdated
-        return self._began and not self.trouble and belongs and not is_useless
+        return self._began and not self.trouble and has_cluster and not is_useless
 
     def update(self, peer: PeerState | None = None) -> None:
         """Advance startup after an update of `peer` (None: any member).
 
         This may allocate an actor id or start a new actor epoch.
         """
-        learnt = [peer] if peer is not None else self._peers.by_name.values()
-        for hello in (hellos := [peer.info for peer in learnt if peer.info is not None]):
+        updated_peers = [peer] if peer is not None else self._peers.by_name.values()
+        for hello in (hellos := [peer.info for peer in updated_peers if peer.info is not None]):
             self._actors.note(hello.name, hello.actor)
         if self._node_state.actor:
-            somewhere = self._swim.joined or self._peers.by_name or self._is_alone
-            began = self._began
-            ready = began or (
-                somewhere
+            has_cluster = self._swim.joined or self._peers.by_name or self._is_alone
+            had_started = self._began
+            is_ready = had_started or (
+                has_cluster
                 and self._peers.all_running(lambda peer: peer.asked)
                 and not self._peers.release_problem()
             )
-            all_responded = not self._is_alone and self._peers.all_running(lambda k: not k.silent)
-            silent = ready and not began and not all_responded
-            if renewed := self.rollback.renew_epoch_if_reset(hellos, silent=bool(silent)):
-                renewed.addCallback(lambda _: self.update())
+            all_responded = not self._is_alone and self._peers.all_running(
+                lambda peer: not peer.silent
+            )
+            has_silent_peer = is_ready and not had_started and not all_responded
+            if renewal := self.rollback.renew_epoch_if_reset(hellos, silent=bool(has_silent_peer)):
+                renewal.addCallback(lambda _: self.update())
             if self.rollback.is_renewing:
                 return
             if not self._admission.was_outdated and self._is_restored():
                 self._admission.mark_outdated()
-            if ready and not began and self._lacks_witness():
+            if is_ready and not had_started and self._lacks_witness():
                 self.rollback.distinguish_writes()
-            if ready:
+            if is_ready:
                 self._began = True
-                if not began or not self._layouts.layout.version:
+                if not had_started or not self._layouts.layout.version:
                     self._layouts.check_soon()
         elif self._swim.joined and not self.trouble and self._peers.can_allocate_actor():
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
-            lost = self._layouts.layout.knows(self._name) and not self._identity.buckets.is_empty
+            has_lost_disk = (
+                self._layouts.layout.knows(self._name) and not self._identity.buckets.is_empty
+            )
             if not self._actors.is_allocating:
                 self._layouts.started_alone = not self._peers.infos()
-                drawn = Deferred.fromCoroutine(self._actors.draw(self._peers.infos(), refill=lost))
-                drawn.addCallback(lambda _: self._update_unless_stopped())
+                allocation = Deferred.fromCoroutine(
+                    self._actors.draw(self._peers.infos(), refill=has_lost_disk)
+                )
+                allocation.addCallback(lambda _: self._update_unless_stopped())
 
     def _lacks_witness(self) -> bool:
         """Return True if a member is missing, and no other saw this node's previous process."""

@@ -81,20 +81,22 @@ class RollbackDetector:
         """
         if self.is_renewing or self.found:
             return None
-        opened = self._opened
-        histories = [hello.seen.get(opened.name, ()) for hello in hellos]
-        earlier = [origin for seen in histories for origin in started_before(opened, seen)]
-        sure = any(was_rolled_back(opened, seen) for seen in histories)
-        self.is_reset = was_rolled_back(opened, earlier)
-        if lost := find_lost_state(opened, earlier):
-            self._identity.lost = (lost.boot, lost.commit)
+        initial_origin = self._opened
+        histories = [hello.seen.get(initial_origin.name, ()) for hello in hellos]
+        earlier_origins = [
+            origin for history in histories for origin in started_before(initial_origin, history)
+        ]
+        is_confirmed = any(was_rolled_back(initial_origin, history) for history in histories)
+        self.is_reset = was_rolled_back(initial_origin, earlier_origins)
+        if lost_state := find_lost_state(initial_origin, earlier_origins):
+            self._identity.lost = (lost_state.boot, lost_state.commit)
         # The precaution is taken at most once.
-        if not sure and (self.doubted or not silent):
+        if not is_confirmed and (self.doubted or not silent):
             return None
         cause = ROLLED_BACK if self.is_reset else COPIED
-        message = f"{cause} {NEW_EPOCH_AND_RECOVERY}" if sure else f"{UNKNOWN} {NEW_EPOCH}."
-        log.warn(message, name=opened.name, commit=opened.commit)
-        return Deferred.fromCoroutine(self._renew_until_stored(sure))
+        message = f"{cause} {NEW_EPOCH_AND_RECOVERY}" if is_confirmed else f"{UNKNOWN} {NEW_EPOCH}."
+        log.warn(message, name=initial_origin.name, commit=initial_origin.commit)
+        return Deferred.fromCoroutine(self._renew_until_stored(is_confirmed))
 
     def distinguish_writes(self) -> None:
         """Start a new actor epoch, because only members that are down could report a rollback.
@@ -102,35 +104,37 @@ class RollbackDetector:
         If one does, the writes of this process can then be told from the restored records.
         """
         if not self.doubted:
-            stored = self._identity.node_state.distinguish_writes(random_epoch(self._rng))
-            stored.addErrback(lambda f: log.debug("No actor epoch was started: {f}", f=f.value))
+            saving = self._identity.node_state.distinguish_writes(random_epoch(self._rng))
+            saving.addErrback(lambda f: log.debug("No actor epoch was started: {f}", f=f.value))
 
-    async def _renew_until_stored(self, sure: bool) -> None:
+    async def _renew_until_stored(self, is_confirmed: bool) -> None:
         self.is_renewing = True
         while self.is_renewing:
             try:
-                await self._renew(sure)
+                await self._renew(is_confirmed)
                 self.is_renewing = False
                 self.doubted = True
-                self.found = sure
+                self.found = is_confirmed
             except Exception:
                 self._fault.failed(Failure())
                 await deferLater(self._identity.clock, RETRY_S)  # type: ignore[arg-type]
         self._fault.succeeded()
 
-    async def _renew(self, sure: bool) -> None:
+    async def _renew(self, is_confirmed: bool) -> None:
         """Persist a random actor epoch, so that no dot is issued twice.
 
-        After a confirmed rollback (`sure`) the node may have lost Paxos promises, so its layout
+        After a confirmed rollback the node may have lost Paxos promises, so its layout
         vote counts only if all members vote. A mere suspicion does not restrict the vote, because
         all nodes could suspect at once and block consensus.
         """
         identity = self._identity
         actor_epoch = random_epoch(self._rng)
-        if sure:
-            why = "This node may have forgotten votes on the layout, and cannot store that: {f}"
-            identity.layout_store.forget().addErrback(lambda f: log.error(why, f=f.value))
-        await identity.node_state.start_actor_epoch(actor_epoch, refill=sure)
+        if is_confirmed:
+            log_format = (
+                "This node may have forgotten votes on the layout, and cannot store that: {f}"
+            )
+            identity.layout_store.forget().addErrback(lambda f: log.error(log_format, f=f.value))
+        await identity.node_state.start_actor_epoch(actor_epoch, refill=is_confirmed)
         # The incarnation was rolled back too, so peers would refuse requests that carry it as too
         # old. A change of the member record makes gossip claim a higher one.
         self._gossip.update_description(meta=identity.meta() + b"%d" % actor_epoch)

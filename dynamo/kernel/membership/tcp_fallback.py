@@ -38,8 +38,12 @@ class TcpFallback:
             return "failed" if error.sent else "refused"
         except DynamoError:
             return "failed"
-        same = (hello.name, hello.cluster_name) == (member.name, self.cluster)
-        return "answered" if same and not self.admission.is_foreign(hello.standing) else "other"
+        is_same_node = (hello.name, hello.cluster_name) == (member.name, self.cluster)
+        return (
+            "answered"
+            if is_same_node and not self.admission.is_foreign(hello.standing)
+            else "other"
+        )
 
     async def exchange(self, effect: ExchangeState, state: State) -> State:
         """Exchange full membership state with a peer. Raises `PeerFault`."""

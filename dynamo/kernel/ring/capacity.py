@@ -58,24 +58,24 @@ def target_copies(
     members: list[list[int]] = [[] for _ in zones]
     for index, zone in enumerate(spread.zone_of):
         members[zone].append(index)
-    of_zones = split_by_weight(
+    zone_shares = split_by_weight(
         partitions * copies,
         [sum(weights[index] for index in members[zone]) for zone in zones],
         [partitions * low for low in spread.low],
         [partitions * high for high in spread.high],
     )
-    result = [0.0] * len(weights)
+    shares = [0.0] * len(weights)
     for zone in zones:
-        inside = members[zone]
-        of_nodes = split_by_weight(
-            of_zones[zone],
-            [weights[index] for index in inside],
-            [0] * len(inside),
-            [partitions] * len(inside),
+        zone_members = members[zone]
+        node_shares = split_by_weight(
+            zone_shares[zone],
+            [weights[index] for index in zone_members],
+            [0] * len(zone_members),
+            [partitions] * len(zone_members),
         )
-        for index, share in zip(inside, of_nodes, strict=True):
-            result[index] = share
-    return result
+        for index, share in zip(zone_members, node_shares, strict=True):
+            shares[index] = share
+    return shares
 
 
 def split_by_weight(
@@ -88,26 +88,30 @@ def split_by_weight(
     bounds = list(zip(weights, lows, highs, strict=True))
 
     # `level` is the number of replicas per unit of weight.
-    def parts(level: float) -> list[float]:
+    def parts_at_level(level: float) -> list[float]:
         return [min(max(level * weight, low), high) for weight, low, high in bounds]
 
-    below = 0.0
-    above = max(high / weight for weight, _, high in bounds)
+    lower_level = 0.0
+    upper_level = max(high / weight for weight, _, high in bounds)
     for _ in range(_HALVINGS):
-        middle = (below + above) / 2
-        if middle in (below, above):
+        middle = (lower_level + upper_level) / 2
+        if middle in (lower_level, upper_level):
             break
-        if sum(parts(middle)) < amount:
-            below = middle
+        if sum(parts_at_level(middle)) < amount:
+            lower_level = middle
         else:
-            above = middle
+            upper_level = middle
     # The bisection found which parts are at a bound. The others divide the rest exactly.
-    level = above
-    free = sum(weight for weight, low, high in bounds if low < level * weight < high)
-    if free:
-        bound = [(w, lo, hi) for w, lo, hi in bounds if not lo < level * w < hi]
-        level = (amount - sum(min(max(above * w, lo), hi) for w, lo, hi in bound)) / free
+    level = upper_level
+    free_weight = sum(weight for weight, low, high in bounds if low < level * weight < high)
+    if free_weight:
+        clamped = [(w, lo, hi) for w, lo, hi in bounds if not lo < level * w < hi]
+        level = (
+            amount - sum(min(max(upper_level * w, lo), hi) for w, lo, hi in clamped)
+        ) / free_weight
     return [
-        level * weight if low < above * weight < high else min(max(above * weight, low), high)
+        level * weight
+        if low < upper_level * weight < high
+        else min(max(upper_level * weight, low), high)
         for weight, low, high in bounds
     ]

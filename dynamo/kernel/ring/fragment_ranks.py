@@ -37,24 +37,27 @@ def balance_ranks(
             host = ranking[rank]
             if load[host] <= caps[host]:
                 continue
-            used = Counter(zones[each] for each in ranking[:rank])
-            for at, other in enumerate(ranking[rank:], rank):
-                if load[other] < caps[other] and used[zones[other]] == used[zones[host]]:
-                    ranking.insert(rank, ranking.pop(at))
+            zone_counts = Counter(zones[earlier_host] for earlier_host in ranking[:rank])
+            for position, candidate in enumerate(ranking[rank:], rank):
+                if (
+                    load[candidate] < caps[candidate]
+                    and zone_counts[zones[candidate]] == zone_counts[zones[host]]
+                ):
+                    ranking.insert(rank, ranking.pop(position))
                     ranking[rank + 1 :] = alternate_zones(
                         ranking[: rank + 1], ranking[rank + 1 :], zones
                     )
-                    load.update({other: 1, host: -1})
+                    load.update({candidate: 1, host: -1})
                     break
 
 
 def alternate_zones(
-    chosen: Sequence[int], candidates: Sequence[int], zones: Sequence[str]
+    leading_hosts: Sequence[int], candidates: Sequence[int], zones: Sequence[str]
 ) -> list[int]:
-    """Order the hosts that follow `chosen`: least used zone first, otherwise as given."""
-    used = Counter(zones[host] for host in chosen)
+    """Order the hosts that follow `leading_hosts`: least used zone first, otherwise as given."""
+    zone_counts = Counter(zones[host] for host in leading_hosts)
     rounds = {}
     for host in candidates:
-        rounds[host] = used[zones[host]]
-        used[zones[host]] += 1
+        rounds[host] = zone_counts[zones[host]]
+        zone_counts[zones[host]] += 1
     return sorted(candidates, key=rounds.__getitem__)

@@ -67,28 +67,28 @@ def place_partitions(
         return Placement([()] * partitions, [array("I")] * partitions, [], [])
     copies = min(copies, len(names))
     spread = spread_over_zones(zones, copies)
-    wanted = target_copies(weights, spread, partitions, copies)
-    node_rates = rates(wanted, spread, partitions)
+    shares = target_copies(weights, spread, partitions, copies)
+    node_rates = rates(shares, spread, partitions)
     per_copy = _RANKED_PER_REPLICA
     while True:
         limit = inf if len(names) <= per_copy * copies else float(per_copy)
         assignment = _Assignment(
-            rank_nodes(names, node_rates, partitions, limit), wanted, spread, copies
+            rank_nodes(names, node_rates, partitions, limit), shares, spread, copies
         )
         if assignment.settle():
             owners = _arrange(assignment)
-            orders = [array("I", map(itemgetter(1), ranked)) for ranked in assignment.rankings]
-            return Placement(owners, orders, wanted, assignment.load)
+            orders = [array("I", map(itemgetter(1), ranking)) for ranking in assignment.rankings]
+            return Placement(owners, orders, shares, assignment.load)
         # The rankings were too short, so rank more nodes.
         per_copy *= 2
 
 
-def _cap(share: float, mean: float, partitions: int) -> int:
+def _cap(share: float, mean_load: float, partitions: int) -> int:
     """Return the maximum number of replicas for a node with this share."""
-    if mean >= 100:
+    if mean_load >= 100:
         return min(partitions, floor(share * CAP + 1e-9))
     # Random loads deviate by the square root of their mean. At a mean of 100 this equals `CAP`.
-    return min(partitions, max(ceil(share - 1e-9), floor(share * (1 + 0.5 / sqrt(mean)))))
+    return min(partitions, max(ceil(share - 1e-9), floor(share * (1 + 0.5 / sqrt(mean_load)))))
 
 
 class _Assignment:
@@ -99,81 +99,83 @@ class _Assignment:
     """
 
     def __init__(
-        self, rankings: list[list[Scored]], wanted: list[float], spread: ZoneSpread, copies: int
+        self, rankings: list[list[Scored]], shares: list[float], spread: ZoneSpread, copies: int
     ) -> None:
         self.rankings = rankings
-        self.wanted = wanted
+        self.wanted = shares
         self.spread = spread
         self.copies = copies
-        self.zoned = 1 < len(spread.sizes) < len(wanted)
+        self.zoned = 1 < len(spread.sizes) < len(shares)
         self.owners: list[list[int]] = []
-        self.load = [0] * len(wanted)
-        mean = copies * len(rankings) / len(wanted)
-        self.caps = [_cap(share, mean, len(rankings)) for share in wanted]
+        self.load = [0] * len(shares)
+        mean_load = copies * len(rankings) / len(shares)
+        self.caps = [_cap(share, mean_load, len(rankings)) for share in shares]
 
     def settle(self) -> bool:
         """Choose all owners. Return False if the rankings are too short."""
-        holds: list[list[tuple[float, int]]] = [[] for _ in self.load]
-        for partition, ranked in enumerate(self.rankings):
-            first = self._first(ranked)
-            if first is None:
+        replicas_by_node: list[list[tuple[float, int]]] = [[] for _ in self.load]
+        for partition, ranking in enumerate(self.rankings):
+            top_nodes = self._first(ranking)
+            if top_nodes is None:
                 return False
-            self.owners.append([node for _, node in first])
-            for score, node in first:
-                holds[node].append((score, partition))
-        short: list[int] = []
-        for node, held in enumerate(holds):
-            held.sort()
+            self.owners.append([node for _, node in top_nodes])
+            for score, node in top_nodes:
+                replicas_by_node[node].append((score, partition))
+        short_partitions: list[int] = []
+        for node, replicas in enumerate(replicas_by_node):
+            replicas.sort()
             # The node keeps its best-scoring replicas.
-            for _, partition in held[self.caps[node] :]:
+            for _, partition in replicas[self.caps[node] :]:
                 self.owners[partition].remove(node)
-                short.append(partition)
-            self.load[node] = min(len(held), self.caps[node])
-        return self._reassign(sorted(set(short)))
+                short_partitions.append(partition)
+            self.load[node] = min(len(replicas), self.caps[node])
+        return self._reassign(sorted(set(short_partitions)))
 
-    def _first(self, ranked: list[Scored]) -> list[Scored] | None:
+    def _first(self, ranking: list[Scored]) -> list[Scored] | None:
         """Return the top-ranked nodes that satisfy the zone rule, or None if there are too few."""
-        if len(ranked) < self.copies:
+        if len(ranking) < self.copies:
             return None
         if not self.zoned:
-            return ranked[: self.copies]
+            return ranking[: self.copies]
         zone_of = self.spread.zone_of
         sizes = self.spread.sizes
-        seen = [0] * len(sizes)
+        zone_counts = [0] * len(sizes)
         rounds: list[tuple[int, Scored]] = []
-        for scored in ranked:
+        for scored in ranking:
             zone = zone_of[scored[1]]
-            rounds.append((seen[zone], scored))
-            seen[zone] += 1
+            rounds.append((zone_counts[zone], scored))
+            zone_counts[zone] += 1
         # Take the first node of each zone, then the second of each, and so on.
         rounds.sort()
-        last = rounds[self.copies - 1][0]
-        if any(found < min(last, size) for found, size in zip(seen, sizes, strict=True)):
+        last_round = rounds[self.copies - 1][0]
+        if any(
+            count < min(last_round, size) for count, size in zip(zone_counts, sizes, strict=True)
+        ):
             return None
         return [scored for _, scored in rounds[: self.copies]]
 
-    def _reassign(self, short: list[int]) -> bool:
+    def _reassign(self, short_partitions: list[int]) -> bool:
         """Reassign the shed replicas. Return False if the rankings are too short."""
         offers = [
             (score, partition, node)
-            for partition in short
+            for partition in short_partitions
             for score, node in self.rankings[partition]
         ]
         offers.sort()
         for _, partition, node in offers:
             if self.load[node] < self.caps[node] and self._allowed(partition, node):
                 self._give(partition, node)
-        failed = 0
-        for partition in short:
+        failed_swaps = 0
+        for partition in short_partitions:
             while len(self.owners[partition]) < self.copies:
-                if failed < _EXCHANGES_FAILED_MAX and self._exchange(partition):
+                if failed_swaps < _EXCHANGES_FAILED_MAX and self._exchange(partition):
                     continue
-                failed += 1
+                failed_swaps += 1
                 # All nodes are at their cap, so take the least overloaded one.
-                allowed = [n for _, n in self.rankings[partition] if self._allowed(partition, n)]
-                if not allowed:
+                candidates = [n for _, n in self.rankings[partition] if self._allowed(partition, n)]
+                if not candidates:
                     return False
-                self._give(partition, min(allowed, key=self._fullness))
+                self._give(partition, min(candidates, key=self._fullness))
         return True
 
     def _fullness(self, node: int) -> float:
@@ -186,8 +188,8 @@ class _Assignment:
     def _allowed(self, partition: int, node: int) -> bool:
         """Return True if the node may become an owner of the partition, apart from its cap."""
         owners = self.owners[partition]
-        lacking = self.copies - len(owners)
-        if not lacking or node in owners:
+        vacancies = self.copies - len(owners)
+        if not vacancies or node in owners:
             return False
         if not self.zoned:
             return True
@@ -199,8 +201,10 @@ class _Assignment:
         if counts[zone] < low[zone]:
             return True
         # Reserve replicas for the zones that are below their minimum.
-        owed = sum(max(0, least - count) for least, count in zip(low, counts, strict=True))
-        return counts[zone] < high[zone] and lacking > owed
+        reserved_replicas = sum(
+            max(0, minimum - count) for minimum, count in zip(low, counts, strict=True)
+        )
+        return counts[zone] < high[zone] and vacancies > reserved_replicas
 
     def _exchange(self, partition: int) -> bool:
         """Give the partition to a node at its cap, moving another of its replicas elsewhere.
@@ -210,12 +214,12 @@ class _Assignment:
         for _, node in self.rankings[partition]:
             if not self._allowed(partition, node):
                 continue
-            for other, owners in enumerate(self.owners):
+            for other_partition, owners in enumerate(self.owners):
                 if node not in owners or len(owners) < self.copies:
                     continue
-                successor = self._find_successor(other, node)
+                successor = self._find_successor(other_partition, node)
                 if successor is not None:
-                    self._give(other, successor)
+                    self._give(other_partition, successor)
                     self.load[node] -= 1
                     self._give(partition, node)
                     return True
@@ -245,34 +249,47 @@ def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
     """
     copies = assignment.copies
     zone_of = assignment.spread.zone_of
-    among = [[0] * len(assignment.load) for _ in range(copies)]
-    fair = [[(k + 1) * CAP * held / copies for held in assignment.load] for k in range(copies)]
-    result: list[tuple[int, ...]] = []
-    for owners, ranked in zip(assignment.owners, assignment.rankings, strict=True):
-        left = [node for _, node in ranked if node in owners]
-        chosen: list[int] = []
-        while len(left) > 1:
-            k = len(chosen)
-            choice = _fresh_zones(left, chosen, zone_of) if assignment.zoned and chosen else left
-            node = _least_used(choice, among[k], fair[k])
-            chosen.append(node)
-            left.remove(node)
-            for counts in among[k:]:
+    counts_by_position = [[0] * len(assignment.load) for _ in range(copies)]
+    fair_counts = [
+        [(position + 1) * CAP * load / copies for load in assignment.load]
+        for position in range(copies)
+    ]
+    ordered_owners: list[tuple[int, ...]] = []
+    for owners, ranking in zip(assignment.owners, assignment.rankings, strict=True):
+        unplaced_nodes = [node for _, node in ranking if node in owners]
+        placed_nodes: list[int] = []
+        while len(unplaced_nodes) > 1:
+            position = len(placed_nodes)
+            candidates = (
+                _fresh_zones(unplaced_nodes, placed_nodes, zone_of)
+                if assignment.zoned and placed_nodes
+                else unplaced_nodes
+            )
+            node = _least_used(candidates, counts_by_position[position], fair_counts[position])
+            placed_nodes.append(node)
+            unplaced_nodes.remove(node)
+            for counts in counts_by_position[position:]:
                 counts[node] += 1
-        result.append((*chosen, *left))
-    return result
+        ordered_owners.append((*placed_nodes, *unplaced_nodes))
+    return ordered_owners
 
 
-def _least_used(choice: Sequence[int], counts: Sequence[int], fair: Sequence[float]) -> int:
+def _least_used(
+    candidates: Sequence[int], counts: Sequence[int], fair_counts: Sequence[float]
+) -> int:
     """Return the first node below its fair count, or the node that exceeds its fair count least."""
-    for node in choice:
-        if counts[node] + 1 <= fair[node]:
+    for node in candidates:
+        if counts[node] + 1 <= fair_counts[node]:
             return node
-    return min(choice, key=lambda node: (counts[node] + 1) / fair[node])
+    return min(candidates, key=lambda node: (counts[node] + 1) / fair_counts[node])
 
 
-def _fresh_zones(left: Sequence[int], chosen: Sequence[int], zone_of: Sequence[int]) -> list[int]:
-    """Return the nodes in `left` whose zones have the fewest nodes in `chosen`."""
-    counts = [sum(zone_of[c] == zone_of[node] for c in chosen) for node in left]
-    least = min(counts)
-    return [node for node, count in zip(left, counts, strict=True) if count == least]
+def _fresh_zones(
+    candidates: Sequence[int], placed_nodes: Sequence[int], zone_of: Sequence[int]
+) -> list[int]:
+    """Return the nodes in `candidates` whose zones have the fewest nodes in `placed_nodes`."""
+    counts = [
+        sum(zone_of[placed] == zone_of[node] for placed in placed_nodes) for node in candidates
+    ]
+    min_count = min(counts)
+    return [node for node, count in zip(candidates, counts, strict=True) if count == min_count]

@@ -61,12 +61,12 @@ class PreferenceList:
 
     @cached_property
     def all_owners(self) -> tuple[str, ...]:
-        return tuple(dict.fromkeys(name for half in self.by_ring for name in half.owners))
+        return tuple(dict.fromkeys(name for ring_list in self.by_ring for name in ring_list.owners))
 
     @cached_property
     def majorities(self) -> JointQuorum:
         """The quorum that requires a majority of the owners in each ring."""
-        groups = [frozenset(half.owners) for half in self.by_ring]
+        groups = [frozenset(ring_list.owners) for ring_list in self.by_ring]
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))
 
     @cached_property
@@ -77,7 +77,9 @@ class PreferenceList:
     @cached_property
     def names(self) -> tuple[str, ...]:
         """Return the names of all targets in all rings."""
-        return tuple(dict.fromkeys(t.name for half in self.by_ring for t in half.targets))
+        return tuple(
+            dict.fromkeys(target.name for ring_list in self.by_ring for target in ring_list.targets)
+        )
 
     def owners_to_hint(self, coordinator: str) -> list[str]:
         """Return the owners for which the coordinator must store a hint.
@@ -87,12 +89,16 @@ class PreferenceList:
         """
         if self.is_stable and coordinator in self.owners:
             return []
-        found = [owner for half in self.by_ring for owner in half.missed]
-        mine = [target for half in self.by_ring if (target := half.target(coordinator)) is not None]
-        found += [target.fallback_for for target in mine if target.fallback_for]
-        if not mine and coordinator not in self.all_owners:
-            found.append(self.owners[0])
-        return list(dict.fromkeys(found))
+        hinted_owners = [owner for ring_list in self.by_ring for owner in ring_list.missed]
+        own_targets = [
+            target
+            for ring_list in self.by_ring
+            if (target := ring_list.target(coordinator)) is not None
+        ]
+        hinted_owners += [target.fallback_for for target in own_targets if target.fallback_for]
+        if not own_targets and coordinator not in self.all_owners:
+            hinted_owners.append(self.owners[0])
+        return list(dict.fromkeys(hinted_owners))
 
     def count_spare(self, needed: int) -> int:
         """Return how many more nodes of this ring may fail before fewer than `needed` are left."""
@@ -100,15 +106,18 @@ class PreferenceList:
 
     def quorums(self, w: int) -> JointQuorum:
         """Return the quorum of a write, which is W targets or owners in each ring."""
-        found = self._quorums.get(w)
-        if found is None:
-            found = self._quorums[w] = JointQuorum(
+        quorum = self._quorums.get(w)
+        if quorum is None:
+            quorum = self._quorums[w] = JointQuorum(
                 tuple(
-                    (frozenset((*half.names_in_ring, *half.owners)), min(w, len(half.targets)))
-                    for half in self.by_ring
+                    (
+                        frozenset((*ring_list.names_in_ring, *ring_list.owners)),
+                        min(w, len(ring_list.targets)),
+                    )
+                    for ring_list in self.by_ring
                 )
             )
-        return found
+        return quorum
 
     @cached_property
     def _quorums(self) -> dict[int, JointQuorum]:
@@ -125,41 +134,46 @@ class PreferenceList:
 def make_preference_list(
     ranking: Sequence[str],
     n: int,
-    healthy: Callable[[str], bool],
+    is_healthy: Callable[[str], bool],
     strict: bool,
-    doubtful: Callable[[str], bool] = lambda name: False,
+    is_suspected: Callable[[str], bool] = lambda name: False,
 ) -> PreferenceList:
     """Return the preference list for `n` replicas from a partition's `ranking`.
 
-    `strict` disables fallbacks. An owner that is `doubtful` (suspect or recently unresponsive) gets
-    a fallback, but is still contacted last.
+    `strict` disables fallbacks. An owner that `is_suspected` (by gossip, or after a failed request)
+    gets a fallback, but is still contacted last.
     """
     owners = tuple(ranking[:n])
-    if all(healthy(name) for name in owners):
-        more_fallbacks = () if strict else tuple(x for x in ranking[n : n + n] if healthy(x))
-        return PreferenceList(
-            owners, tuple(Target(name) for name in owners), (), more_fallbacks, all_healthy=True
+    if all(is_healthy(name) for name in owners):
+        spare_fallbacks = (
+            () if strict else tuple(name for name in ranking[n : n + n] if is_healthy(name))
         )
-    fallbacks = iter(()) if strict else (x for x in ranking[n:] if healthy(x))
+        return PreferenceList(
+            owners, tuple(Target(name) for name in owners), (), spare_fallbacks, all_healthy=True
+        )
+    fallbacks = iter(()) if strict else (name for name in ranking[n:] if is_healthy(name))
     targets = []
     fallback_targets = []
     doubtful_owners = []
-    missed = []
+    uncovered_owners = []
     for owner in owners:
-        if healthy(owner):
+        if is_healthy(owner):
             targets.append(Target(owner))
             continue
         fallback = next(fallbacks, None)
         if fallback is not None:
             fallback_targets.append(Target(fallback, owner))
         # This owner may still be up, so ask it besides its fallback.
-        if doubtful(owner):
+        if is_suspected(owner):
             doubtful_owners.append(Target(owner))
         elif fallback is None:
-            missed.append(owner)
+            uncovered_owners.append(owner)
     # Healthy owners come first, because nodes are asked in this order.
     return PreferenceList(
-        owners, (*targets, *fallback_targets, *doubtful_owners), tuple(missed), tuple(fallbacks)
+        owners,
+        (*targets, *fallback_targets, *doubtful_owners),
+        tuple(uncovered_owners),
+        tuple(fallbacks),
     )
 
 
@@ -167,48 +181,55 @@ def covering_nodes(
     rankings: Sequence[Sequence[str]],
     n: int,
     r: int,
-    healthy: Callable[[str], bool],
+    is_healthy: Callable[[str], bool],
     strict: bool,
-    first: str,
+    local_node: str,
     failed: Set[str] = frozenset(),
 ) -> tuple[str, ...] | None:
     """Return nodes that cover each partition `r` times, or None if too few are healthy.
 
-    The local node `first` is preferred. Nodes in `failed` are skipped without a fallback: they are
+    `local_node` is preferred. Nodes in `failed` are skipped without a fallback: they are
     considered healthy, so no fallback has received their writes.
     """
-    lacking = [0] * len(rankings)
-    serves: dict[str, list[int]] = {}
-    chosen: set[str] = set()
+    shortfalls = [0] * len(rankings)
+    partitions_by_node: dict[str, list[int]] = {}
+    cover: set[str] = set()
     for partition, ranking in enumerate(rankings):
-        targets = make_preference_list(ranking, n, healthy, strict).targets
+        targets = make_preference_list(ranking, n, is_healthy, strict).targets
         if failed:
-            targets = tuple([t for t in targets if t.name not in failed])
-        owners = [t.name for t in targets if not t.fallback_for]
+            targets = tuple([target for target in targets if target.name not in failed])
+        owners = [target.name for target in targets if not target.fallback_for]
         if len(owners) < r:
             if len(targets) < r:
                 return None
-            chosen.update(t.name for t in targets)
+            cover.update(target.name for target in targets)
             continue
-        lacking[partition] = r
+        shortfalls[partition] = r
         for name in owners:
-            serves.setdefault(name, []).append(partition)
-    for name in sorted(chosen):
-        for partition in serves.pop(name, ()):
-            lacking[partition] -= 1
-    _choose(lacking, serves, chosen, first)
-    return tuple(sorted(chosen, key=lambda name: (name != first, name)))
+            partitions_by_node.setdefault(name, []).append(partition)
+    for name in sorted(cover):
+        for partition in partitions_by_node.pop(name, ()):
+            shortfalls[partition] -= 1
+    _choose(shortfalls, partitions_by_node, cover, local_node)
+    return tuple(sorted(cover, key=lambda name: (name != local_node, name)))
 
 
-def _choose(lacking: list[int], serves: dict[str, list[int]], chosen: set[str], first: str) -> None:
-    """Extend `chosen` by greedy set cover until no partition lacks a response."""
-    while any(left > 0 for left in lacking):
+def _choose(
+    shortfalls: list[int],
+    partitions_by_node: dict[str, list[int]],
+    cover: set[str],
+    local_node: str,
+) -> None:
+    """Extend `cover` by greedy set cover until no partition lacks a response."""
+    while any(shortfall > 0 for shortfall in shortfalls):
         gains = {
-            name: sum(1 for p in partitions if lacking[p] > 0)
-            for name, partitions in serves.items()
+            name: sum(1 for p in partitions if shortfalls[p] > 0)
+            for name, partitions in partitions_by_node.items()
         }
         # Take the local node if it helps at all. Otherwise the name breaks ties.
-        best = max(gains, key=lambda name: (gains[name] > 0 and name == first, gains[name], name))
-        chosen.add(best)
-        for partition in serves.pop(best):
-            lacking[partition] -= 1
+        best_node = max(
+            gains, key=lambda name: (gains[name] > 0 and name == local_node, gains[name], name)
+        )
+        cover.add(best_node)
+        for partition in partitions_by_node.pop(best_node):
+            shortfalls[partition] -= 1

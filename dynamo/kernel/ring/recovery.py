@@ -50,24 +50,24 @@ class ExchangeHistory:
         self.version = 0
         """Rises whenever the result of `is_settled` may have changed for a pair."""
 
-    def record_comparison(self, pair: Pair, at: float, equal: bool) -> None:
+    def record_comparison(self, pair: Pair, compared_at: float, is_equal: bool) -> None:
         """Record a comparison of Merkle roots.
 
         One mismatch may be an in-flight write. Two in a row count as a differing key.
         """
-        known = self._pairs.get(pair)
-        if known is None:
-            known = self._pairs[pair] = Exchange(at)
-        known.at = self._last[pair[0]] = at
-        if equal:
-            self.version += known.equal_at is None
-            known.equal_at = at
-            known.differing = 0
-            known.misses = 0
+        comparison = self._pairs.get(pair)
+        if comparison is None:
+            comparison = self._pairs[pair] = Exchange(compared_at)
+        comparison.at = self._last[pair[0]] = compared_at
+        if is_equal:
+            self.version += comparison.equal_at is None
+            comparison.equal_at = compared_at
+            comparison.differing = 0
+            comparison.misses = 0
         else:
-            known.misses += 1
-            if known.misses > 1:
-                known.differing = max(known.differing, 1)
+            comparison.misses += 1
+            if comparison.misses > 1:
+                comparison.differing = max(comparison.differing, 1)
 
     def forget(self, copies: int) -> None:
         """Discard the results for a replication factor, whose trees now cover different keys."""
@@ -77,16 +77,18 @@ class ExchangeHistory:
 
     def is_settled(self, pair: Pair) -> bool:
         """Return True if the pair has ever been in sync, apart from unrepairable keys."""
-        known = self._pairs.get(pair)
-        return known is not None and (known.equal_at is not None or known.is_exhausted)
+        comparison = self._pairs.get(pair)
+        return comparison is not None and (
+            comparison.equal_at is not None or comparison.is_exhausted
+        )
 
     def record_unrepaired(self, pair: Pair, keys: int, *, may_succeed: bool = False) -> None:
         """Record how many keys were not repaired. `may_succeed` is True if a retry may help."""
-        known = self._pairs.get(pair)
-        if known is not None:
-            self.version += known.is_exhausted == may_succeed
-            known.differing = keys
-            known.is_exhausted = not may_succeed
+        comparison = self._pairs.get(pair)
+        if comparison is not None:
+            self.version += comparison.is_exhausted == may_succeed
+            comparison.differing = keys
+            comparison.is_exhausted = not may_succeed
 
     def last(self, partition: int) -> float | None:
         """Return the time of the partition's last comparison with any other owner."""
@@ -97,12 +99,12 @@ class ExchangeHistory:
 
         Returns None if one of them never was.
         """
-        times = [known.equal_at if (known := self._pairs.get(p)) else None for p in pairs]
+        times = [comparison.equal_at if (comparison := self._pairs.get(p)) else None for p in pairs]
         return min([t for t in times if t is not None]) if times and None not in times else None
 
     def differing(self, pairs: list[Pair]) -> int:
         """Return a lower bound on the number of differing keys in these pairs."""
-        return sum(known.differing for p in pairs if (known := self._pairs.get(p)))
+        return sum(comparison.differing for p in pairs if (comparison := self._pairs.get(p)))
 
 
 WINDOW = 10
@@ -182,7 +184,11 @@ class RecoveryProgress:
         if self._me not in owners:
             return ()
         return tuple(
-            [o for o in owners if o != self._me and (partition, o, copies) not in self._complete]
+            [
+                owner
+                for owner in owners
+                if owner != self._me and (partition, owner, copies) not in self._complete
+            ]
         )
 
     @property
@@ -221,8 +227,10 @@ class RecoveryProgress:
     def progress(self, now: float) -> Progress:
         rate = 0.0
         if self._samples:
-            since, size = self._samples[0]
-            rate = round((self.bytes - size) / max(now - since, 0.001), 1)
-        done = self.complete_partitions
-        left_s = self.seconds_left()
-        return Progress(done, self.partitions_left, self.bytes, rate, left_s, self.waits_for)
+            sampled_at, sampled_bytes = self._samples[0]
+            rate = round((self.bytes - sampled_bytes) / max(now - sampled_at, 0.001), 1)
+        partitions_done = self.complete_partitions
+        remaining_s = self.seconds_left()
+        return Progress(
+            partitions_done, self.partitions_left, self.bytes, rate, remaining_s, self.waits_for
+        )

@@ -44,8 +44,8 @@ class Rate(NamedTuple):
     """Nodes with a higher rate come first more often."""
 
 
-def rates(wanted: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
-    """Return the rates that give each node about its `wanted` number of replicas.
+def rates(shares: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
+    """Return the rates that give each node about its number of replicas in `shares`.
 
     A node that should hold a fraction p of the partitions gets the rate -ln(1 - p), which makes it
     an owner with a probability close to p.
@@ -53,18 +53,18 @@ def rates(wanted: Sequence[float], spread: ZoneSpread, partitions: int) -> list[
     Rates ignore the zone's load. Otherwise a join would also move partitions between the other
     nodes of its zone.
     """
-    parts = [share / partitions for share in wanted]
-    of_zones = [0.0] * len(spread.sizes)
-    for zone, part in zip(spread.zone_of, parts, strict=True):
-        of_zones[zone] += part
-    result: list[Rate] = []
-    for zone, part in zip(spread.zone_of, parts, strict=True):
-        is_zone_required = spread.high[zone] == 1 and of_zones[zone] >= _ALMOST_ONE
-        if is_zone_required or part >= _ALMOST_ONE:
-            result.append(Rate(True, part))
+    fractions = [share / partitions for share in shares]
+    zone_fractions = [0.0] * len(spread.sizes)
+    for zone, fraction in zip(spread.zone_of, fractions, strict=True):
+        zone_fractions[zone] += fraction
+    node_rates: list[Rate] = []
+    for zone, fraction in zip(spread.zone_of, fractions, strict=True):
+        is_zone_required = spread.high[zone] == 1 and zone_fractions[zone] >= _ALMOST_ONE
+        if is_zone_required or fraction >= _ALMOST_ONE:
+            node_rates.append(Rate(True, fraction))
         else:
-            result.append(Rate(False, minus_ln(1 - part)))
-    return result
+            node_rates.append(Rate(False, minus_ln(1 - fraction)))
+    return node_rates
 
 
 def minus_ln(x: float) -> float:
@@ -82,43 +82,43 @@ def rank_nodes(
     names: Sequence[str], node_rates: Sequence[Rate], partitions: int, limit: float
 ) -> list[list[Scored]]:
     """Rank the nodes for each partition by ascending score, omitting scores above `limit`."""
-    result: list[list[Scored]] = [[] for _ in range(partitions)]
+    rankings: list[list[Scored]] = [[] for _ in range(partitions)]
     # The expected order statistics of Q exponential variables.
     exponential = [0.0]
     for rank in range(partitions):
         exponential.append(exponential[-1] + 1 / (partitions - rank))
     for node, (name, (is_required, rate)) in enumerate(zip(names, node_rates, strict=True)):
-        row = array(
+        hashes = array(
             "I", hashlib.shake_128(b"dynamo ring 1:" + name.encode()).digest(4 * partitions)
         )
         if sys.byteorder == "big":
-            row.byteswap()
+            hashes.byteswap()
         count = partitions
         if limit < inf:
             count = min(partitions, bisect_left(exponential, limit * rate) + 1)
-        for rank, partition in enumerate(_lowest(row, count)):
+        for rank, partition in enumerate(_lowest(hashes, count)):
             # All nodes share these steps. The low bits of the hash break ties within a step.
             low = exponential[rank]
-            step = (exponential[rank + 1] - low) * (row[partition] & 0xFFFF) / 65536
+            step = (exponential[rank + 1] - low) * (hashes[partition] & 0xFFFF) / 65536
             score = (low + step) / rate
             # Negative scores put nodes that each partition needs before all others.
-            result[partition].append((-1 / (1 + score) if is_required else score, node))
-    for ranked in result:
-        ranked.sort()
-    return result
+            rankings[partition].append((-1 / (1 + score) if is_required else score, node))
+    for ranking in rankings:
+        ranking.sort()
+    return rankings
 
 
-def _lowest(row: array[int], count: int) -> list[int]:
+def _lowest(hashes: array[int], count: int) -> list[int]:
     """Return the positions of the `count` lowest numbers in a row of hashes, lowest first."""
-    size = len(row)
+    size = len(hashes)
     # Sorting all hashes takes long. So sort only those below a bound, which is raised if needed.
-    part = count / size
-    found: list[int] = []
-    while len(found) < count:
-        part = part * 1.1 + 16 / size
-        if part >= 1:
-            found = list(range(size))
+    fraction = count / size
+    positions: list[int] = []
+    while len(positions) < count:
+        fraction = fraction * 1.1 + 16 / size
+        if fraction >= 1:
+            positions = list(range(size))
         else:
-            found = list(compress(range(size), map(int(part * 2**32).__gt__, row)))
-    found.sort(key=row.__getitem__)
-    return found[:count]
+            positions = list(compress(range(size), map(int(fraction * 2**32).__gt__, hashes)))
+    positions.sort(key=hashes.__getitem__)
+    return positions[:count]

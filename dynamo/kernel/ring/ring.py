@@ -91,10 +91,12 @@ class Ring:
         self._numbers = {host: number for number, host in enumerate(self.hosts)}
         self.version = _digest(self.members, partitions, copies)
         """A hash of the ring's inputs. Equal versions imply equal placement."""
-        firsts = [self._by_name[names[0]] for names in self._by_host.values()]
-        self._zones = [member.zone for member in firsts]
-        self._sizes = [sum(self._by_name[n].size for n in ns) for ns in self._by_host.values()]
-        weights = weigh_hosts([float(member.weight) for member in firsts], self._sizes)
+        primaries = [self._by_name[names[0]] for names in self._by_host.values()]
+        self._zones = [member.zone for member in primaries]
+        self._sizes = [
+            sum(self._by_name[name].size for name in names) for names in self._by_host.values()
+        ]
+        weights = weigh_hosts([float(member.weight) for member in primaries], self._sizes)
         self._placed = place_partitions(self.hosts, self._zones, weights, partitions, copies)
         self._leading = self._placed.owners
         """The hosts in the balanced positions of each partition's ranking."""
@@ -145,8 +147,10 @@ class Ring:
 
     def partitions_of(self, names: frozenset[str]) -> set[int]:
         """Return the partitions that at least one of these members owns."""
-        numbered = enumerate(self._owners if names else ())
-        return {partition for partition, owners in numbered if not names.isdisjoint(owners)}
+        owners_by_partition = enumerate(self._owners if names else ())
+        return {
+            partition for partition, owners in owners_by_partition if not names.isdisjoint(owners)
+        }
 
     def has_member(self, name: str) -> bool:
         return name in self._by_name
@@ -170,8 +174,8 @@ class Ring:
         size = self._by_name[name].size
         host = host_of(name)
         share = self._placed.shares[self._numbers[host]]
-        whole = self._sizes[self._numbers[host]]
-        return share * size / whole if whole else share / len(self._by_host[host])
+        host_size = self._sizes[self._numbers[host]]
+        return share * size / host_size if host_size else share / len(self._by_host[host])
 
     def _divide_hosts(self) -> Iterator[tuple[tuple[str, ...], list[int]]]:
         """Yield the members of each host, and for each partition the position of its member."""
@@ -189,25 +193,25 @@ class Ring:
 
     def _members_for(self, partition: int, hosts: Iterable[int]) -> tuple[str, ...]:
         """Map host numbers to the members that serve this partition on those hosts."""
-        chosen = map(self._processes.__getitem__, hosts)
-        return tuple([names[indexes[partition]] for names, indexes in chosen])
+        host_processes = map(self._processes.__getitem__, hosts)
+        return tuple([names[indexes[partition]] for names, indexes in host_processes])
 
     def _rank_hosts(self, partition: int) -> list[int]:
-        leading = self._leading[partition]
-        if len(leading) == len(self.hosts):
-            return list(leading)
-        ranked = self._placed.rankings[partition]
-        waiting = [node for node in ranked if node not in leading]
-        if len(ranked) < len(self.hosts):
+        leading_hosts = self._leading[partition]
+        if len(leading_hosts) == len(self.hosts):
+            return list(leading_hosts)
+        ranking = self._placed.rankings[partition]
+        fallbacks = [node for node in ranking if node not in leading_hosts]
+        if len(ranking) < len(self.hosts):
             # Rankings are truncated in large rings. Order the other hosts by a plain hash.
-            known = {*ranked, *leading}
+            ranked_hosts = {*ranking, *leading_hosts}
             key = partition.to_bytes(4, "big")
-            rest = [n for n in range(len(self.hosts)) if n not in known]
-            rest.sort(
+            unranked_hosts = [n for n in range(len(self.hosts)) if n not in ranked_hosts]
+            unranked_hosts.sort(
                 key=lambda n: blake2b(self.hosts[n].encode(), digest_size=8, key=key).digest()
             )
-            waiting += rest
-        return [*leading, *alternate_zones(leading, waiting, self._zones)]
+            fallbacks += unranked_hosts
+        return [*leading_hosts, *alternate_zones(leading_hosts, fallbacks, self._zones)]
 
 
 @lru_cache(maxsize=POSITIONS_KEPT)
@@ -227,9 +231,9 @@ def position(bucket_id: bytes, key: bytes) -> bytes:
 
 def _digest(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:
     # A ring without sizes has the version that earlier releases compute.
-    plain = [
+    member_fields = [
         (m.name, m.zone, float(m.weight), m.size, m.place)[: 5 if m.size else 3] for m in members
     ]
     algorithm = 2 if any(member.balances_fragments for member in members) else 1
-    text = msgspec.msgpack.encode((algorithm, partitions, copies, plain))
-    return blake2b(text, digest_size=8).hexdigest()
+    encoded_ring = msgspec.msgpack.encode((algorithm, partitions, copies, member_fields))
+    return blake2b(encoded_ring, digest_size=8).hexdigest()

@@ -61,42 +61,42 @@ class BroadcastQueue:
 
     def take(self, free_bytes: int, limit: int) -> list[Update]:
         """Return the next updates that fit into `free_bytes`, and count their transmission."""
-        taken: list[tuple[_Key, Update]] = []
+        selected: list[tuple[_Key, Update]] = []
         misfits: list[_Key] = []
         while self._heap and len(misfits) < MISFITS_MAX:
             key = heapq.heappop(self._heap)
-            held = self._items.get(key[4])
+            queued = self._items.get(key[4])
             # `add` and `forget` leave outdated keys in the heap. They are dropped here.
-            if held is None or held[0] != key:
+            if queued is None or queued[0] != key:
                 continue
             if -key[2] > free_bytes:
                 misfits.append(key)
                 continue
             free_bytes += key[2]
-            taken.append(held)
+            selected.append(queued)
         for key in misfits:
             heapq.heappush(self._heap, key)
-        for key, update in taken:
+        for key, update in selected:
             self._sent(key, update, limit)
-        return [update for _, update in taken]
+        return [update for _, update in selected]
 
     def _sent(self, key: _Key, update: Update, limit: int) -> None:
-        later, sent, negative_size, negative_serial, name = key
-        if sent + 1 >= limit:
+        is_routine, transmissions, negative_size, negative_serial, name = key
+        if transmissions + 1 >= limit:
             del self._items[name]
         else:
-            self._put((later, sent + 1, negative_size, negative_serial, name), update)
+            self._put((is_routine, transmissions + 1, negative_size, negative_serial, name), update)
 
     def _put(self, key: _Key, update: Update) -> None:
         self._items[key[4]] = (key, update)
         heapq.heappush(self._heap, key)
         if len(self._heap) > 2 * len(self._items) + 64:
-            self._heap = sorted(held for held, _ in self._items.values())
+            self._heap = sorted(queued_key for queued_key, _ in self._items.values())
 
     def _drop_some(self) -> None:
         """Evict the most transmitted sixteenth of the queue. Batching amortizes the sort."""
-        worst = sorted(self._items.values(), key=lambda item: item[0][:2])
+        by_priority = sorted(self._items.values(), key=lambda item: item[0][:2])
         count = max(1, self._limit // 16)
-        for key, _ in worst[-count:]:
+        for key, _ in by_priority[-count:]:
             del self._items[key[4]]
         self.dropped += count

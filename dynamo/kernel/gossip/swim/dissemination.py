@@ -38,8 +38,8 @@ class Disseminator:
         """Queue an update, with top priority if `first`, and schedule a rate-limited gossip
         round."""
         self.rumours.add(update, first=first)
-        earliest = self._last + self._local.settings.gossip_interval
-        self._local.timers.set_earlier((self._gossip,), max(self._local.now, earliest))
+        next_round_at = self._last + self._local.settings.gossip_interval
+        self._local.timers.set_earlier((self._gossip,), max(self._local.now, next_round_at))
 
     def broadcast_self(self) -> None:
         """Broadcast this node's own record with top priority."""
@@ -70,26 +70,26 @@ class Disseminator:
         """Send a single member record to an address."""
         self._put(address, GossipMessage(self._local.origin, (Update(member),)))
 
-    def send(self, address: str, message: Message, to: Entry | None = None) -> None:
-        """Send a message to the member `to`, piggybacking as many updates as fit.
+    def send(self, address: str, message: Message, recipient: Entry | None = None) -> None:
+        """Send a message to the member `recipient`, piggybacking as many updates as fit.
 
         Queued updates go only to a member's known address. Otherwise, forged pings could amplify
         traffic, and replayed pings could use up the updates' retransmissions. With a secret, other
         addresses still receive the member's own suspect or dead status.
         """
-        is_known = to is not None and to.member.address == address
-        if not self._local.secret and not is_known:
+        is_known_address = recipient is not None and recipient.member.address == address
+        if not self._local.secret and not is_known_address:
             self._put(address, message)
             return
         updates: list[Update] = []
-        if to is not None and self._accused(to):
-            updates.append(Update(to.member, to.accuser))
-        if is_known and self.rumours and not self._shares_fate(message):
+        if recipient is not None and self._accused(recipient):
+            updates.append(Update(recipient.member, recipient.accuser))
+        if is_known_address and self.rumours and not self._shares_fate(message):
             free_bytes = MESSAGE_BYTES_MAX - HEADER_BYTES - size(message) - sum(map(size, updates))
             # Do not repeat the recipient's status, which is already attached.
-            subject = to.member.name if updates and to is not None else ""
-            taken = self.rumours.take(free_bytes, self.retransmit_limit)
-            updates += [update for update in taken if update.member.name != subject]
+            subject = recipient.member.name if updates and recipient is not None else ""
+            queued_updates = self.rumours.take(free_bytes, self.retransmit_limit)
+            updates += [update for update in queued_updates if update.member.name != subject]
         if updates:
             message = msgspec.structs.replace(message, updates=tuple(updates))
         self._put(address, message)
@@ -119,5 +119,5 @@ class Disseminator:
         if not is_first(name) and host_of(name) != host_of(self._local.me.name):
             # Avoid wasting updates on a dead host. If it is up, its primary process relays them.
             return entry.member.liveness is Liveness.ALIVE
-        recent = self._local.now - entry.since <= self._local.settings.gossip_to_dead
-        return entry.member.is_running or (entry.member.liveness is Liveness.DEAD and recent)
+        is_recent = self._local.now - entry.since <= self._local.settings.gossip_to_dead
+        return entry.member.is_running or (entry.member.liveness is Liveness.DEAD and is_recent)

@@ -70,9 +70,9 @@ class IndirectProbes:
     def _nack(self, number: int) -> None:
         self._answer(self._relays[number], Nack)
 
-    def _answer(self, relay: Relay, kind: type[Ack | Nack]) -> None:
-        answer = kind(self._local.origin, relay.request.number)
-        self._disseminator.send(relay.sender, answer, self._table.get(relay.request.origin.name))
+    def _answer(self, relay: Relay, reply_type: type[Ack | Nack]) -> None:
+        reply = reply_type(self._local.origin, relay.request.number)
+        self._disseminator.send(relay.sender, reply, self._table.get(relay.request.origin.name))
 
     def _expire(self, number: int) -> None:
         self._relays.pop(number, None)

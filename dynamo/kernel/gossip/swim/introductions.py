@@ -104,8 +104,8 @@ class Introductions:
 
     def knows(self, origin: MemberId) -> bool:
         """Return True if a message claims to come from a known member."""
-        held = self._held(origin.name)
-        return held is not None and held.identity == origin.identity
+        local_record = self._held(origin.name)
+        return local_record is not None and local_record.identity == origin.identity
 
     def accepts(
         self, update: Update, cause: str, *, member: bool, asked: bool = False, stream: bool = False
@@ -115,26 +115,36 @@ class Introductions:
         `member`: a known member sent the record. `asked`: it is a response to this node's request.
         `stream`: the challenge may use TCP.
         """
-        heard = update.member
-        held = self._held(update.member.name)
-        if held is not None:
-            same = (heard.identity, heard.address) == (held.identity, held.address)
-            if held is self._local.me:
+        record = update.member
+        local_record = self._held(update.member.name)
+        if local_record is not None:
+            is_same_node = (record.identity, record.address) == (
+                local_record.identity,
+                local_record.address,
+            )
+            if local_record is self._local.me:
                 # Only another process that runs elsewhere can take the name from this one.
-                mine = heard.identity == held.identity or heard.address == held.address
-                same = mine or not heard.is_running
+                is_this_node = (
+                    record.identity == local_record.identity
+                    or record.address == local_record.address
+                )
+                is_same_node = is_this_node or not record.is_running
             # Without a newer incarnation, a record can only worsen the liveness, which any known
             # member may report.
-            if heard.claim <= held.claim:
-                return member and (same or heard.claim < held.claim)
-            if same and member and heard.incarnation - held.incarnation <= LEAP_MAX:
+            if record.claim <= local_record.claim:
+                return member and (is_same_node or record.claim < local_record.claim)
+            if (
+                is_same_node
+                and member
+                and record.incarnation - local_record.incarnation <= LEAP_MAX
+            ):
                 return True
-        if heard.is_running:
+        if record.is_running:
             self._ask(update, cause, member=member, stream=stream)
         # A dead or stopped member cannot confirm, so trust the node that was queried. A new node
         # needs its predecessor's incarnation too, which every replacement has raised.
-        is_own_claim = held is self._local.me and self._local.claimed
-        return asked and not heard.is_running and not is_own_claim
+        is_own_claim = local_record is self._local.me and self._local.claimed
+        return asked and not record.is_running and not is_own_claim
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it matches no pending challenge."""
@@ -174,22 +184,22 @@ class Introductions:
         return self._local.me if name == self._local.me.name else self._table.find_record(name)
 
     def _ask(self, update: Update, cause: str, *, member: bool, stream: bool) -> None:
-        heard = update.member
-        number = self._numbers.get(_confirmed_parts(heard))
+        record = update.member
+        number = self._numbers.get(_confirmed_parts(record))
         if number is not None:
             challenge = self._challenges[number]
             challenge.stream = challenge.stream or stream
-            if heard.claim > challenge.member.claim:
-                challenge.member = heard
+            if record.claim > challenge.member.claim:
+                challenge.member = record
             return
         if len(self._challenges) >= WAITING_MAX:
             self._local.add_count("hearsay")
             self._forget(next(iter(self._challenges)))
         number = self._local.rng.getrandbits(32)
         pings = PINGS_MAX if member else 1
-        challenge = Challenge(heard, update.source, cause, pings, stream)
+        challenge = Challenge(record, update.source, cause, pings, stream)
         self._challenges[number] = challenge
-        self._numbers[_confirmed_parts(heard)] = number
+        self._numbers[_confirmed_parts(record)] = number
         self._ping(number, challenge)
 
     def _ping(self, number: int, challenge: Challenge) -> None:
@@ -205,8 +215,8 @@ class Introductions:
     def _answered(self, number: int) -> None:
         challenge = self._challenges[number]
         self._forget(number)
-        alive = challenge.member.with_liveness(Liveness.ALIVE)
-        self.learn(Update(alive, challenge.source), challenge.cause)
+        alive_record = challenge.member.with_liveness(Liveness.ALIVE)
+        self.learn(Update(alive_record, challenge.source), challenge.cause)
 
     def _forget(self, number: int) -> None:
         challenge = self._challenges.pop(number)

@@ -45,13 +45,13 @@ SEEDS_AT_ONCE = 3
 """Number of seed or member addresses contacted per join attempt."""
 
 
-def exchange_scale(members: int) -> int:
+def exchange_scale(member_count: int) -> int:
     """Return the factor by which the exchange interval grows with the cluster.
 
     Above 32 members it is ceil(log2 n - 5) + 1. So the number of exchanges in the whole cluster
     grows more slowly than the cluster.
     """
-    return max(1, (members - 1).bit_length() - 4)
+    return max(1, (member_count - 1).bit_length() - 4)
 
 
 @attrs.define(eq=False)
@@ -101,24 +101,24 @@ class Joiner:
         if not self.joined:
             self._attempt_join()
         # Nodes that start together should not exchange their states in step.
-        spread = local.rng.uniform(0.5, 1)
-        local.timers.set((self._exchange,), local.now + spread * local.settings.exchange_interval)
-        local.timers.set((self._reconnect,), local.now + spread * local.settings.reconnect_interval)
+        jitter = local.rng.uniform(0.5, 1)
+        local.timers.set((self._exchange,), local.now + jitter * local.settings.exchange_interval)
+        local.timers.set((self._reconnect,), local.now + jitter * local.settings.reconnect_interval)
 
     def update_seeds(self, seeds: Iterable[str], is_complete: bool) -> None:
         """Replace the seed list, and contact a few of the new seeds immediately."""
         local = self._local
-        before = self._seeds
-        self._seeds = {seed: before.get(seed, "") for seed in seeds if seed != local.me.address}
+        old_seeds = self._seeds
+        self._seeds = {seed: old_seeds.get(seed, "") for seed in seeds if seed != local.me.address}
         self._has_all_seeds = is_complete
-        new = [seed for seed in self._seeds if seed not in before]
-        for address in local.rng.sample(new, min(SEEDS_AT_ONCE, len(new))):
+        new_seeds = [seed for seed in self._seeds if seed not in old_seeds]
+        for address in local.rng.sample(new_seeds, min(SEEDS_AT_ONCE, len(new_seeds))):
             local.effects.append(ExchangeState(address))
         self._bootstrap_if_alone()
 
     def stop(self) -> None:
-        for step in (self._attempt_join, self._exchange, self._reconnect):
-            self._local.timers.cancel((step,))
+        for callback in (self._attempt_join, self._exchange, self._reconnect):
+            self._local.timers.cancel((callback,))
 
     def _attempt_join(self) -> None:
         """Start a push-pull with a few seeds or known members, and schedule the next join
@@ -137,8 +137,8 @@ class Joiner:
         if not self._refutation.contested and is_first(local.me.name):
             self._wait = backoff(1, self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
 
-    def exchanged(self, remote: State, asked: str | None) -> None:
-        """Merge a peer's full state. `asked` is the address contacted, or None if the peer
+    def exchanged(self, remote: State, peer_address: str | None) -> None:
+        """Merge a peer's full state. `peer_address` is the address contacted, or None if the peer
         initiated."""
         local = self._local
         if remote.cluster != local.cluster:
@@ -151,23 +151,23 @@ class Joiner:
             addresses = {m.address for m in remote.members if m.name == local.me.name}
             if addresses - {local.me.address}:
                 # Another process runs on a copy of this node's data directory.
-                self._merge_state(remote, asked)
-            elif asked is not None:
+                self._merge_state(remote, peer_address)
+            elif peer_address is not None:
                 # The seed at this address is this node itself, so it cannot help to find the
                 # cluster.
-                self._seeds.pop(asked, None)
+                self._seeds.pop(peer_address, None)
                 self._bootstrap_if_alone()
             return
         if _is_uninvited(local.origin, remote.members) or _is_uninvited(remote.origin, [local.me]):
             return
-        if self._is_as_new(remote) or not self._admit(remote, asked):
+        if self._is_as_new(remote) or not self._admit(remote, peer_address):
             return
         # Without a secret, second-hand reports about the name's holder may not be trusted yet.
-        named = any(m.name == local.me.name and m.is_running for m in remote.members)
-        self._refutation.contested = self._refutation.contested and named
-        self._merge_state(remote, asked)
-        if asked is not None and not local.stopped:
-            self._answered(remote.origin, asked)
+        has_live_holder = any(m.name == local.me.name and m.is_running for m in remote.members)
+        self._refutation.contested = self._refutation.contested and has_live_holder
+        self._merge_state(remote, peer_address)
+        if peer_address is not None and not local.stopped:
+            self._answered(remote.origin, peer_address)
         self.joined = self.joined or (local.claimed and not local.stopped)
         if local.claimed and local.me.layout:
             self._refutation.may_replace = False
@@ -176,30 +176,34 @@ class Joiner:
         """Return True for a seed whose address has never belonged to this node's cluster."""
         return address in self._seeds and address not in self._local.addresses
 
-    def _admit(self, remote: State, asked: str | None) -> bool:
+    def _admit(self, remote: State, peer_address: str | None) -> bool:
         """Return True if the peer belongs to this cluster or may merge with it. Else report it."""
         local = self._local
         sender = remote.sender
-        if not self._lineages.admit_state(remote, is_seed=self.is_merge_seed(asked)):
+        if not self._lineages.admit_state(remote, is_seed=self.is_merge_seed(peer_address)):
             if sender is not None and sender.lineage:
                 local.effects.append(OperatorNotice("other_lineage", sender.name, sender.address))
             return False
         self._lineages.is_seeking = False
-        if asked in self._seeds and sender is not None and sender.lineage == local.me.lineage != 0:
-            local.remember_address(asked)
+        if (
+            peer_address in self._seeds
+            and sender is not None
+            and sender.lineage == local.me.lineage != 0
+        ):
+            local.remember_address(peer_address)
         return True
 
     def _exchange(self) -> None:
         """Start a full exchange with a random live member."""
         local = self._local
-        running = self._table.running
-        scale = exchange_scale(running)
+        running_count = self._table.running
+        scale = exchange_scale(running_count)
         if not is_first(local.me.name):
             # Secondary processes exchange less often, so per-process cost does not grow with their
             # number.
-            scale = max(scale, 2 * running // self._table.hosts_running(local.me.name))
-        base = local.settings.exchange_interval * scale
-        local.timers.set((self._exchange,), local.now + base * local.rng.uniform(0.9, 1.1))
+            scale = max(scale, 2 * running_count // self._table.hosts_running(local.me.name))
+        interval_s = local.settings.exchange_interval * scale
+        local.timers.set((self._exchange,), local.now + interval_s * local.rng.uniform(0.9, 1.1))
         for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
             self._push_pull(entry)
 
@@ -207,23 +211,25 @@ class Joiner:
         """Contact one dead or stopped member or unresponsive seed, in round-robin order."""
         local = self._local
         local.timers.set((self._reconnect,), local.now + local.settings.reconnect_interval)
-        lost = {e.member.name: e for e in self._table if self._should_reconnect(e.member)}
+        down_members = {e.member.name: e for e in self._table if self._should_reconnect(e.member)}
         seeds = [seed for seed, name in self._seeds.items() if self._is_seed_down(seed, name)]
-        addresses = [*lost, *seeds]
-        if not addresses:
+        candidates = [*down_members, *seeds]
+        if not candidates:
             return
         # Members that lost the same peers should not all try the same one first.
-        local.rng.shuffle(addresses)
-        pick = min(addresses, key=lambda address: self._tried.get(address, float("-inf")))
+        local.rng.shuffle(candidates)
+        target = min(candidates, key=lambda candidate: self._tried.get(candidate, float("-inf")))
         self._tried = {
-            each: at for each, at in self._tried.items() if each in lost or each in seeds
+            candidate: attempted_at
+            for candidate, attempted_at in self._tried.items()
+            if candidate in down_members or candidate in seeds
         }
-        self._tried[pick] = local.now
-        if pick in lost:
-            self._prober.ping(lost[pick])
-            self._push_pull(lost[pick])
+        self._tried[target] = local.now
+        if target in down_members:
+            self._prober.ping(down_members[target])
+            self._push_pull(down_members[target])
         else:
-            local.effects.append(ExchangeState(pick))
+            local.effects.append(ExchangeState(target))
 
     def _add_unmentioned(self) -> None:
         """Add persisted members that no peer has reported since startup, as suspects if they were
@@ -262,21 +268,25 @@ class Joiner:
         entry = self._table.get(name)
         return entry is None or not entry.member.is_running
 
-    def _merge_state(self, remote: State, asked: str | None) -> None:
+    def _merge_state(self, remote: State, peer_address: str | None) -> None:
         cause = f"told by {remote.origin.name}"
         is_trusted = self._local.skips_verification
         # If this node chose to ask this peer, it believes what the peer says of itself.
-        is_chosen = not is_trusted and asked is not None and self._is_known(asked)
-        is_member = is_chosen or self._introductions.knows(remote.origin)
+        is_known_peer = not is_trusted and peer_address is not None and self._is_known(peer_address)
+        is_member = is_known_peer or self._introductions.knows(remote.origin)
 
-        def counts(member: MemberRecord) -> bool:
-            is_own = member.name == remote.origin.name
-            if is_own and (is_chosen or member.address == asked):
+        def admit_record(member: MemberRecord) -> bool:
+            is_self_report = member.name == remote.origin.name
+            if is_self_report and (is_known_peer or member.address == peer_address):
                 return True  # The peer has just answered at this address.
             update = Update(member, remote.origin.name)
-            is_answer = is_member and asked is not None
-            return (is_own or is_member) and self._introductions.accepts(
-                update, cause, member=is_member, asked=is_answer, stream=is_own or is_answer
+            is_response = is_member and peer_address is not None
+            return (is_self_report or is_member) and self._introductions.accepts(
+                update,
+                cause,
+                member=is_member,
+                asked=is_response,
+                stream=is_self_report or is_response,
             )
 
         for member in remote.members:
@@ -284,7 +294,7 @@ class Joiner:
                 return
             if validation_error(member):
                 self._local.add_count("bad_member")
-            elif is_trusted or counts(member):
+            elif is_trusted or admit_record(member):
                 self._introductions.learn(Update(member, remote.origin.name), cause, exchange=True)
 
     def _is_known(self, address: str) -> bool:
@@ -294,19 +304,19 @@ class Joiner:
         members = [*self._table.remembered.values(), *(entry.member for entry in self._table)]
         return any(member.address == address for member in members)
 
-    def _answered(self, origin: MemberId, asked: str) -> None:
+    def _answered(self, origin: MemberId, peer_address: str) -> None:
         local = self._local
         entry = self._table.get(origin.name)
         if entry is not None and entry.member.identity == origin.identity:
             self._prober.record_probe_response(entry)
-        if asked in self._seeds:
-            self._seeds[asked] = origin.name
+        if peer_address in self._seeds:
+            self._seeds[peer_address] = origin.name
         if self._refutation.contested:
             self._wait = local.settings.seed_interval
         # The peer's state named no live holder of this node's name, so the name can be claimed.
         elif not local.claimed:
             self._refutation.claim()
-            local.effects.append(ExchangeState(asked, origin.name))
+            local.effects.append(ExchangeState(peer_address, origin.name))
 
     def _bootstrap_if_alone(self) -> None:
         """Bootstrap a cluster if there is no other seed and no known member that could return."""

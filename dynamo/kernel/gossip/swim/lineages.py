@@ -37,10 +37,10 @@ class Lineages:
 
     def admits(self, lineage: int) -> bool:
         """Return True if nodes of this lineage are members. 0 is unknown, and always admitted."""
-        own = self._local.me.lineage
-        if lineage in (0, own) or lineage in self._admitted:
+        local_lineage = self._local.me.lineage
+        if lineage in (0, local_lineage) or lineage in self._admitted:
             return True
-        return not (own or self._admitted or self.is_seeking)
+        return not (local_lineage or self._admitted or self.is_seeking)
 
     def admit(self, lineage: int) -> None:
         if lineage:
@@ -49,8 +49,12 @@ class Lineages:
     def admit_record(self, member: MemberRecord) -> bool:
         """Admit the lineage of a known member. Return True if the record counts."""
         if not self.admits(member.lineage):
-            known = self._local.table.find_record(member.name)
-            if known is None or known.identity != member.identity or not known.lineage:
+            local_record = self._local.table.find_record(member.name)
+            if (
+                local_record is None
+                or local_record.identity != member.identity
+                or not local_record.lineage
+            ):
                 return False
             self.admit(member.lineage)
         if member.lineage and member.lineage == self._local.me.lineage:
@@ -85,11 +89,13 @@ class Lineages:
     def _is_rebuilt(self, remote: State) -> bool:
         me = self._local.me
         if not me.lineage:
-            has_predecessor = any(each.name == me.name and each.layout for each in remote.members)
+            has_predecessor = any(
+                member.name == me.name and member.layout for member in remote.members
+            )
             return self.is_seeking and has_predecessor
-        ours = set(self.list_hosts())
-        theirs = set(remote.hosts)
-        return ours <= theirs or theirs <= ours
+        local_hosts = set(self.list_hosts())
+        remote_hosts = set(remote.hosts)
+        return local_hosts <= remote_hosts or remote_hosts <= local_hosts
 
 
 def _list_hosts(members: Iterable[MemberRecord]) -> tuple[int, ...]:

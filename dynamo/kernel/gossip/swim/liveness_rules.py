@@ -14,13 +14,12 @@ from collections.abc import Callable
 
 import attrs
 
-from dynamo.kernel.gossip.swim import suspicion
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import Event
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role, Update
 from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
 from dynamo.kernel.gossip.swim.state import MachineState
-from dynamo.kernel.gossip.swim.suspicion import Suspicion
+from dynamo.kernel.gossip.swim.suspicion import Suspicion, suspect
 
 MEMBERS_MAX = 10_000
 """Maximum size of the member table. Further members are ignored."""
@@ -40,24 +39,28 @@ class LivenessRules:
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
         """Apply a received record about another member. `exchange` marks a full state exchange."""
-        heard = update.member
-        holder = self._table.remembered.get(heard.name)
-        if holder is not None and holder.identity != heard.identity and holder.claim > heard.claim:
+        record = update.member
+        holder = self._table.remembered.get(record.name)
+        if (
+            holder is not None
+            and holder.identity != record.identity
+            and holder.claim > record.claim
+        ):
             self.remember(holder)  # It keeps the name, and the sender learns of it.
-        entry = self._table.get(heard.name)
+        entry = self._table.get(record.name)
         if entry is None:
             self._add_member(update, cause, exchange)
             return
         # The peer's verdict may be outdated. As a suspect, the member can still refute it.
-        if exchange and heard.liveness is Liveness.DEAD and entry.member.is_running:
-            heard = heard.with_liveness(Liveness.SUSPECT)
-        if heard.order > entry.member.order:
-            self._accept(entry, heard, update.source, cause)
-            if heard.liveness is Liveness.SUSPECT:
+        if exchange and record.liveness is Liveness.DEAD and entry.member.is_running:
+            record = record.with_liveness(Liveness.SUSPECT)
+        if record.order > entry.member.order:
+            self._accept(entry, record, update.source, cause)
+            if record.liveness is Liveness.SUSPECT:
                 self.on_suspected(entry)
-        elif heard.order == entry.member.order:
+        elif record.order == entry.member.order:
             self._confirm(entry, update.source)
-        elif heard.liveness is Liveness.ALIVE:
+        elif record.liveness is Liveness.ALIVE:
             self._answer_stale(entry)
 
     def suspect(self, entry: Entry, *, refused: bool) -> None:
@@ -70,10 +73,10 @@ class LivenessRules:
             self._accept(entry, entry.member.with_liveness(Liveness.SUSPECT), me, cause)
         else:
             self._confirm(entry, me)
-        running = self._suspicions.get(name)
-        if refused and running is not None:
-            running.mark_refused(self._local.settings.refused_share)
-            self._set_timer(name, running)
+        suspicion = self._suspicions.get(name)
+        if refused and suspicion is not None:
+            suspicion.mark_refused(self._local.settings.refused_share)
+            self._set_timer(name, suspicion)
 
     def end_incarnation(self, entry: Entry, cause: str) -> None:
         """Declare a member dead because another node answers at its address."""
@@ -93,12 +96,14 @@ class LivenessRules:
             if member.liveness is Liveness.DEAD:
                 self._local.report_change("failed", member, None, cause)
             return
-        alive = member.with_liveness(Liveness.ALIVE)
-        suspected = member.with_liveness(Liveness.SUSPECT)
-        self._table.put(alive, self._local.now)
-        self._local.report_change("joined", alive, None, cause)
-        self._begin(self._table.put(suspected, self._local.now))
-        self._local.report_change("suspected", suspected, alive, "no contact since startup")
+        alive_record = member.with_liveness(Liveness.ALIVE)
+        suspect_record = member.with_liveness(Liveness.SUSPECT)
+        self._table.put(alive_record, self._local.now)
+        self._local.report_change("joined", alive_record, None, cause)
+        self._begin(self._table.put(suspect_record, self._local.now))
+        self._local.report_change(
+            "suspected", suspect_record, alive_record, "no contact since startup"
+        )
 
     def _expire(self, name: str) -> None:
         """Declare a member dead after its suspicion has timed out.
@@ -107,30 +112,30 @@ class LivenessRules:
         for the minimum timeout from that response.
         """
         entry = self._table.get(name)
-        running = self._suspicions.get(name)
+        suspicion = self._suspicions.get(name)
         assert entry is not None, "a suspected member is in the table"
-        assert running is not None, "each suspicion timer has a suspicion"
-        again = min(entry.answered_at + running.low, running.start + running.high)
-        answered = self._local.settings.lifeguard and entry.answered_at > running.start
-        if answered and again > self._local.now:
-            self._local.timers.set((self._expire, name), again)
+        assert suspicion is not None, "each suspicion timer has a suspicion"
+        extended_deadline = min(entry.answered_at + suspicion.low, suspicion.start + suspicion.high)
+        has_responded = self._local.settings.lifeguard and entry.answered_at > suspicion.start
+        if has_responded and extended_deadline > self._local.now:
+            self._local.timers.set((self._expire, name), extended_deadline)
             self.on_suspected(entry)
             return
         # Under load, both the suspicion and its refutation travel slowly.
-        due = running.start + 2 * self._local.patience_s
-        if due > self._local.now and not running.refused:
-            self._local.timers.set((self._expire, name), due)
+        load_deadline = suspicion.start + 2 * self._local.patience_s
+        if load_deadline > self._local.now and not suspicion.refused:
+            self._local.timers.set((self._expire, name), load_deadline)
             return
-        count = len(running.confirmers)
-        seconds = self._local.now - running.start
-        dead = entry.member.with_liveness(Liveness.DEAD)
-        cause = f"suspected for {seconds:.2f} s, confirmed by {count}"
-        self._accept(entry, dead, self._local.me.name, cause)
+        confirmations = len(suspicion.confirmers)
+        suspected_s = self._local.now - suspicion.start
+        dead_record = entry.member.with_liveness(Liveness.DEAD)
+        cause = f"suspected for {suspected_s:.2f} s, confirmed by {confirmations}"
+        self._accept(entry, dead_record, self._local.me.name, cause)
 
     def shift(self, seconds: float) -> None:
         """Extend all suspicions by the duration of a local process pause."""
-        for running in self._suspicions.values():
-            running.shift(seconds)
+        for suspicion in self._suspicions.values():
+            suspicion.shift(seconds)
 
     def reap(self) -> None:
         """Purge expired member tombstones, and the oldest ones beyond `tombstone_max`.
@@ -140,51 +145,57 @@ class LivenessRules:
         settings = self._local.settings
         now = self._local.now
         for liveness in (Liveness.LEFT, Liveness.DEAD):
-            ended = [e for e in self._table if e.member.liveness is liveness]
+            tombstones = [e for e in self._table if e.member.liveness is liveness]
             # Stopped members come last, so that they are the last to be forgotten.
-            ended.sort(key=lambda e: (_stopped(e.member), e.since, e.member.name))
-            surplus = len(ended) - settings.tombstone_max
-            for index, entry in enumerate(ended):
-                old = liveness is Liveness.LEFT and now - entry.since > settings.tombstone_seconds
-                if index < surplus or (old and not _stopped(entry.member)):
+            tombstones.sort(key=lambda e: (_stopped(e.member), e.since, e.member.name))
+            surplus = len(tombstones) - settings.tombstone_max
+            for index, entry in enumerate(tombstones):
+                is_expired = (
+                    liveness is Liveness.LEFT and now - entry.since > settings.tombstone_seconds
+                )
+                if index < surplus or (is_expired and not _stopped(entry.member)):
                     self._table.remove(entry.member.name)
                     self._disseminator.rumours.forget(entry.member.name)
                     self._local.report_change("reaped", entry.member, entry.member, "forgotten")
 
     def _add_member(self, update: Update, cause: str, exchange: bool) -> None:
-        heard = update.member
+        record = update.member
         if len(self._table) >= MEMBERS_MAX:
             self._local.add_count("members_full")
             return
         # Dead and stopped members may still own data, so add them. Also accept the departure of a
         # persisted member, which would otherwise be assumed to be up.
-        known = self._table.remembered.get(heard.name)
-        is_gone = known is not None and not heard.is_running and heard.order > known.order
-        if exchange and (heard.liveness is Liveness.DEAD or _stopped(heard) or is_gone):
-            self._table.put(heard, self._local.now)
-            self._local.report_change(_EVENTS[heard.liveness], heard, None, cause)
-            self._limit_tombstones(heard)
-        elif heard.liveness is Liveness.ALIVE or (heard.is_running and exchange):
-            entry = self._table.put(heard.with_liveness(Liveness.ALIVE), self._local.now)
+        stored_record = self._table.remembered.get(record.name)
+        has_departed = (
+            stored_record is not None
+            and not record.is_running
+            and record.order > stored_record.order
+        )
+        if exchange and (record.liveness is Liveness.DEAD or _stopped(record) or has_departed):
+            self._table.put(record, self._local.now)
+            self._local.report_change(_EVENTS[record.liveness], record, None, cause)
+            self._limit_tombstones(record)
+        elif record.liveness is Liveness.ALIVE or (record.is_running and exchange):
+            entry = self._table.put(record.with_liveness(Liveness.ALIVE), self._local.now)
             self._disseminator.broadcast(Update(entry.member))
             self._local.report_change("joined", entry.member, None, cause)
-            if heard.liveness is Liveness.SUSPECT:
-                self._accept(entry, heard, update.source, cause)
+            if record.liveness is Liveness.SUSPECT:
+                self._accept(entry, record, update.source, cause)
 
-    def _accept(self, entry: Entry, heard: MemberRecord, source: str, cause: str) -> None:
+    def _accept(self, entry: Entry, record: MemberRecord, source: str, cause: str) -> None:
         """Replace a known member's record, update its suspicion, and broadcast the change."""
-        before = entry.member
-        self._local.timers.cancel((self._expire, before.name))
-        self._suspicions.pop(before.name, None)
-        self._table.put(heard, self._local.now)
-        entry.accuser = "" if heard.liveness is Liveness.ALIVE else source
-        if heard.liveness is Liveness.SUSPECT:
+        old_record = entry.member
+        self._local.timers.cancel((self._expire, old_record.name))
+        self._suspicions.pop(old_record.name, None)
+        self._table.put(record, self._local.now)
+        entry.accuser = "" if record.liveness is Liveness.ALIVE else source
+        if record.liveness is Liveness.SUSPECT:
             self._begin(entry)
-        self._disseminator.broadcast(Update(heard, entry.accuser))
-        event = _event(before, heard)
+        self._disseminator.broadcast(Update(record, entry.accuser))
+        event = _event(old_record, record)
         if event is not None:
-            self._local.report_change(event, heard, before, cause)
-        self._limit_tombstones(heard)
+            self._local.report_change(event, record, old_record, cause)
+        self._limit_tombstones(record)
 
     def _limit_tombstones(self, member: MemberRecord) -> None:
         if not member.is_running:
@@ -195,19 +206,19 @@ class LivenessRules:
 
     def _begin(self, entry: Entry) -> None:
         local = self._local
-        hosts = self._table.hosts_running(local.me.name)
+        host_count = self._table.hosts_running(local.me.name)
         accuser = entry.accuser or local.me.name
-        running = suspicion.suspect(local.settings, local.now, hosts, accuser)
-        self._suspicions[entry.member.name] = running
-        self._set_timer(entry.member.name, running)
+        suspicion = suspect(local.settings, local.now, host_count, accuser)
+        self._suspicions[entry.member.name] = suspicion
+        self._set_timer(entry.member.name, suspicion)
 
-    def _set_timer(self, name: str, running: Suspicion) -> None:
-        self._local.timers.set((self._expire, name), max(running.ends_at, self._local.now))
+    def _set_timer(self, name: str, suspicion: Suspicion) -> None:
+        self._local.timers.set((self._expire, name), max(suspicion.ends_at, self._local.now))
 
     def _confirm(self, entry: Entry, source: str) -> None:
-        running = self._suspicions.get(entry.member.name)
-        if running is not None and running.confirm(source):
-            self._set_timer(entry.member.name, running)
+        suspicion = self._suspicions.get(entry.member.name)
+        if suspicion is not None and suspicion.confirm(source):
+            self._set_timer(entry.member.name, suspicion)
             self._disseminator.broadcast(Update(entry.member, source))
 
     def _answer_stale(self, entry: Entry) -> None:
@@ -232,8 +243,8 @@ def _event(before: MemberRecord, after: MemberRecord) -> Event | None:
     if after.liveness is Liveness.ALIVE and before.identity != after.identity:
         return "replaced"
     if before.liveness is after.liveness:
-        changed = after.liveness is Liveness.ALIVE and not after.has_same_description(before)
-        return "changed" if changed else None
+        has_changed = after.liveness is Liveness.ALIVE and not after.has_same_description(before)
+        return "changed" if has_changed else None
     if after.liveness is Liveness.ALIVE:
         return "cleared" if before.is_running else "returned"
     return _EVENTS[after.liveness]

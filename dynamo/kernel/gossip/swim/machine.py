@@ -94,16 +94,16 @@ class SwimMachine:
         self._table = table = MemberTable(rng)
         self._local = local = MachineState(settings, me, cluster, rng, table, awareness, secret)
         self._disseminator = Disseminator(local, table)
-        shared = (local, table, self._disseminator)
+        components = (local, table, self._disseminator)
         self._refutation = Refutation(local, self._disseminator, reclaims_name or not me.layout)
-        self._liveness = LivenessRules(*shared)
-        self._prober = Prober(*shared, self._liveness)
-        self._relays = IndirectProbes(*shared)
-        self._reminders = Reminders(*shared, self._liveness)
+        self._liveness = LivenessRules(*components)
+        self._prober = Prober(*components, self._liveness)
+        self._relays = IndirectProbes(*components)
+        self._reminders = Reminders(*components, self._liveness)
         self.lineages = Lineages(local)
         rules = (self._liveness, self._refutation)
-        self._introductions = Introductions(*shared, *rules, self.lineages)
-        self._joiner = Joiner(*shared, *rules, self._prober, self._introductions, self.lineages)
+        self._introductions = Introductions(*components, *rules, self.lineages)
+        self._joiner = Joiner(*components, *rules, self._prober, self._introductions, self.lineages)
         self.remembered = RememberedMembers(me.name, remembered)
         local.addresses.update(dict.fromkeys(addresses))
         if me.lineage:
@@ -199,9 +199,9 @@ class SwimMachine:
             self._answer(sender, message)
         return self._leave_call()
 
-    def tick(self, now: float, patience_s: float = 0.0) -> list[Effect]:
-        """Run all timers that are due. Load may currently delay a response by `patience_s`."""
-        self._local.patience_s = patience_s
+    def tick(self, now: float, silence_grace_s: float = 0.0) -> list[Effect]:
+        """Run all timers that are due. Load may currently delay a response by `silence_grace_s`."""
+        self._local.patience_s = silence_grace_s
         if not self._enter_call(now):
             return []
         while not self._local.stopped and (key := self._local.timers.pop_due(now)):
@@ -209,10 +209,12 @@ class SwimMachine:
             method(*arguments)
         return self._leave_call()
 
-    def receive_state(self, now: float, remote: State, asked: str | None = None) -> list[Effect]:
-        """Merge a peer's full state. `asked` is its address if this node initiated the exchange."""
+    def receive_state(
+        self, now: float, remote: State, peer_address: str | None = None
+    ) -> list[Effect]:
+        """Merge a peer's full state. `peer_address` is None if the peer initiated the exchange."""
         if self._enter_call(now):
-            self._joiner.exchanged(remote, asked)
+            self._joiner.exchanged(remote, peer_address)
         return self._leave_call()
 
     def stream_probe_ended(self, now: float, number: int, outcome: Outcome) -> list[Effect]:
@@ -260,12 +262,12 @@ class SwimMachine:
 
         Raises `TooLarge` or `BadRequest` if the new record is not valid.
         """
-        described = check(msgspec.structs.replace(self._local.me, **changes))
-        if self._enter_call(now) and described != self._local.me:
-            if described.lineage != self._local.me.lineage:
+        new_record = check(msgspec.structs.replace(self._local.me, **changes))
+        if self._enter_call(now) and new_record != self._local.me:
+            if new_record.lineage != self._local.me.lineage:
                 self.lineages.admit(self._local.me.lineage)  # Its other members follow.
-                self._local.remember_address(described.address)
-            self._local.me = described
+                self._local.remember_address(new_record.address)
+            self._local.me = new_record
             if self._local.claimed:
                 self._refutation.claim()
         return self._leave_call()
@@ -284,8 +286,8 @@ class SwimMachine:
             self._disseminator.retransmit_limit, lambda e: e.member.is_running
         ):
             self._disseminator.send_record(entry.member.address, local.me)
-        linger = local.settings.leave_linger if self._table.running > 1 else 0
-        local.timers.set((local.stop, GossipStopped("left")), now + linger)
+        linger_s = local.settings.leave_linger if self._table.running > 1 else 0
+        local.timers.set((local.stop, GossipStopped("left")), now + linger_s)
         return self._leave_call()
 
     # Internals.
@@ -299,15 +301,15 @@ class SwimMachine:
         local = self._local
         if local.stopped or not self._started:
             return False
-        late = now - local.timers.next_at
+        lateness_s = now - local.timers.next_at
         local.now = max(now, local.now)
-        if local.settings.lifeguard and late > local.settings.stall_min:
-            local.timers.postpone_all(late)
-            self._liveness.shift(late)
+        if local.settings.lifeguard and lateness_s > local.settings.stall_min:
+            local.timers.postpone_all(lateness_s)
+            self._liveness.shift(lateness_s)
             local.add_count("stalls")
-            if late > local.settings.probe_timeout:
+            if lateness_s > local.settings.probe_timeout:
                 local.awareness.change_by(1)
-                local.effects.append(OperatorNotice("stalled", local.me.name, f"{late:.3f}"))
+                local.effects.append(OperatorNotice("stalled", local.me.name, f"{lateness_s:.3f}"))
         return True
 
     def _leave_call(self) -> list[Effect]:
@@ -319,22 +321,28 @@ class SwimMachine:
     def _answer(self, sender: str, message: Message) -> None:
         origin = message.origin
         entry = self._table.get(origin.name)
-        same = entry is not None and entry.member.identity == origin.identity
-        reader = entry if same else None
+        is_same_identity = entry is not None and entry.member.identity == origin.identity
+        sender_entry = entry if is_same_identity else None
         match message:
             case Ping() | Reminder():
                 if isinstance(message, Reminder):
-                    if not self._local.secret and reader is None:
+                    if not self._local.secret and sender_entry is None:
                         return  # Unknown senders must not trigger catch-up work.
                     self._local.effects.append(Reminded(origin.name, message.is_unreachable))
                 ack = Ack(self._local.origin, message.number)
-                near = reader is not None and reader.member.address == sender
+                is_known_address = (
+                    sender_entry is not None and sender_entry.member.address == sender
+                )
                 # Without a secret the source address may be forged. To prevent amplification, never
                 # send an unknown address more bytes than it sent.
-                if self._local.secret or near or self._sent_to(sender) + size(ack) <= size(message):
-                    self._disseminator.send(sender, ack, reader)
+                if (
+                    self._local.secret
+                    or is_known_address
+                    or self._sent_to(sender) + size(ack) <= size(message)
+                ):
+                    self._disseminator.send(sender, ack, sender_entry)
             case PingRequest():
-                if self._local.secret or reader is not None:
+                if self._local.secret or sender_entry is not None:
                     self._relays.request(sender, message)
             case Ack():
                 number = message.number
@@ -354,8 +362,8 @@ class SwimMachine:
 
     def _sent_to(self, address: str) -> int:
         """Return the bytes queued for an address while handling the current event."""
-        sent = (e for e in self._local.effects if isinstance(e, SendDatagram))
-        return sum(size(each.message) for each in sent if each.address == address)
+        datagrams = (e for e in self._local.effects if isinstance(e, SendDatagram))
+        return sum(size(datagram.message) for datagram in datagrams if datagram.address == address)
 
     def _compare_claim(
         self, sender: str, origin: MemberId, entry: Entry | None, answered: bool

@@ -112,14 +112,14 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
     @property
     def invited(self) -> int:
         """For a host's primary process, how many of the host's processes may join."""
-        found = _INVITED.search(self.meta)
-        return int(found[1]) if found else 1
+        match = _INVITED.search(self.meta)
+        return int(match[1]) if match else 1
 
     @property
     def disks_digest(self) -> int:
         """A hash of the member's advertised disks, or 0 if it has none."""
-        found = _DISKS.search(self.meta)
-        return int(found[1]) if found else 0
+        match = _DISKS.search(self.meta)
+        return int(match[1]) if match else 0
 
     @property
     def is_running(self) -> bool:
@@ -174,14 +174,14 @@ def with_disks_digest(meta: bytes, digest: int) -> bytes:
     return _DISKS.sub(b"", meta) + (b"d%d;" % digest if digest else b"")
 
 
-def is_name(text: str) -> bool:
+def is_name(name: str) -> bool:
     """Return True if a name is short enough to be gossiped."""
-    return _fits(text, NAME_BYTES_MAX)
+    return _fits(name, NAME_BYTES_MAX)
 
 
-def is_address(text: str) -> bool:
+def is_address(address: str) -> bool:
     """Return True if an address is short enough to be gossiped."""
-    return _fits(text, ADDRESS_BYTES_MAX)
+    return _fits(address, ADDRESS_BYTES_MAX)
 
 
 def validation_error(member: MemberRecord) -> str:
@@ -202,8 +202,8 @@ def validation_error(member: MemberRecord) -> str:
         return "size"
     # A character takes at most 4 bytes. Encoding the record is slow, so it is only done if this
     # estimate is above the limit.
-    letters = len(name) + len(address) + len(member.api) + len(member.zone) + len(member.meta)
-    if 4 * letters + FIXED_BYTES > MEMBER_BYTES_MAX and len(_encode(member)) > MEMBER_BYTES_MAX:
+    char_count = len(name) + len(address) + len(member.api) + len(member.zone) + len(member.meta)
+    if 4 * char_count + FIXED_BYTES > MEMBER_BYTES_MAX and len(_encode(member)) > MEMBER_BYTES_MAX:
         return "size"
     return ""
 
@@ -214,11 +214,13 @@ def _fits(text: str, limit: int) -> bool:
 
 def check(member: MemberRecord) -> MemberRecord:
     """Return the record if it may be published. Raise `TooLarge` or `BadRequest` if not."""
-    found = validation_error(member)
+    reason = validation_error(member)
     if len(member.meta) > META_BYTES_MAX:
         raise TooLarge("meta of a member", META_BYTES_MAX)
-    if found == "size":
+    if reason == "size":
         raise TooLarge("record of a member", MEMBER_BYTES_MAX)
-    if found:
-        raise BadRequest("bad_member", f"The record of member {member.name!r} is invalid: {found}.")
+    if reason:
+        raise BadRequest(
+            "bad_member", f"The record of member {member.name!r} is invalid: {reason}."
+        )
     return member

@@ -66,8 +66,8 @@ class MemberTable:
 
     def known_members(self) -> tuple[MemberRecord, ...]:
         """Return all records, including persisted members not yet in the table."""
-        known = self.remembered | {entry.member.name: entry.member for entry in self}
-        return tuple(known.values())
+        records = self.remembered | {entry.member.name: entry.member for entry in self}
+        return tuple(records.values())
 
     def count(self, liveness: Liveness) -> int:
         return self._counts[liveness]
@@ -77,14 +77,14 @@ class MemberTable:
         """The number of members believed to be up, this node included."""
         return 1 + self._counts[Liveness.ALIVE] + self._counts[Liveness.SUSPECT]
 
-    def hosts_running(self, me: str) -> int:
-        """Return the number of hosts believed to be up, including the host of this node, `me`."""
-        return len(self._running) + (host_of(me) not in self._running)
+    def hosts_running(self, local_name: str) -> int:
+        """Return the number of hosts believed to be up, including that of the node `local_name`."""
+        return len(self._running) + (host_of(local_name) not in self._running)
 
     def running_on_same_host(self, name: str) -> list[Entry]:
         """Return the other running members on the same host as `name`, in process order."""
         names = sorted(self._running.get(host_of(name), ()), key=index_of)
-        return [self._entries[other] for other in names if other != name]
+        return [self._entries[sibling] for sibling in names if sibling != name]
 
     def put(self, member: MemberRecord, now: float) -> Entry:
         """Store a record. A member with a new name gets a random position in the probe order."""
@@ -140,16 +140,16 @@ class MemberTable:
                 return entry
         return None
 
-    def sample(self, count: int, wanted: Callable[[Entry], bool]) -> list[Entry]:
-        """Return a random sample of up to `count` members that satisfy `wanted`."""
-        found: dict[str, Entry] = {}
+    def sample(self, count: int, predicate: Callable[[Entry], bool]) -> list[Entry]:
+        """Return a random sample of up to `count` members that satisfy `predicate`."""
+        picks: dict[str, Entry] = {}
         # In a large table, rejection sampling usually avoids a full scan.
         if len(self._order) > 4 * count:
             for _ in range(3 * count):
                 name = self._order[self._rng.randrange(len(self._order))]
-                if wanted(self._entries[name]):
-                    found[name] = self._entries[name]
-                if len(found) == count:
-                    return list(found.values())
-        fitting = [self._entries[name] for name in self._order if wanted(self._entries[name])]
-        return self._rng.sample(fitting, min(count, len(fitting)))
+                if predicate(self._entries[name]):
+                    picks[name] = self._entries[name]
+                if len(picks) == count:
+                    return list(picks.values())
+        candidates = [self._entries[name] for name in self._order if predicate(self._entries[name])]
+        return self._rng.sample(candidates, min(count, len(candidates)))

@@ -73,8 +73,8 @@ class Prober:
 
     def start(self) -> None:
         """Schedule the first probe with jitter, to desynchronize nodes that start together."""
-        wait = self._local.rng.uniform(0, self._local.settings.probe_interval)
-        self._local.timers.set((self.probe_next,), self._local.now + wait)
+        delay_s = self._local.rng.uniform(0, self._local.settings.probe_interval)
+        self._local.timers.set((self.probe_next,), self._local.now + delay_s)
 
     def probe_next(self) -> None:
         """Probe the next member in the probe order, and schedule the probe after it."""
@@ -96,17 +96,17 @@ class Prober:
         """Ping a member, unless a probe of it is running."""
         local = self._local
         member = entry.member
-        busy = any(probe.member.name == member.name for probe in self._probes.values())
-        if busy or len(self._probes) >= PROBES_MAX:
+        is_probing = any(probe.member.name == member.name for probe in self._probes.values())
+        if is_probing or len(self._probes) >= PROBES_MAX:
             return
         number = local.rng.getrandbits(32)
         self._probes[number] = Probe(member, number, local.now)
         entry.asked = local.now
-        wait = local.awareness.scale
+        scale = local.awareness.scale
         local.timers.set(
-            (self._probe_indirectly, number), local.now + wait(local.settings.probe_timeout)
+            (self._probe_indirectly, number), local.now + scale(local.settings.probe_timeout)
         )
-        local.timers.set((self._fail, number), local.now + wait(local.settings.probe_deadline))
+        local.timers.set((self._fail, number), local.now + scale(local.settings.probe_deadline))
         self.ping(entry, number)
 
     def ping(self, entry: Entry, number: int = 0) -> None:
@@ -123,8 +123,8 @@ class Prober:
         if not is_first(me):
             return  # A host confirms only once.
         # On average, 2 * `confirmations` hosts decide to probe the suspect.
-        share = 2 * settings.confirmations / self._table.hosts_running(me)
-        if settings.lifeguard and self._local.rng.random() < share:
+        probability = 2 * settings.confirmations / self._table.hosts_running(me)
+        if settings.lifeguard and self._local.rng.random() < probability:
             self.probe(entry)
 
     def probe_soon(self, entry: Entry) -> None:
@@ -140,8 +140,8 @@ class Prober:
         for probe in list(self._probes.values()):
             if probe.member.name == entry.member.name:
                 self._finish(probe)
-        quiet = self._local.now - entry.told >= self._local.settings.gossip_interval
-        if not entry.member.is_running and quiet:
+        is_quiet = self._local.now - entry.told >= self._local.settings.gossip_interval
+        if not entry.member.is_running and is_quiet:
             entry.told = self._local.now
             self.ping(entry)
 
@@ -152,13 +152,15 @@ class Prober:
         member = probe.member
         settings = local.settings
         timeout = local.awareness.scale(settings.probe_deadline - settings.probe_timeout)
-        due = probe.began + local.patience_s * settings.probe_timeout / settings.probe_deadline
-        if due > local.now:
-            local.timers.set((self._probe_indirectly, number), due)
-            local.timers.set((self._fail, number), due + timeout)
+        load_deadline = (
+            probe.began + local.patience_s * settings.probe_timeout / settings.probe_deadline
+        )
+        if load_deadline > local.now:
+            local.timers.set((self._probe_indirectly, number), load_deadline)
+            local.timers.set((self._fail, number), load_deadline + timeout)
             return
-        chosen = self._choose_relays(member.name)
-        probe.helpers = frozenset(entry.member.name for entry in chosen)
+        relays = self._choose_relays(member.name)
+        probe.helpers = frozenset(entry.member.name for entry in relays)
         probe.missing = set(probe.helpers)
         request = PingRequest(
             local.origin,
@@ -168,7 +170,7 @@ class Prober:
             member.address,
             max(1, int(1000 * timeout)),
         )
-        for entry in chosen:
+        for entry in relays:
             self._disseminator.send(entry.member.address, request, entry)
         if settings.stream_probe and settings.lifeguard:
             local.effects.append(ProbeByStream(member, number))
@@ -178,12 +180,14 @@ class Prober:
         me = self._local.me.name
         count = self._local.settings.indirect_probes
         hosts = (host_of(me), host_of(target))
-        chosen = self._table.sample(
+        remote_relays = self._table.sample(
             count,
             lambda e: e.member.liveness is Liveness.ALIVE and host_of(e.member.name) not in hosts,
         )
         same_host = [e for e in self._table.running_on_same_host(me) if e.member.name != target]
-        return [*chosen, *(e for e in same_host if e.member.liveness is Liveness.ALIVE)][:count]
+        return [*remote_relays, *(e for e in same_host if e.member.liveness is Liveness.ALIVE)][
+            :count
+        ]
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it belongs to no probe of this node."""
@@ -220,18 +224,18 @@ class Prober:
             settings = self._local.settings
             local = self._local
             # Still wait briefly for the relays, in case only this node is refused.
-            rest = REFUSED_SHARE * (settings.probe_deadline - settings.probe_timeout)
+            remaining_s = REFUSED_SHARE * (settings.probe_deadline - settings.probe_timeout)
             probe.refused = True
-            local.timers.set_earlier((self._fail, number), local.now + rest)
+            local.timers.set_earlier((self._fail, number), local.now + remaining_s)
         elif outcome == "other":
             self._answered_as(probe, "another member")
 
     def _fail(self, number: int) -> None:
         """Suspect the target, because no answer came before the deadline."""
         probe = self._probes[number]
-        due = probe.began + self._local.patience_s
-        if due > self._local.now and not probe.refused:
-            self._local.timers.set((self._fail, number), due)
+        load_deadline = probe.began + self._local.patience_s
+        if load_deadline > self._local.now and not probe.refused:
+            self._local.timers.set((self._fail, number), load_deadline)
             return
         self._finish(probe)
         # Missing nacks suggest that this node is partitioned, unless a TCP reset reached it.
@@ -241,8 +245,8 @@ class Prober:
         if entry and entry.member.claim == probe.member.claim and entry.member.is_running:
             self._local.add_count("probes_failed")
             self._liveness.suspect(entry, refused=probe.refused)
-            for other in self._table.running_on_same_host(entry.member.name):
-                self.probe_soon(other)
+            for sibling in self._table.running_on_same_host(entry.member.name):
+                self.probe_soon(sibling)
 
     def _by_stream_only(self, probe: Probe) -> None:
         """Exchange the full state over TCP, because datagrams do not reach the member."""

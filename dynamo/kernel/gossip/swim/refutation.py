@@ -38,18 +38,18 @@ class Refutation:
         self._local.raise_incarnation(self._local.me.incarnation + 1)
         self._announce_claim()
 
-    def handle_evidence(self, heard: MemberRecord, cause: str) -> None:
+    def handle_evidence(self, record: MemberRecord, cause: str) -> None:
         """Handle a received member record that has this node's name."""
         # No valid incarnation would be left to refute such a record.
-        if heard.incarnation >= INCARNATION_MAX - TAKEOVER_LEAP:
+        if record.incarnation >= INCARNATION_MAX - TAKEOVER_LEAP:
             self._local.add_count("bad_member")
-        elif heard.identity == self._local.me.identity:
-            self._refute(heard, cause)
-        elif heard.claim > self._local.me.claim:
-            self._yield_to(heard)
+        elif record.identity == self._local.me.identity:
+            self._refute(record, cause)
+        elif record.claim > self._local.me.claim:
+            self._yield_to(record)
         elif self._local.claimed:
             self._local.add_count("name_conflicts")
-            self._object_to(heard)
+            self._object_to(record)
 
     def _give_up(self) -> None:
         """Stop, because another member has held the name beyond `name_conflict_timeout`."""
@@ -65,21 +65,21 @@ class Refutation:
             if rival.address != local.me.address:
                 self._send_own_record(rival.address)
 
-    def _refute(self, heard: MemberRecord, cause: str) -> None:
+    def _refute(self, record: MemberRecord, cause: str) -> None:
         """Refute a record of this node that has a worse liveness or a higher incarnation."""
         local = self._local
-        if heard.is_running and heard.address != local.me.address:
-            self._check_for_clone(heard)
-        if heard.incarnation < local.me.incarnation or not heard.incarnation:
+        if record.is_running and record.address != local.me.address:
+            self._check_for_clone(record)
+        if record.incarnation < local.me.incarnation or not record.incarnation:
             return
-        if heard.incarnation == local.me.incarnation and heard.liveness <= local.me.liveness:
+        if record.incarnation == local.me.incarnation and record.liveness <= local.me.liveness:
             return
-        local.raise_incarnation(heard.incarnation + 1)
+        local.raise_incarnation(record.incarnation + 1)
         self._disseminator.broadcast_self()
         if not local.is_stopping:
             local.awareness.change_by(1)
             local.add_count("refutations")
-            local.effects.append(OperatorNotice("refuted", heard.liveness.word, cause))
+            local.effects.append(OperatorNotice("refuted", record.liveness.word, cause))
 
     def _send_own_record(self, address: str) -> None:
         """Send this node's record to a process that uses the same name.
@@ -92,7 +92,7 @@ class Refutation:
         else:
             local.effects.append(ExchangeState(address, local.me.name))
 
-    def _check_for_clone(self, heard: MemberRecord) -> None:
+    def _check_for_clone(self, record: MemberRecord) -> None:
         """Report that others know this node under another address.
 
         Either this node has moved, or another process runs on a copy of its data directory.
@@ -100,27 +100,27 @@ class Refutation:
         local = self._local
         if local.now - self._clone_checked_at >= local.settings.seed_interval:
             self._clone_checked_at = local.now
-            local.effects.append(OperatorNotice("elsewhere", heard.name, heard.address))
-            self._send_own_record(heard.address)  # Lets a duplicate detect the conflict too.
+            local.effects.append(OperatorNotice("elsewhere", record.name, record.address))
+            self._send_own_record(record.address)  # Lets a duplicate detect the conflict too.
 
-    def _yield_to(self, heard: MemberRecord) -> None:
+    def _yield_to(self, record: MemberRecord) -> None:
         """Handle a higher-precedence record with this node's name: take over, stop or wait."""
         local = self._local
         # The holder is gone if it is dead, or if this process has its address now.
-        has_address = heard.address == local.me.address
-        ended = not heard.is_running or has_address
-        is_successor = heard.lineage in (0, local.me.lineage) and not self.may_replace
+        has_address = record.address == local.me.address
+        is_holder_gone = not record.is_running or has_address
+        is_successor = record.lineage in (0, local.me.lineage) and not self.may_replace
         if is_successor and not has_address:
-            local.stop(GossipStopped("replaced", heard))
-        elif ended and not local.is_stopping:
-            local.raise_incarnation(heard.incarnation + TAKEOVER_LEAP)
+            local.stop(GossipStopped("replaced", record))
+        elif is_holder_gone and not local.is_stopping:
+            local.raise_incarnation(record.incarnation + TAKEOVER_LEAP)
             self._announce_claim()
         elif local.claimed:
-            local.stop(GossipStopped("name_taken", heard))
+            local.stop(GossipStopped("name_taken", record))
         else:
             self.contested = True
             if local.timers.due_at((self._give_up,)) == NEVER:
-                local.effects.append(OperatorNotice("name_contended", heard.name, heard.address))
+                local.effects.append(OperatorNotice("name_contended", record.name, record.address))
                 local.timers.set((self._give_up,), local.now + local.settings.name_conflict_timeout)
 
     def _announce_claim(self) -> None:

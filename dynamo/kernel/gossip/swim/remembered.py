@@ -14,11 +14,11 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, validation_
 class RememberedMembers:
     """The valid persisted records of all members other than `me`, classified for startup."""
 
-    def __init__(self, me: str, stored: Iterable[MemberRecord]) -> None:
-        others = [each for each in stored if each.name != me and not validation_error(each)]
-        self.presumed_up = [each for each in others if each.liveness is not Liveness.LEFT]
+    def __init__(self, me: str, records: Iterable[MemberRecord]) -> None:
+        peers = [member for member in records if member.name != me and not validation_error(member)]
+        self.presumed_up = [member for member in peers if member.liveness is not Liveness.LEFT]
         """Members that serve as seeds, and that get a handshake before this node is ready."""
-        self.presumed_down = [each for each in others if each.liveness is Liveness.LEFT]
+        self.presumed_down = [member for member in peers if member.liveness is Liveness.LEFT]
         """Members that were stopped or have left the ring. Startup does not wait for them."""
-        self.possibly_restarted = [each for each in self.presumed_down if not each.has_left]
+        self.possibly_restarted = [member for member in self.presumed_down if not member.has_left]
         """Stopped members, which requests still try until gossip has had time to report them."""

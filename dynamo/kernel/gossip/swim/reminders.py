@@ -82,28 +82,28 @@ class Reminders:
 
     def _repeat(self, number: int) -> None:
         """Retransmit a reminder, suspecting the member or giving up as attempts run out."""
-        waiting = self._waiting[number]
-        entry = self._table.get(waiting.name)
-        if entry is None or not entry.member.is_running or waiting.is_refuted_by(entry.member):
+        reminder = self._waiting[number]
+        entry = self._table.get(reminder.name)
+        if entry is None or not entry.member.is_running or reminder.is_refuted_by(entry.member):
             self._end(number)
-        elif waiting.sent == SENT_MAX:
+        elif reminder.sent == SENT_MAX:
             entry.ignored = entry.member.order
             self._end(number)
         else:
-            if waiting.sent == waiting.suspect_after:
-                waiting.suspected = entry.member.incarnation
+            if reminder.sent == reminder.suspect_after:
+                reminder.suspected = entry.member.incarnation
                 if entry.member.liveness is Liveness.ALIVE:
                     self._liveness.suspect(entry, refused=False)
                 self._disseminator.send_updates(entry)
-            waiting.sent += 1
+            reminder.sent += 1
             self._send(entry, number)
-            later = self._local.now + step_s(self._local.settings)
-            self._local.timers.set((self._repeat, number), later)
+            retransmit_at = self._local.now + step_s(self._local.settings)
+            self._local.timers.set((self._repeat, number), retransmit_at)
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it answers no reminder."""
-        waiting = self._waiting.get(number)
-        if waiting is None or waiting.name != origin.name:
+        reminder = self._waiting.get(number)
+        if reminder is None or reminder.name != origin.name:
             return False
         self._end(number)
         return True

@@ -107,7 +107,7 @@ class GossipSettings:
     probes, TCP probes, pause compensation or buddy system."""
 
     def __attrs_post_init__(self) -> None:
-        for wrong, why in (
+        for is_violated, constraint in (
             (not 0 < self.probe_timeout < self.probe_deadline, "probe_timeout < probe_deadline"),
             (self.probe_deadline > self.probe_interval, "probe_deadline <= probe_interval"),
             (not 0 < self.nack_share < 1, "0 < nack_share < 1"),
@@ -123,8 +123,8 @@ class GossipSettings:
             (self.seed_interval <= 0 or self.stall_min <= 0, "seed_interval, stall_min > 0"),
             (self.tombstone_max < 1, "tombstone_max >= 1"),
         ):
-            if wrong:
-                raise ValueError(f"gossip settings: it must hold that {why}")
+            if is_violated:
+                raise ValueError(f"gossip settings: it must hold that {constraint}")
 
 
 LAN = GossipSettings()

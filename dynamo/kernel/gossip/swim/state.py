@@ -44,16 +44,16 @@ class Timers:
     def due_at(self, key: Key) -> float:
         return self._at.get(key, NEVER)
 
-    def set(self, key: Key, at: float) -> None:
-        self._at[key] = at
+    def set(self, key: Key, deadline: float) -> None:
+        self._at[key] = deadline
         # The counter breaks ties in insertion order.
         self._count += 1
-        heapq.heappush(self._heap, (at, self._count, key))
+        heapq.heappush(self._heap, (deadline, self._count, key))
 
-    def set_earlier(self, key: Key, at: float) -> None:
-        """Schedule a timer for `at`, unless it is already due earlier."""
-        if at < self.due_at(key):
-            self.set(key, at)
+    def set_earlier(self, key: Key, deadline: float) -> None:
+        """Schedule a timer for `deadline`, unless it is already due earlier."""
+        if deadline < self.due_at(key):
+            self.set(key, deadline)
 
     def cancel(self, key: Key) -> None:
         self._at.pop(key, None)
@@ -80,10 +80,14 @@ class Timers:
 
     def postpone_all(self, seconds: float) -> None:
         """Delay all timers equally, preserving their order."""
-        order = sorted((at, count, key) for at, count, key in self._heap if self._at.get(key) == at)
+        timers = sorted(
+            (deadline, serial, key)
+            for deadline, serial, key in self._heap
+            if self._at.get(key) == deadline
+        )
         self.clear()
-        for at, _, key in order:
-            self.set(key, at + seconds)
+        for deadline, _, key in timers:
+            self.set(key, deadline + seconds)
 
 
 @attrs.define(eq=False)
@@ -184,5 +188,5 @@ class MachineState:
         self.timers.clear()
         self.effects.append(effect)
 
-    def add_count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
+    def add_count(self, counter: str) -> None:
+        self.counts[counter] = self.counts.get(counter, 0) + 1

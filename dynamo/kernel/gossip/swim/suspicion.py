@@ -15,25 +15,25 @@ from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.hosts import host_of
 
 
-def timeout(low: float, high: float, confirmed: int, needed: int) -> float:
-    """Return the suspicion timeout after `confirmed` of `needed` confirmations."""
-    if needed < 1:
-        return low
-    fraction = math.log(confirmed + 1) / math.log(needed + 1)
-    return max(low, high - (high - low) * fraction)
+def timeout(min_s: float, max_s: float, confirmations: int, required: int) -> float:
+    """Return the suspicion timeout after `confirmations` of `required` confirmations."""
+    if required < 1:
+        return min_s
+    fraction = math.log(confirmations + 1) / math.log(required + 1)
+    return max(min_s, max_s - (max_s - min_s) * fraction)
 
 
-def bounds(settings: GossipSettings, members: int) -> tuple[float, float]:
+def bounds(settings: GossipSettings, member_count: int) -> tuple[float, float]:
     """Return the minimum and maximum suspicion timeout for a cluster size."""
     # Dissemination takes longer in larger clusters.
-    scale = max(1.0, math.log10(max(1, members)))
-    low = settings.suspicion_multiplier * scale * settings.probe_interval
-    return low, low * (settings.suspicion_max_multiplier if settings.lifeguard else 1.0)
+    scale = max(1.0, math.log10(max(1, member_count)))
+    min_s = settings.suspicion_multiplier * scale * settings.probe_interval
+    return min_s, min_s * (settings.suspicion_max_multiplier if settings.lifeguard else 1.0)
 
 
-def needed(settings: GossipSettings, members: int) -> int:
+def needed(settings: GossipSettings, member_count: int) -> int:
     """Return the confirmations needed for the minimum timeout; 0 if the cluster is too small."""
-    if not settings.lifeguard or members - 2 < settings.confirmations:
+    if not settings.lifeguard or member_count - 2 < settings.confirmations:
         return 0
     return settings.confirmations
 
@@ -59,9 +59,9 @@ class Suspicion:
     def confirm(self, source: str) -> bool:
         """Add a confirmation. Return False if its host was already counted or no more are
         needed."""
-        full = len(self.confirmers) >= self.needed
+        has_enough = len(self.confirmers) >= self.needed
         host = host_of(source)
-        if full or host == host_of(self.accuser) or host in self.confirmers:
+        if has_enough or host == host_of(self.accuser) or host in self.confirmers:
             return False
         self.confirmers.add(host)
         return True
@@ -86,6 +86,6 @@ class Suspicion:
         self.start += seconds
 
 
-def suspect(settings: GossipSettings, now: float, members: int, accuser: str) -> Suspicion:
-    low, high = bounds(settings, members)
-    return Suspicion(now, low, high, needed(settings, members), accuser)
+def suspect(settings: GossipSettings, now: float, member_count: int, accuser: str) -> Suspicion:
+    min_s, max_s = bounds(settings, member_count)
+    return Suspicion(now, min_s, max_s, needed(settings, member_count), accuser)

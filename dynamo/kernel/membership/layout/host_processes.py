@@ -49,14 +49,16 @@ class HostMembers:
 
     def invited(self, layout: Layout) -> int:
         """Return how many of this host's processes may gossip, including those being drained."""
-        if listed := self.disks.listed:
-            count = 1 + max(disk.index for disk in listed)
+        if disks := self.disks.listed:
+            count = 1 + max(disk.index for disk in disks)
             version = DISK_SIZES
         else:
             count = self.count
             version = HOSTS_AND_FEEDS
-        allowed = 1 if count == 1 or self._older_members(layout, version) else count
-        return max([allowed, *(1 + index_of(name) for name in layout.members_of(self.me.name))])
+        allowed_count = 1 if count == 1 or self._older_members(layout, version) else count
+        return max(
+            [allowed_count, *(1 + index_of(name) for name in layout.members_of(self.me.name))]
+        )
 
     def has_disks(self, layout: Layout) -> bool:
         """Return True if this host has data disks in its configuration or in the ring."""
@@ -71,16 +73,19 @@ class HostMembers:
     def own_members(self, layout: Layout) -> tuple[RingMember, ...]:
         """Return the ring members to propose for this host, or () if it is not ready to join."""
         if self.has_disks(layout):
-            present = on_host(layout.next_members, self.me.name)
+            current_members = on_host(layout.next_members, self.me.name)
             if self._older_members(layout, DISK_SIZES):
-                return present
-            ready, absent = self._with_disks(self.me, layout)
-            return (self._has_gathered(len(ready), len(ready) + len(absent)) and ready) or present
+                return current_members
+            ready_members, unready_disks = self._with_disks(self.me, layout)
+            return (
+                self._has_gathered(len(ready_members), len(ready_members) + len(unready_disks))
+                and ready_members
+            ) or current_members
         count = min(self.count, self.invited(layout))
-        ready = self._ready(self.me, count, layout)
-        if self._has_gathered(len(ready), count):
-            return ready
-        return tuple(member for member in ready if _is_member(layout, member.name))
+        ready_members = self._ready(self.me, count, layout)
+        if self._has_gathered(len(ready_members), count):
+            return ready_members
+        return tuple(member for member in ready_members if _is_member(layout, member.name))
 
     def founders(self) -> Sequence[RingMember]:
         """Return the initial members of a new cluster, or () if this node must not bootstrap one
@@ -88,18 +93,22 @@ class HostMembers:
         primaries = self.peers.founders(self.me)
         if not primaries or self._older_members(NONE):
             return primaries
-        ready: list[RingMember] = []
-        wanted = 0
+        ready_members: list[RingMember] = []
+        expected_count = 0
         for primary in primaries:
             if self._disks_of(primary.name) and not self._older_members(NONE, DISK_SIZES):
-                own, absent = self._with_disks(primary, NONE)
-                wanted += len(own) + len(absent)
+                host_members, unready_disks = self._with_disks(primary, NONE)
+                expected_count += len(host_members) + len(unready_disks)
             else:
-                own = self._ready(primary, self._count_of(primary.name), NONE)
-                wanted += self._count_of(primary.name)
-            ready += own
-        has_me = any(member.name == self.me.name for member in ready)
-        return ready if self._has_gathered(len(ready), wanted) and has_me else ()
+                host_members = self._ready(primary, self._count_of(primary.name), NONE)
+                expected_count += self._count_of(primary.name)
+            ready_members += host_members
+        has_me = any(member.name == self.me.name for member in ready_members)
+        return (
+            ready_members
+            if self._has_gathered(len(ready_members), expected_count) and has_me
+            else ()
+        )
 
     def joiners(self, layout: Layout) -> list[tuple[RingMember, ...]]:
         """Return the members of each other joining host whose processes are all ready.
@@ -120,7 +129,7 @@ class HostMembers:
         hosts = [
             self._ready(primary, self._count_of(primary.name), layout) for primary in primaries
         ]
-        return [own for own in hosts if len(own) == self._count_of(own[0].name)]
+        return [members for members in hosts if len(members) == self._count_of(members[0].name)]
 
     def is_unwanted(self, layout: Layout) -> bool:
         """Return True if this process is neither in the ring nor wanted by the host's
@@ -138,9 +147,9 @@ class HostMembers:
         return [name for name in names if not self._is_configured(name)]
 
     def _is_configured(self, name: str) -> bool:
-        listed = self.disks.listed
-        staying = [0, *(disk.index for disk in listed if disk.state == "stays")]
-        return index_of(name) in (staying if listed else range(self.count))
+        disks = self.disks.listed
+        active_indexes = [0, *(disk.index for disk in disks if disk.state == "stays")]
+        return index_of(name) in (active_indexes if disks else range(self.count))
 
     def why_fewer(self, layout: Layout) -> str:
         """Return why the ring has fewer members of this host than it is configured for, or ""."""
@@ -150,28 +159,33 @@ class HostMembers:
             return self._why_fewer_disks(layout)
         if not is_first(name) or not 0 < in_use < self.count:
             return ""
-        uses = f"{name} uses {in_use} of its {self.count} processes"
-        if older := self._older_members(layout):
-            return f"{uses} until all members run this release. Upgrade {format_names(older)}."
-        ready = len(self._ready(self.me, self.count, layout))
-        if ready < self.count and self._has_gathered(ready, self.count):
-            absent = member_name(name, ready)
-            return f"{uses}, because {absent} is not ready. The log of {name} says why."
+        usage = f"{name} uses {in_use} of its {self.count} processes"
+        if older_members := self._older_members(layout):
+            return (
+                f"{usage} until all members run this release. "
+                f"Upgrade {format_names(older_members)}."
+            )
+        ready_count = len(self._ready(self.me, self.count, layout))
+        if ready_count < self.count and self._has_gathered(ready_count, self.count):
+            unready_name = member_name(name, ready_count)
+            return f"{usage}, because {unready_name} is not ready. The log of {name} says why."
         return ""
 
     def _why_fewer_disks(self, layout: Layout) -> str:
         name = self.me.name
-        if older := self._older_members(layout, DISK_SIZES):
+        if older_members := self._older_members(layout, DISK_SIZES):
             return (
                 f"The disks of {name} are assigned partitions only when all members run this "
                 "release. "
-                f"Upgrade {format_names(older)}."
+                f"Upgrade {format_names(older_members)}."
             )
-        ready, absent = self._with_disks(self.me, layout)
-        if absent and self._has_gathered(len(ready), len(ready) + len(absent)):
+        ready_members, unready_disks = self._with_disks(self.me, layout)
+        if unready_disks and self._has_gathered(
+            len(ready_members), len(ready_members) + len(unready_disks)
+        ):
             return (
-                f"{name} does not use its disk {absent[0].folder} yet, because the process for it "
-                f"is not ready. The log of {name} says why."
+                f"{name} does not use its disk {unready_disks[0].folder} yet, because the "
+                f"process for it is not ready. The log of {name} says why."
             )
         return ""
 
@@ -179,7 +193,7 @@ class HostMembers:
         """Return the members too old for multi-process or multi-disk hosts; they would misplace
         data."""
         if not layout.version:
-            return [n for n in self.peers.by_name if self.protocol.version_of(n) < version]
+            return [name for name in self.peers.by_name if self.protocol.version_of(name) < version]
         return [] if self.protocol.all_support(version) else self.protocol.members_before(version)
 
     def _count_of(self, host: str) -> int:
@@ -207,12 +221,12 @@ class HostMembers:
             return not disk.index or self._is_ready(layout, name)
 
         disks = self._disks_of(primary.name)
-        present = on_host(layout.next_members, primary.name)
-        absent = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
+        current_members = on_host(layout.next_members, primary.name)
+        unready_disks = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
         # The placement algorithm is chosen at bootstrap, because changing it would move data.
         is_new = not (layout.version or self._older_members(layout, BALANCED_FRAGMENTS))
         primary = replace(primary, balances_fragments=is_new or layout.balances_fragments)
-        return members_with_disks(primary, disks, present, is_ready), absent
+        return members_with_disks(primary, disks, current_members, is_ready), unready_disks
 
     def _is_ready(self, layout: Layout, name: str) -> bool:
         """Return True if a secondary process is in the ring or ready to join it."""
@@ -227,14 +241,14 @@ class HostMembers:
         secondaries = takewhile(partial(self._is_ready, layout), names)
         return (primary, *(replace(primary, name=name) for name in secondaries))
 
-    def _has_gathered(self, ready: int, wanted: int) -> bool:
+    def _has_gathered(self, ready_count: int, expected_count: int) -> bool:
         """Return True if all members are ready, or if none has become ready for `GATHER_S`."""
         now = self.clock.seconds()
-        if ready >= wanted:
+        if ready_count >= expected_count:
             self._ready_since = None
             return True
-        if self._ready_since is None or self._ready_since[0] != ready:
-            self._ready_since = (ready, now)
+        if self._ready_since is None or self._ready_since[0] != ready_count:
+            self._ready_since = (ready_count, now)
         return now >= self._ready_since[1] + GATHER_S
 
 

@@ -72,10 +72,10 @@ class ProgressHost(Protocol):
 class LayoutProgress:
     """The progress of all members through the current ring change."""
 
-    def __init__(self, me: str, host: ProgressHost, mine: OwnProgress) -> None:
+    def __init__(self, me: str, host: ProgressHost, local_progress: OwnProgress) -> None:
         self._me = me
         self._host = host
-        self._mine = mine
+        self._mine = local_progress
         self._without_data_cache: tuple[object, tuple[str, ...]] = (None, ())
         """Cache key and result of `_owners_without_data`."""
         self._left_behind_cache: tuple[object, tuple[str, ...]] = (None, ())
@@ -146,12 +146,12 @@ class LayoutProgress:
         needed. A proposal that cannot be decided would only disturb those of others.
         """
         names = [name for name in layout.hosts if name != self._me]
-        there = sum(self.is_running(name) for name in names)
-        return there == len(names) or there >= majority(len(layout.hosts))
+        running_count = sum(self.is_running(name) for name in names)
+        return running_count == len(names) or running_count >= majority(len(layout.hosts))
 
     def is_acked_by_all(self, layout: Layout) -> bool:
         """Return True if all live members use this layout."""
-        return not self._any("use", layout, lambda n: self._is_behind(layout, n))
+        return not self._any("use", layout, lambda name: self._is_behind(layout, name))
 
     def lagging_members(self, layout: Layout) -> list[str]:
         """Return the live members that still use an earlier layout. After one more change their
@@ -168,10 +168,12 @@ class LayoutProgress:
             return False
         return not self._owners_without_data(layout)
 
-    def can_drop_old_ring(self, layout: Layout, gone: str) -> bool:
-        """Return True if only down owners block the last stage, and one is on the host `gone`."""
-        waits = layout.stage == "going" and self._are_ready(layout)
-        return waits and any(belongs_to(name, gone) for name in self.left_behind(layout))
+    def can_drop_old_ring(self, layout: Layout, lost_host: str) -> bool:
+        """Return True if only down owners block the last stage, and one is on `lost_host`."""
+        is_ready_to_finish = layout.stage == "going" and self._are_ready(layout)
+        return is_ready_to_finish and any(
+            belongs_to(name, lost_host) for name in self.left_behind(layout)
+        )
 
     def missing_members(self, layout: Layout) -> list[str]:
         """Return the down or blocked members that prevent the ring change from advancing."""
@@ -180,68 +182,74 @@ class LayoutProgress:
     def waits_for(self, layout: Layout) -> list[str]:
         """Return human-readable reasons why the ring change cannot advance."""
         remedy = partial(self._remedy, layout)
-        waits = [
-            " ".join([why.format(format_names(hosts)), *map(remedy, hosts.items())])
-            for why, names in self._missing(layout).items()
+        reasons = [
+            " ".join([template.format(format_names(hosts)), *map(remedy, hosts.items())])
+            for template, names in self._missing(layout).items()
             if (hosts := by_host(names))
         ]
         if any(map(layout.in_ring, self.missing_members(layout))):
-            return waits  # The others may only wait for that owner, so their names would mislead.
-        lacks = ((name, self._lack(layout, name)) for name in layout.names())
-        return [*waits, *describe_waiting(layout, lacks)]
+            return reasons  # The others may only wait for that owner, so their names would mislead.
+        missing_steps = ((name, self._lack(layout, name)) for name in layout.names())
+        return [*reasons, *describe_waiting(layout, missing_steps)]
 
     def _missing(self, layout: Layout) -> dict[str, list[str]]:
         """Return the members that block the ring change, keyed by message template."""
         if layout.stage == "steady":
             return {}
-        lacks = {name: self._lack(layout, name) for name in layout.names()}
-        absent = [name for name, lack in lacks.items() if lack == "presence"]
+        missing_steps = {name: self._lack(layout, name) for name in layout.names()}
+        absent = [name for name, step in missing_steps.items() if step == "presence"]
         leavers = [name for name in absent if layout.in_ring(name)]
-        if "data" in lacks.values():
+        if "data" in missing_steps.values():
             leavers += [
                 name
-                for name in lacks
-                if layout.leaves_by_itself(name) and not self.is_running(name) and not lacks[name]
+                for name in missing_steps
+                if layout.leaves_by_itself(name)
+                and not self.is_running(name)
+                and not missing_steps[name]
             ]
-        untaken = self._owners_without_data(layout)
-        found = {
+        unsynced_owners = self._owners_without_data(layout)
+        blockers = {
             "{} must be up to join.": [name for name in absent if not layout.in_ring(name)],
             "{} must hand over data before leaving.": leavers,
             "Only {} can take over some of the data.": (
-                [] if any(self.is_awaited(layout, name) for name in untaken) else list(untaken)
+                []
+                if any(self.is_awaited(layout, name) for name in unsynced_owners)
+                else list(unsynced_owners)
             ),
             "Without {}, some files lack a majority of their replicas.": list(
                 self.left_behind(layout)
             ),
             "Without {}, too few members are up to vote.": self._missing_voters(layout),
         }
-        named: set[str] = set()
-        for why, names in found.items():  # One reason is enough for each member.
-            found[why] = [name for name in names if name not in named]
-            named.update(names)
-        return {why: names for why, names in found.items() if names}
+        reported_names: set[str] = set()
+        for template, names in blockers.items():  # One reason is enough for each member.
+            blockers[template] = [name for name in names if name not in reported_names]
+            reported_names.update(names)
+        return {template: names for template, names in blockers.items() if names}
 
     def _missing_voters(self, layout: Layout) -> list[str]:
         """Return the hosts that are down and not being removed, if the others are no majority."""
-        voters, needed = acceptors(layout, layout, self._me)
-        down = [name for name in sorted(voters) if not self.is_running(name)]
-        if len(voters) - len(down) >= needed:
+        voters, quorum = acceptors(layout, layout, self._me)
+        down_voters = [name for name in sorted(voters) if not self.is_running(name)]
+        if len(voters) - len(down_voters) >= quorum:
             return []
-        return [name for name in down if name not in layout.removed]
+        return [name for name in down_voters if name not in layout.removed]
 
     def _can_remove_alone(self, layout: Layout, host: str) -> bool:
         """Return True if no other host is down, and enough hosts would remain without this one."""
-        others = [name for name in hosts_of(layout.names()) if name != host]
-        if not all(self.is_running(name) or name in layout.removed for name in others):
+        other_hosts = [name for name in hosts_of(layout.names()) if name != host]
+        if not all(self.is_running(name) or name in layout.removed for name in other_hosts):
             return False
-        rest = without(layout.next_members, host)
+        remaining_members = without(layout.next_members, host)
         copies = max(self._host.copy_counts(), default=1)
-        are_enough = rest == layout.next_members or count_hosts(rest) >= copies
+        are_enough = (
+            remaining_members == layout.next_members or count_hosts(remaining_members) >= copies
+        )
         return are_enough and not self._missing_voters(layout)
 
-    def _remedy(self, layout: Layout, missing: tuple[str, tuple[str, ...]]) -> str:
+    def _remedy(self, layout: Layout, blocked_host: tuple[str, tuple[str, ...]]) -> str:
         """Return advice for the operator about a host whose members block a ring change."""
-        host, (name, *_) = missing
+        host, (name, *_) = blocked_host
         if not self.is_running(name) and self.is_running(host):
             if any(m.size and belongs_to(m.name, host) for m in self._mine.ring.members):
                 return f"Its disk {name} is down. `dynamo doctor` says what to do."
@@ -265,11 +273,11 @@ class LayoutProgress:
         if now < self._checked[1] + LOG_AFTER_S:
             return
         self._checked = (layout.version, now)
-        before, self._why = self._why, " ".join(self.waits_for(layout))
+        previous_reason, self._why = self._why, " ".join(self.waits_for(layout))
         # Log each reason once, and only if it is unchanged since the last check.
-        if self._why and self._why == before != self._logged:
-            self._logged = before
-            log.info("The ring change is waiting: {why}", why=before)
+        if self._why and self._why == previous_reason != self._logged:
+            self._logged = previous_reason
+            log.info("The ring change is waiting: {why}", why=previous_reason)
 
     def left_behind(self, layout: Layout) -> tuple[str, ...]:
         """Return unavailable owners that could still form a quorum on the old ring, or ().
@@ -277,28 +285,28 @@ class LayoutProgress:
         They may not know that reads have switched, so the old ring stays until enough have
         acknowledged.
         """
-        mine = self._mine
-        going = layout.stage == "going"
-        if layout.stage == "steady" or mine.second_ring is None:
+        local_progress = self._mine
+        is_draining = layout.stage == "going"
+        if layout.stage == "steady" or local_progress.second_ring is None:
             return ()
-        follows = frozenset(
-            n
-            for n in layout.names()
-            if self.is_awaited(layout, n)
-            or (going and self.acked_layout(n) >= layout.version)
-            or self._follows_while_full(layout, n)
+        followers = frozenset(
+            name
+            for name in layout.names()
+            if self.is_awaited(layout, name)
+            or (is_draining and self.acked_layout(name) >= layout.version)
+            or self._follows_while_full(layout, name)
         )
         # The result is kept for the same reason as in `_owners_without_data`.
-        case = (layout.version, self._host.copy_counts(), follows)
-        if self._left_behind_cache[0] != case:
-            behind = owners_left_behind(
-                mine.second_ring if going else mine.ring,
-                mine.ring if going else mine.second_ring,
-                case[1],
+        cache_key = (layout.version, self._host.copy_counts(), followers)
+        if self._left_behind_cache[0] != cache_key:
+            stale_owners = owners_left_behind(
+                local_progress.second_ring if is_draining else local_progress.ring,
+                local_progress.ring if is_draining else local_progress.second_ring,
+                cache_key[1],
                 removed=layout.removed,
-                follows=follows.__contains__,
+                follows=followers.__contains__,
             )
-            self._left_behind_cache = case, behind
+            self._left_behind_cache = cache_key, stale_owners
         return self._left_behind_cache[1]
 
     def _follows_while_full(self, layout: Layout, name: str) -> bool:
@@ -311,59 +319,63 @@ class LayoutProgress:
             return False
         if self.synced_layout(name) >= layout.version:
             return True
-        changed = [each for each in layout.names() if layout.role(each) != "active"]
-        leaving = (each for each in changed if layout.role(each) == "leaving")
-        are_dead = all(each in layout.removed and not self.is_running(each) for each in leaving)
-        return bool(changed) and are_dead and self._overdue == layout.version
+        changed_members = [member for member in layout.names() if layout.role(member) != "active"]
+        leavers = (member for member in changed_members if layout.role(member) == "leaving")
+        are_dead = all(
+            member in layout.removed and not self.is_running(member) for member in leavers
+        )
+        return bool(changed_members) and are_dead and self._overdue == layout.version
 
     def _are_ready(self, layout: Layout) -> bool:
         """Return True if all members are ready for the next stage of the ring change."""
-        return not self._any("ready", layout, lambda n: self._lack(layout, n) != "")
+        return not self._any("ready", layout, lambda name: self._lack(layout, name) != "")
 
     def _is_behind(self, layout: Layout, name: str) -> bool:
         return self.acked_layout(name) < layout.version and self.is_awaited(layout, name)
 
     def _lack(self, layout: Layout, name: str) -> Lack:
-        there = self.is_awaited(layout, name)
+        is_up = self.is_awaited(layout, name)
         if layout.role(name) == "joining":
             # A blocked joining member would be assigned replicas that it cannot store.
-            there = there and not self._host.blocker(name)
+            is_up = is_up and not self._host.blocker(name)
         elif name == self._me and self._follows_while_full(layout, name):
             return ""  # Otherwise each full member would wait for itself, and none would propose.
-        uses = self.acked_layout(name)
-        synced = self.synced_layout(name)
-        return missing_step(layout, name, there=there, uses=uses, synced=synced)
+        acked_version = self.acked_layout(name)
+        synced_version = self.synced_layout(name)
+        return missing_step(layout, name, there=is_up, uses=acked_version, synced=synced_version)
 
     def _owners_without_data(self, layout: Layout) -> tuple[str, ...]:
         """Return the pending owners of a partition whose data none of them has pulled yet. The
         change waits until one of them is up."""
-        mine = self._mine
-        if layout.stage != "coming" or mine.second_ring is None:
+        local_progress = self._mine
+        if layout.stage != "coming" or local_progress.second_ring is None:
             return ()
         names = layout.names()
         copy_counts = self._host.copy_counts()
-        synced = frozenset([n for n in names if self.synced_layout(n) >= layout.version])
-        there = frozenset([n for n in names if self.is_awaited(layout, n)])
-        full = frozenset([n for n in names if self._follows_while_full(layout, n)])
+        synced_members = frozenset(
+            [name for name in names if self.synced_layout(name) >= layout.version]
+        )
+        awaited_members = frozenset([name for name in names if self.is_awaited(layout, name)])
+        full_members = frozenset([name for name in names if self._follows_while_full(layout, name)])
         # Comparing two rings is slow, so the result is kept until one of these values changes.
-        case = (layout.version, copy_counts, synced, there, full)
-        if self._without_data_cache[0] != case:
-            missed = owners_without_data(
-                mine.ring,
-                mine.second_ring,
+        cache_key = (layout.version, copy_counts, synced_members, awaited_members, full_members)
+        if self._without_data_cache[0] != cache_key:
+            unsynced_owners = owners_without_data(
+                local_progress.ring,
+                local_progress.second_ring,
                 copy_counts,
                 removed=layout.removed,
-                there=there.__contains__,
-                synced=synced.__contains__,
-                full=full,
+                there=awaited_members.__contains__,
+                synced=synced_members.__contains__,
+                full=full_members,
             )
-            self._without_data_cache = case, missed
+            self._without_data_cache = cache_key, unsynced_owners
         return self._without_data_cache[1]
 
-    def _any(self, what: str, layout: Layout, holds: Callable[[str], bool]) -> bool:
+    def _any(self, check: str, layout: Layout, predicate: Callable[[str], bool]) -> bool:
         """Return True if any member satisfies the predicate. The previous match is tested first."""
-        last = self._last[what]
-        if last and layout.knows(last) and holds(last):
+        last_match = self._last[check]
+        if last_match and layout.knows(last_match) and predicate(last_match):
             return True
-        self._last[what] = next((name for name in layout.names() if holds(name)), "")
-        return self._last[what] != ""
+        self._last[check] = next((name for name in layout.names() if predicate(name)), "")
+        return self._last[check] != ""

@@ -52,54 +52,58 @@ class Proposer:
     """The acceptors' errors in the last ballot, for error messages."""
 
     async def decide(
-        self, base: Layout, value: Layout, make: Callable[[Layout], Layout | None]
+        self, base: Layout, value: Layout, build_layout: Callable[[Layout], Layout | None]
     ) -> Layout | None:
         """Run one ballot for `value` as the successor of `base`, and return the decided layout.
 
-        That may be an earlier ballot's value, or None if the outcome is unknown. `make(base)` is
-        re-evaluated after the prepare phase, and `value` is abandoned if it returns None.
+        That may be an earlier ballot's value, or None if the outcome is unknown. After the prepare
+        phase, `build_layout(base)` is re-evaluated, and `value` is abandoned if it returns None.
         """
-        names, needed = acceptors(base, value, self.view.name)
+        names, quorum = acceptors(base, value, self.view.name)
         ballot = next_ballot(self.view.name, [self._seen])
-        gone = given_up(value, names, self.progress.is_running)
-        mine = LayoutProposal(base.version + 1, ballot, value, names, needed, gone)
-        asked = BallotRound(self, mine, base)
-        await asked.run(LayoutPrepare(mine.version, ballot))
+        exempt = given_up(value, names, self.progress.is_running)
+        proposal = LayoutProposal(base.version + 1, ballot, value, names, quorum, exempt)
+        ballot_round = BallotRound(self, proposal, base)
+        await ballot_round.run(LayoutPrepare(proposal.version, ballot))
         # Second phase of Paxos: a majority has promised, so ask it to accept.
-        chosen = mine.choose() if asked.newer is None and mine.heard else None
-        if chosen is not None and (chosen != value or make(base)):
-            await asked.run(LayoutAccept(ballot, chosen))
-        self._seen = max(asked.seen, ballot)
-        self.why = "; ".join(f"{name}: {why}" for name, why in sorted(asked.faults.items()))
-        if asked.newer is not None:
-            return asked.newer
-        return chosen if mine.decided else None
+        chosen_value = proposal.choose() if ballot_round.newer is None and proposal.heard else None
+        if chosen_value is not None and (chosen_value != value or build_layout(base)):
+            await ballot_round.run(LayoutAccept(ballot, chosen_value))
+        self._seen = max(ballot_round.seen, ballot)
+        self.why = "; ".join(
+            f"{name}: {reason}" for name, reason in sorted(ballot_round.faults.items())
+        )
+        if ballot_round.newer is not None:
+            return ballot_round.newer
+        return chosen_value if proposal.decided else None
 
     async def poll_acceptors(self, base: Layout, value: Layout) -> Votes:
         """Find out who could vote for `value`, with a ballot so low that it changes no acceptor.
 
         An acceptor counts as absent only if it is believed to be down and does not respond.
         """
-        names, needed = acceptors(base, value, self.view.name)
-        running = frozenset(filter(self.progress.is_running, names))
-        exempt = given_up(value, names, running.__contains__)
+        names, quorum = acceptors(base, value, self.view.name)
+        live_acceptors = frozenset(filter(self.progress.is_running, names))
+        exempt = given_up(value, names, live_acceptors.__contains__)
         poll = Poll[str, LayoutReply](self.clock)
 
-        def count(present: Set[str], forgetful: Set[str]) -> Votes:
+        def count_votes(present: Set[str], forgetful: Set[str]) -> Votes:
             absent = names - present
             return Votes(
-                needed=needed, present=present, absent=absent, forgetful=forgetful, exempt=exempt
+                needed=quorum, present=present, absent=absent, forgetful=forgetful, exempt=exempt
             )
 
         def list_forgetful() -> set[str]:
             return {name for name, reply in poll.answers.items() if reply.forgot}
 
-        if not count(running, running).can_decide:
+        if not count_votes(live_acceptors, live_acceptors).can_decide:
             prepare = LayoutPrepare(base.version + 1, NO_BALLOT)
             for name in sorted(names):
                 poll.ask(name, self.call_with_timeout(name, prepare))
-            await poll.wait(inf, lambda: count(set(poll.answers), list_forgetful()).can_decide)
-        return count(running.union(poll.answers), list_forgetful())
+            await poll.wait(
+                inf, lambda: count_votes(set(poll.answers), list_forgetful()).can_decide
+            )
+        return count_votes(live_acceptors.union(poll.answers), list_forgetful())
 
     def call_with_timeout(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
         return self.view.replica(name).call(op).addTimeout(TIMEOUT_S, self.clock)
@@ -130,8 +134,8 @@ class BallotRound:
             return (proposal.is_free if is_prepare else proposal.decided) or self.newer is not None
 
         for name in sorted(proposal.acceptor_names):
-            asked = self._proposer.call_with_timeout(name, op)
-            poll.ask(name, asked.addCallback(self._handle_reply, name, is_prepare))
+            pending_reply = self._proposer.call_with_timeout(name, op)
+            poll.ask(name, pending_reply.addCallback(self._handle_reply, name, is_prepare))
         await poll.wait(inf, lambda: is_over() or (is_prepare and proposal.heard))
         await poll.wait(EXTRA_PROMISES_S, is_over)
         for name, error in poll.errors.items():
@@ -155,7 +159,7 @@ class BallotRound:
         # The acceptor has missed a layout, so send it the present one.
         if reply.layout.order < self._base.order:
             self.faults[name] = f"still uses layout {reply.layout.version}"
-            sent = self._proposer.call_with_timeout(name, LayoutLearn(self._base))
-            sent.addErrback(lambda f: None)
+            delivery = self._proposer.call_with_timeout(name, LayoutLearn(self._base))
+            delivery.addErrback(lambda f: None)
         else:
             self.faults[name] = "cannot vote for it now"

@@ -35,8 +35,8 @@ class RingCache:
         """
         for members in filter(None, (layout.members, layout.second_members)):
             if members not in self._built:
-                start = partial(self._in_thread, partial(self._build, members))
-                self._keep(members, await self._building.run(members, start))
+                start_build = partial(self._in_thread, partial(self._build, members))
+                self._keep(members, await self._building.run(members, start_build))
 
     def get(self, members: tuple[RingMember, ...]) -> Ring:
         """Return the ring of these members. If it was not prepared, build it now."""

@@ -84,9 +84,9 @@ class RingChanges:
         return not any(map(progress.is_running, members)) and progress.can_advance(layout)
 
     async def _propose(self, action: Action, hosts: Sequence[str], force: bool) -> Layout:
-        make = self._guard_roles(action, hosts, partial(self._build, action, hosts, force))
+        build_layout = self._guard_roles(action, hosts, partial(self._build, action, hosts, force))
         try:
-            return await self.layouts.propose(make, TIMEOUT_S)
+            return await self.layouts.propose(build_layout, TIMEOUT_S)
         except NotReady as error:
             if self.view.joined:
                 error.code = "no_consensus"  # This node is ready, so clients need no other one.
@@ -106,9 +106,16 @@ class RingChanges:
             base = base.without_old_ring()
         copies = self.buckets.copies_wanted(self.view.ring.copies)
         liveness = {member.name: member.liveness for member in self.view.members()}
-        name, *others = hosts
+        name, *other_hosts = hosts
         refusal = refusal_reason(
-            action, name, base, liveness, copies, self.layouts.me.name, force=force, others=others
+            action,
+            name,
+            base,
+            liveness,
+            copies,
+            self.layouts.me.name,
+            force=force,
+            others=other_hosts,
         )
         if refusal is not None:
             raise refusal
@@ -116,28 +123,28 @@ class RingChanges:
             return base.remove_hosts(hosts)
         return base.change(without(base.next_members, name))
 
-    def _guard_roles(self, action: Action, hosts: Sequence[str], make: Make) -> Make:
+    def _guard_roles(self, action: Action, hosts: Sequence[str], build_layout: Make) -> Make:
         """Wrap a layout builder to raise `Refused` if a host's ring role changes meanwhile."""
-        first = last = self.layouts.layout
-        proposed: Layout | None = None
+        initial_layout = previous_layout = self.layouts.layout
+        proposed_layout: Layout | None = None
 
-        def make_unless_moved(base: Layout) -> Layout | None:
-            nonlocal last, proposed
-            if base == proposed:
+        def build_unless_moved(base: Layout) -> Layout | None:
+            nonlocal previous_layout, proposed_layout
+            if base == proposed_layout:
                 return None  # The change was decided, but the answer was lost.
             for host in hosts:
-                if not _keeps_role(action, host, last, base):
+                if not _keeps_role(action, host, previous_layout, base):
                     raise Refused(
                         "ring_changed",
-                        f"Since this request the ring has changed from layout {first.version} to "
-                        f"{base.version}, and with it the role of {host}. Nothing more was done. "
-                        "GET /v1/cluster shows the present state.",
+                        f"Since this request the ring has changed from layout "
+                        f"{initial_layout.version} to {base.version}, and with it the role of "
+                        f"{host}. Nothing more was done. GET /v1/cluster shows the present state.",
                     )
-            last = base
-            proposed = make(base)
-            return proposed
+            previous_layout = base
+            proposed_layout = build_layout(base)
+            return proposed_layout
 
-        return make_unless_moved
+        return build_unless_moved
 
 
 def _cancel_leave(host: str, base: Layout) -> Layout | None:
@@ -147,8 +154,8 @@ def _cancel_leave(host: str, base: Layout) -> Layout | None:
             f"{host} has handed over all its data, so its leave cannot be cancelled. "
             "It can join again with an empty data_dir.",
         )
-    own = on_host(base.next_members, host) or on_host(base.members, host)
-    return base.change(with_member(base.next_members, *own))
+    host_members = on_host(base.next_members, host) or on_host(base.members, host)
+    return base.change(with_member(base.next_members, *host_members))
 
 
 def _keeps_role(action: Action, host: str, before: Layout, after: Layout) -> bool:
@@ -161,5 +168,8 @@ def _keeps_role(action: Action, host: str, before: Layout, after: Layout) -> boo
         return False  # This node cannot know what was in between.
     if action == "remove" and after.stage == "coming" and after.leaves_by_itself(host):
         return True
-    roles = [(at.in_ring(host), bool(on_host(at.next_members, host))) for at in (before, after)]
+    roles = [
+        (layout.in_ring(host), bool(on_host(layout.next_members, host)))
+        for layout in (before, after)
+    ]
     return roles[0] == roles[1]

@@ -62,8 +62,9 @@ LATE_S = 3.0
 """If a proposal overruns its deadline by this much, the process was paused and abandons it."""
 PROPOSE_TIMEOUT_S = 3.0
 """Timeout of a layout proposal that the node makes on its own initiative."""
-JOIN_STAGGER_S, JOIN_STAGGER_MAX_S = 1.0, 10.0
-"""Delay per rank, and its maximum, by which concurrently joining nodes stagger their proposals."""
+JOIN_STAGGER_S = 1.0
+"""Delay per rank by which concurrently joining nodes stagger their proposals."""
+JOIN_STAGGER_MAX_S = 10.0
 YIELD_S = 3.0
 """Delay per rank by which hosts stagger their proposals for the next stage."""
 MAY_FOLLOW = (
@@ -146,8 +147,10 @@ class LayoutService:
         self.progress = LayoutProgress(me.name, host, self)
         self.proposer = Proposer(host, self.progress, clock)
         self.rings = RingCache(empty_ring, in_thread)
-        self._birth, self._key = rng.getrandbits(BIRTH_BITS), rng.randbytes(32)
-        """The lineage id and shared key to use if this node bootstraps a cluster."""
+        self._birth = rng.getrandbits(BIRTH_BITS)
+        """The lineage id to use if this node bootstraps a cluster."""
+        self._key = rng.randbytes(32)
+        """The shared key to use if this node bootstraps a cluster."""
         self._synced_for: tuple[RingMember, ...] = ()
         """The members of the latest pending ring for which this node has received all its data."""
         self._ready_since: tuple[int, float] = (0, 0.0)
@@ -195,8 +198,8 @@ class LayoutService:
     @property
     def is_stuck(self) -> bool:
         """True if this node has been unable to persist a newer layout for several seconds."""
-        since = self._storing_since
-        return since is not None and self._clock.seconds() - since > FOLLOW_S
+        storing_since = self._storing_since
+        return storing_since is not None and self._clock.seconds() - storing_since > FOLLOW_S
 
     def start(self) -> None:
         self._tick()
@@ -218,7 +221,9 @@ class LayoutService:
         """Return the handler of each message about layouts, for `LocalReplica.handlers`."""
         return {
             LayoutRead: lambda op: LayoutReply(self.layout),
-            LayoutPrepare: lambda op: self._vote(op.version, lambda p: p.prepare(op.ballot)),
+            LayoutPrepare: lambda op: self._vote(
+                op.version, lambda state: state.prepare(op.ballot)
+            ),
             LayoutAccept: self._accept,
             LayoutLearn: self._learn,
         }
@@ -229,17 +234,17 @@ class LayoutService:
         if not self._layout_store.node_state.actor:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
             return succeed(LayoutReply(self.layout, yes=False))
-        voted = self._layout_store.vote(version, change)
-        return voted.addCallback(lambda outcome: vote(self.layout, *outcome))
+        voting = self._layout_store.vote(version, change)
+        return voting.addCallback(lambda outcome: vote(self.layout, *outcome))
 
     def _accept(self, op: LayoutAccept) -> Deferred[PeerReply]:
         if op.value.version == 1:
             self._offered.add(op.value.birth)
-        return self._vote(op.value.version, lambda p: p.add_accept(op.ballot, op.value))
+        return self._vote(op.value.version, lambda state: state.add_accept(op.ballot, op.value))
 
     def _learn(self, op: LayoutLearn) -> Deferred[PeerReply]:
-        adopted = Deferred.fromCoroutine(self.adopt(op.layout))
-        return adopted.addCallback(lambda _: LayoutReply(self.layout))
+        adoption = Deferred.fromCoroutine(self.adopt(op.layout))
+        return adoption.addCallback(lambda _: LayoutReply(self.layout))
 
     def layout_heard(self, name: str, version: int) -> None:
         """Fetch the layout of a member if the member uses a later version than this node."""
@@ -267,43 +272,51 @@ class LayoutService:
         cancelled, for example because a client closed its connection. Otherwise the layout could
         be on disk without this node ever using it.
         """
-        done: Deferred[None] = Deferred()
-        Deferred.fromCoroutine(self._adopt(self._host.complete_layout(layout))).chainDeferred(done)
-        await done
+        completion: Deferred[None] = Deferred()
+        Deferred.fromCoroutine(self._adopt(self._host.complete_layout(layout))).chainDeferred(
+            completion
+        )
+        await completion
 
     async def _adopt(self, layout: Layout) -> None:
         if layout.order > self.layout.order:
             await self.rings.prepare(layout)
-        old = self.layout
+        old_layout = self.layout
         me = self.me.name
-        if layout.order <= old.order or self._stopped:
+        if layout.order <= old_layout.order or self._stopped:
             return
-        same = layout.continues(old)
+        is_same_lineage = layout.continues(old_layout)
         # A node without seeds may be found by its old cluster before it has bootstrapped its own.
-        is_found = self.started_alone and not old.version and layout.birth not in self._offered
-        has_history = is_found or old.version > 0
-        gains = has_history and layout.in_ring(me) and not self._is_prepared_for(layout)
+        was_discovered = (
+            self.started_alone and not old_layout.version and layout.birth not in self._offered
+        )
+        has_history = was_discovered or old_layout.version > 0
+        gains_data = has_history and layout.in_ring(me) and not self._is_prepared_for(layout)
         is_same_change = (
-            layout.version == old.version + 1 and layout.second_members == self._synced_for
+            layout.version == old_layout.version + 1 and layout.second_members == self._synced_for
         )
         if layout.members != self._synced_for and not is_same_change:
             self._synced_for = ()  # Another change of the ring may come to the same members.
-        out = same and old.may_hold_data(me) and not layout.may_hold_data(me)
+        has_left = is_same_lineage and old_layout.may_hold_data(me) and not layout.may_hold_data(me)
         try:
             # A member without an actor id, or from another lineage, has lost its earlier votes.
-            is_new = not self._layout_store.node_state.actor or (has_history and not same)
-            forgot = is_new and layout.knows(me)
+            is_new = not self._layout_store.node_state.actor or (
+                has_history and not is_same_lineage
+            )
+            lost_votes = is_new and layout.knows(me)
             if self._storing_since is None:
                 self._storing_since = self._clock.seconds()
-            is_stored = await self._layout_store.adopt(layout, refill=gains, out=out, forgot=forgot)
+            is_stored = await self._layout_store.adopt(
+                layout, refill=gains_data, out=has_left, forgot=lost_votes
+            )
             self._storing_since = None
         except Exception as error:
             raise NotReady(f"{me} cannot store a layout of the ring: {error}") from error
         if is_stored and not self._stopped:
-            self._is_replacement = me in layout.removed and (forgot or self._is_replacement)
+            self._is_replacement = me in layout.removed and (lost_votes or self._is_replacement)
             self._apply(layout)
             self.advance_progress()
-            self._host.layout_changed(self._layout_store.out, old.has_handed_over(me))
+            self._host.layout_changed(self._layout_store.out, old_layout.has_handed_over(me))
             self.check_soon()
 
     def _is_prepared_for(self, layout: Layout) -> bool:
@@ -312,18 +325,19 @@ class LayoutService:
         After three or more versions the ring may have changed and changed back, so equal members
         prove nothing.
         """
-        old = self.layout
+        old_layout = self.layout
         if {member.name for member in layout.members} == {self.me.name}:
             return True  # No other member has data that this node could recover.
-        is_next = layout.continues(old) and layout.version <= old.version + 2
-        return is_next and layout.members in (old.members, self._synced_for)
+        is_next = layout.continues(old_layout) and layout.version <= old_layout.version + 2
+        return is_next and layout.members in (old_layout.members, self._synced_for)
 
     # Progress of this node and of the others.
 
     def report_synced(self, version: int) -> None:
         """Report that this node holds all the data it needs for the pending ring of this layout."""
         if version == self.layout.version and self.layout.stage == "coming":
-            self.synced, self._synced_for = version, self.layout.second_members
+            self.synced = version
+            self._synced_for = self.layout.second_members
             self.check_soon()
 
     def acked_layout(self, name: str) -> int:
@@ -343,70 +357,75 @@ class LayoutService:
     def waits_for(self) -> list[str]:
         return self.progress.waits_for(self.layout)
 
-    async def propose(self, make: Make, timeout: float) -> Layout:
-        """Reach consensus on `make(current layout)`, and return the layout then in force.
+    async def propose(self, build_layout: Make, timeout: float) -> Layout:
+        """Reach consensus on `build_layout(current layout)`, and return the layout then in force.
 
-        `make` returns None if there is nothing to do. Raises `NotReady` if there is no majority
-        within `timeout` seconds, or a live member lags behind. The error says if the change may
-        still take effect.
+        `build_layout` returns None if there is nothing to do. Raises `NotReady` if there is no
+        majority within `timeout` seconds, or a live member lags behind. The error says if the
+        change may still take effect.
         """
-        voted_on = 0
+        voted_version = 0
 
-        def make_for_vote(base: Layout) -> Layout | None:
-            nonlocal voted_on
-            value = make(base)
-            voted_on = base.version + 1 if value is not None else voted_on
+        def build_for_vote(base: Layout) -> Layout | None:
+            nonlocal voted_version
+            value = build_layout(base)
+            voted_version = base.version + 1 if value is not None else voted_version
             return value
 
         try:
-            return await self._propose(make, make_for_vote, timeout)
+            return await self._propose(build_layout, build_for_vote, timeout)
         except DynamoError as error:
-            error.is_rejection = not voted_on
-            if voted_on > self.layout.version:
+            error.is_rejection = not voted_version
+            if voted_version > self.layout.version:
                 error.args = (f"{error} {MAY_FOLLOW}",)
             raise
 
-    async def _propose(self, make: Make, make_for_vote: Make, timeout: float) -> Layout:
-        """Retry ballots until the timeout. `make_for_vote` runs just before each accept phase."""
-        until = self._clock.seconds() + timeout
+    async def _propose(self, build_layout: Make, build_for_vote: Make, timeout: float) -> Layout:
+        """Retry ballots until the timeout. `build_for_vote` runs just before each accept phase."""
+        deadline = self._clock.seconds() + timeout
         attempts = 0
 
-        def in_time(make: Make, base: Layout) -> Layout | None:
-            if self._clock.seconds() >= until + LATE_S:
+        def build_in_time(build_layout: Make, base: Layout) -> Layout | None:
+            if self._clock.seconds() >= deadline + LATE_S:
                 # The client has given up by now, and may have changed its mind.
                 raise NotReady(
                     f"{self.me.name} was paused past the deadline, so it abandoned this change."
                 )
-            return make(base)
+            return build_layout(base)
 
         while True:
             if self._layout_store.out:
                 # Its knowledge of the other members is outdated, so it must not propose anything.
                 raise NotReady(f"{self.me.name} is not in the ring any more.")
             base = self.layout
-            value = in_time(make, base)
+            value = build_in_time(build_layout, base)
             if value is None:
                 return base
-            late = self.progress.lagging_members(base)
-            again = partial(in_time, make_for_vote)
-            decided = None if late else await self.proposer.decide(base, value, again)
-            if decided is not None:
-                await self.adopt(decided)
-                self._announce(base, decided)
-            if decided == value:
+            lagging_members = self.progress.lagging_members(base)
+            rebuild = partial(build_in_time, build_for_vote)
+            decided_layout = (
+                None if lagging_members else await self.proposer.decide(base, value, rebuild)
+            )
+            if decided_layout is not None:
+                await self.adopt(decided_layout)
+                self._announce(base, decided_layout)
+            if decided_layout == value:
                 return value
-            if self._clock.seconds() >= until or self._stopped:
-                if late:
-                    why = f"layout {base.version} of the ring"
-                    raise NotReady(f"{', '.join(late)} must first use {why}. Try again soon.")
+            if self._clock.seconds() >= deadline or self._stopped:
+                if lagging_members:
+                    required_layout = f"layout {base.version} of the ring"
+                    raise NotReady(
+                        f"{', '.join(lagging_members)} must first use {required_layout}. "
+                        "Try again soon."
+                    )
                 raise NotReady(
                     "A ring change needs a majority of the members, and too few agreed: "
                     f"{self.proposer.why}."
                 )
             attempts += 1
-            if decided is None:
-                wait = self._rng.uniform(0.5, 1) * min(attempts, 5) * BACKOFF_S
-                await deferLater(self._clock, wait)  # type: ignore[arg-type]
+            if decided_layout is None:
+                backoff_s = self._rng.uniform(0.5, 1) * min(attempts, 5) * BACKOFF_S
+                await deferLater(self._clock, backoff_s)  # type: ignore[arg-type]
 
     # Proposals that this node makes by itself.
 
@@ -442,19 +461,19 @@ class LayoutService:
         self.progress.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
             Deferred.fromCoroutine(self._try_change(self.adopt(self._own_decision)))
-        make = None if self._busy or not self._host.may_propose() else self._wanted()
-        if make is not None:
-            proposed = Deferred.fromCoroutine(
-                self._try_change(self.propose(make, PROPOSE_TIMEOUT_S))
+        build_layout = None if self._busy or not self._host.may_propose() else self._wanted()
+        if build_layout is not None:
+            proposal = Deferred.fromCoroutine(
+                self._try_change(self.propose(build_layout, PROPOSE_TIMEOUT_S))
             )
-            proposed.addBoth(self._proposed)
+            proposal.addBoth(self._proposed)
 
     @property
     def _is_at_rest(self) -> bool:
         """True if this node is in a stable ring that all live members have acknowledged."""
         layout = self.layout
-        is_known = self.min_layout == self.acked_version == layout.version
-        return is_known and layout.stage == "steady" and layout.in_ring(self.me.name)
+        is_acked = self.min_layout == self.acked_version == layout.version
+        return is_acked and layout.stage == "steady" and layout.in_ring(self.me.name)
 
     def advance_progress(self) -> None:
         """Acknowledge the present layout once no request uses an older one. Raise `min_layout` once
@@ -470,8 +489,8 @@ class LayoutService:
             self.acked_version = layout.version
         if self.min_layout < layout.version and self.progress.is_acked_by_all(layout):
             self.min_layout = layout.version
-        named = self._layout_store.node_state.actor != ""
-        role = Role.ACTIVE if named and layout.in_ring(self.me.name) else Role.JOINING
+        has_actor = self._layout_store.node_state.actor != ""
+        role = Role.ACTIVE if has_actor and layout.in_ring(self.me.name) else Role.JOINING
         may_be_added = is_first(self.me.name) and not self._host.processes.has_disks(layout)
         if layout.version and not (may_be_added or layout.knows(self.me.name)):
             role = Role.ACTIVE  # Otherwise another joiner would add it as a host with one process.
@@ -493,24 +512,26 @@ class LayoutService:
         if not layout.version:
             founders = self._host.processes.founders()
             return partial(self._bootstrap, founders) if founders else None
-        mine = on_host(layout.next_members, me.name)
+        current_members = on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.
         may_stay = self._is_replacement or layout.is_evicted(me.name)
-        leaving = layout.in_ring(me.name) and not mine and not may_stay
-        own = mine if leaving else self._host.processes.own_members(layout)
-        if layout.stage != "going" and set(own) != set(mine):
-            may = self._may_propose_join(layout) and (
+        is_leaving = layout.in_ring(me.name) and not current_members and not may_stay
+        desired_members = (
+            current_members if is_leaving else self._host.processes.own_members(layout)
+        )
+        if layout.stage != "going" and set(desired_members) != set(current_members):
+            may_propose = self._may_propose_join(layout) and (
                 layout.knows(me.name) or self._host.is_reached()
             )
-            return (lambda base: self._with_own_host(base, layout.version)) if may else None
-        lost = self._host.processes.lost_members()
-        if lost and layout.stage == "coming" and self._without_lost(layout, layout.version):
+            return (lambda base: self._with_own_host(base, layout.version)) if may_propose else None
+        lost_members = self._host.processes.lost_members()
+        if lost_members and layout.stage == "coming" and self._without_lost(layout, layout.version):
             return lambda base: self._without_lost(base, layout.version)
-        if any(self.progress.can_drop_old_ring(layout, name) for name in lost):
+        if any(self.progress.can_drop_old_ring(layout, name) for name in lost_members):
             return lambda base: base.finish() if base.version == layout.version else None
         if layout.stage == "steady":
-            if retired := self._host.processes.retired_members(layout):
-                return lambda base: base.forget_evicted(retired) if base == layout else None
+            if retired_members := self._host.processes.retired_members(layout):
+                return lambda base: base.forget_evicted(retired_members) if base == layout else None
             # This node may have forgotten a vote on the next version. If that version repeats the
             # present ring, the node can vote on the one after it as usual.
             if self._layout_store.forgot_until > layout.version and self.progress.can_agree(layout):
@@ -534,18 +555,20 @@ class LayoutService:
     def _with_own_host(self, base: Layout, version: int) -> Layout | None:
         """Return a layout that applies this host's configuration and adds all joining hosts."""
         processes = self._host.processes
-        if base.version != version or not (own := processes.own_members(base)):
+        if base.version != version or not (own_members := processes.own_members(base)):
             return None
         members = base.next_members
-        for host in (own, *processes.joiners(base)):
-            members = with_member(members, *host)
+        for host_members in (own_members, *processes.joiners(base)):
+            members = with_member(members, *host_members)
         return base.change(members, lost=processes.lost_members())
 
     def _without_lost(self, base: Layout, version: int) -> Layout | None:
         """Return a layout that stops waiting for disks that failed while they were being
         drained."""
-        lost = self._host.processes.lost_members()
-        return base.change(base.next_members, lost=lost) if base.version == version else None
+        lost_members = self._host.processes.lost_members()
+        return (
+            base.change(base.next_members, lost=lost_members) if base.version == version else None
+        )
 
     def _may_propose_join(self, layout: Layout) -> bool:
         """Return True if it is this node's turn to propose its join.
@@ -557,7 +580,7 @@ class LayoutService:
         rank = 0
         joiners = {} if layout.knows(self.me.name) else self._host.peers.joiners(layout)
         if joiners:
-            rank = 1 + sum(m.name < self.me.name for m, ready in joiners.items() if ready)
+            rank = 1 + sum(m.name < self.me.name for m, is_ready in joiners.items() if is_ready)
         if self._joining_since[0] != layout.version:
             self._joining_since = (layout.version, now)
         return now >= self._joining_since[1] + min(JOIN_STAGGER_S * rank, JOIN_STAGGER_MAX_S)
@@ -568,18 +591,18 @@ class LayoutService:
         version = self.layout.version
         if self._ready_since[0] != version:
             self._ready_since = (version, now)
-        live = [host for host in self.layout.hosts if self.is_awaited(host)]
-        if self.me.name not in live:
+        live_hosts = [host for host in self.layout.hosts if self.is_awaited(host)]
+        if self.me.name not in live_hosts:
             return False
-        return now >= self._ready_since[1] + YIELD_S * live.index(self.me.name)
+        return now >= self._ready_since[1] + YIELD_S * live_hosts.index(self.me.name)
 
     def _announce(self, base: Layout, layout: Layout) -> None:
         """Send a decided layout to all live members, old and new. Gossip covers any that miss
         it."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
             if self.progress.is_running(name):
-                sent = self._host.replica(name).call(LayoutLearn(layout))
-                sent.addErrback(lambda f: f.trap(DynamoError) and None)
+                delivery = self._host.replica(name).call(LayoutLearn(layout))
+                delivery.addErrback(lambda f: f.trap(DynamoError) and None)
 
     async def _try_change(self, change: Awaitable[object]) -> None:
         self._busy = True

@@ -136,15 +136,15 @@ def members_after(change: RingChange, layout: Layout, joiner: RingMember) -> tup
         if any(m.name == change.name for m in members):
             raise Refused("already_member", f"{change.name} is in the ring already.")
         names = [member_name(change.name, index) for index in range(change.processes)]
-        own = [msgspec.structs.replace(joiner, name=name) for name in names]
-        return with_member(members, *[_changed(member, change) for member in own])
+        new_members = [msgspec.structs.replace(joiner, name=name) for name in names]
+        return with_member(members, *[_changed(member, change) for member in new_members])
     if change.kind in ("leave", "remove"):
         for host in change.hosts:
             if not layout.may_hold_data(host):
                 raise NoSuchMember(host)
         return without(members, *change.hosts)
-    if present := on_host(members, change.name):
-        return with_member(members, *[_changed(member, change) for member in present])
+    if host_members := on_host(members, change.name):
+        return with_member(members, *[_changed(member, change) for member in host_members])
     raise NoSuchMember(change.name)
 
 
@@ -166,33 +166,39 @@ def plan(
     factor of any bucket. At most `limit` moves are listed.
     """
     after = Ring(members, before.partitions, before.copies)
-    objects_each, bytes_each = _copy_size(before, held)
-    listed: list[Move] = []
-    received: Counter[str] = Counter()
-    lowest = before.copies
+    replica_objects, replica_bytes = _copy_size(before, held)
+    moves: list[Move] = []
+    moves_by_target: Counter[str] = Counter()
+    lowest_copies = before.copies
     for partition in range(before.partitions):
-        old = _owners(before, partition)
-        new = _owners(after, partition)
-        whole = sum(o in alive and o not in restoring for o in old[:copies_least])
-        lowest = min(lowest, whole, sum(o in alive for o in new[:copies_least]))
-        for source, target in _transfers(old, new, alive):
-            received[target] += 1
-            if len(listed) < limit:
-                listed.append(Move(partition, source, target, round(bytes_each)))
-    moved = received.total()
-    largest = max(received.values(), default=0)
+        old_owners = _owners(before, partition)
+        new_owners = _owners(after, partition)
+        complete_copies = sum(
+            owner in alive and owner not in restoring for owner in old_owners[:copies_least]
+        )
+        lowest_copies = min(
+            lowest_copies,
+            complete_copies,
+            sum(owner in alive for owner in new_owners[:copies_least]),
+        )
+        for source, target in _transfers(old_owners, new_owners, alive):
+            moves_by_target[target] += 1
+            if len(moves) < limit:
+                moves.append(Move(partition, source, target, round(replica_bytes)))
+    move_count = moves_by_target.total()
+    most_moves = max(moves_by_target.values(), default=0)
     copies = after.partitions * min(after.copies, len(after.hosts))
     # Members copy in parallel, so the one that receives most is the last to finish.
-    seconds = largest * max(objects_each / rates.objects, bytes_each / rates.bytes)
+    seconds = most_moves * max(replica_objects / rates.objects, replica_bytes / rates.bytes)
     return ChangePlan(
         now=before.version,
         then=after.version,
-        moves=tuple(listed),
-        moved=moved,
-        bytes=round(moved * bytes_each),
-        lowest_copies=lowest,
+        moves=tuple(moves),
+        moved=move_count,
+        bytes=round(move_count * replica_bytes),
+        lowest_copies=lowest_copies,
         seconds=round(seconds, 1),
-        moved_share=moved / copies if copies else 0.0,
+        moved_share=move_count / copies if copies else 0.0,
         ideal_share=_grown(before, after) / copies if copies else 0.0,
     )
 
@@ -217,11 +223,11 @@ def refusal_reason(
     for host in hosts:
         if refusal := _refusal_by_host(kind, host, layout, liveness, me):
             return refusal
-    by_role = [_refusal_by_role(kind, host, layout) for host in hosts]
-    if all(by_role):
-        return by_role[0]
-    by_size = _refusal_by_size(kind, hosts, layout, 0 if force else copies_wanted)
-    return by_size or _refusal_by_departures(kind, hosts, layout, copies_wanted)
+    role_refusals = [_refusal_by_role(kind, host, layout) for host in hosts]
+    if all(role_refusals):
+        return role_refusals[0]
+    size_refusal = _refusal_by_size(kind, hosts, layout, 0 if force else copies_wanted)
+    return size_refusal or _refusal_by_departures(kind, hosts, layout, copies_wanted)
 
 
 def why_not(
@@ -230,35 +236,38 @@ def why_not(
     """Return the reason why a planned change would be refused now, as a sentence, or None."""
     if change.kind in ("leave", "remove"):
         kind: Literal["leave", "remove"] = "leave" if change.kind == "leave" else "remove"
-        refused = refusal_reason(
+        refusal = refusal_reason(
             kind, change.name, layout, liveness, copies_wanted, me, others=change.others
         )
-        return str(refused) if refused is not None else None
+        return str(refusal) if refusal is not None else None
     return NEARLY_THROUGH if layout.stage == "going" else None
 
 
 def describe_missing_votes(votes: Votes, removed: Sequence[str]) -> str:
     """Explain why a ring change cannot be decided, and what to do. It would remove `removed`."""
     shortfall = votes.needed - len(votes.present)
-    absent = sorted(votes.absent if shortfall > 0 else votes.absent - votes.exempt)
-    verb = "is" if len(absent) == 1 else "are"
-    them = "it" if len(absent) == 1 else "them"
-    down = f"{format_names(absent)} {verb} down. Start {them} again."
-    if_lost = "If it is permanently lost" if len(absent) == 1 else "If they are permanently lost"
-    replace = f"`dynamo ring replace {quote(absent[0])}`"
+    absent_voters = sorted(votes.absent if shortfall > 0 else votes.absent - votes.exempt)
+    verb = "is" if len(absent_voters) == 1 else "are"
+    pronoun = "it" if len(absent_voters) == 1 else "them"
+    down_advice = f"{format_names(absent_voters)} {verb} down. Start {pronoun} again."
+    if_lost = (
+        "If it is permanently lost" if len(absent_voters) == 1 else "If they are permanently lost"
+    )
+    replace_command = f"`dynamo ring replace {quote(absent_voters[0])}`"
     if shortfall > 0:
-        count = them if len(absent) == 1 else f"{shortfall} of them"
+        count = pronoun if len(absent_voters) == 1 else f"{shortfall} of them"
         return (
             f"A ring change needs {votes.needed} of the {len(votes.present | votes.absent)} "
-            f"members, but {down} {if_lost}, first replace {count} with "
-            f"{'an empty node' if shortfall == 1 else 'empty nodes'}. {replace} prints the steps."
+            f"members, but {down_advice} {if_lost}, first replace {count} with "
+            f"{'an empty node' if shortfall == 1 else 'empty nodes'}. {replace_command} prints "
+            "the steps."
         )
-    when = "in the same command" if removed else "first"
+    timing = "in the same command" if removed else "first"
     return (
         f"The data directory of {format_names(votes.forgetful)} was replaced or reset, so this "
-        f"ring change needs every member that it does not remove. But {down} {if_lost}, replace "
-        f"{them} ({replace}), or remove {them} {when}: "
-        f"`dynamo ring remove {join(sorted({*removed, *absent}))}`."
+        f"ring change needs every member that it does not remove. But {down_advice} {if_lost}, "
+        f"replace {pronoun} ({replace_command}), or remove {pronoun} {timing}: "
+        f"`dynamo ring remove {join(sorted({*removed, *absent_voters}))}`."
     )
 
 
@@ -313,36 +322,38 @@ def _refusal_by_role(kind: str, name: str, layout: Layout) -> Refused | None:
     """Reject decommissioning a host that is joining or leaving. It can still be removed."""
     is_removed = name in layout.removed and not layout.is_evicted(name)
     if not on_host(layout.next_members, name) and (kind == "leave" or is_removed):
-        why = f"{name} is leaving already. `dynamo status` shows the progress."
+        reason = f"{name} is leaving already. `dynamo status` shows the progress."
     elif kind == "leave" and not layout.in_ring(name):
-        why = f"{name} is still joining. Wait until it has joined, or stop it and remove it."
+        reason = f"{name} is still joining. Wait until it has joined, or stop it and remove it."
     else:
         return None
-    return Refused("change_under_way", why)
+    return Refused("change_under_way", reason)
 
 
 def _refusal_by_size(
     kind: str, hosts: Sequence[str], layout: Layout, copies: int
 ) -> Refused | None:
     """Reject a change that leaves no host, or fewer hosts than replicas."""
-    staying = without(layout.next_members, *hosts)
+    remaining_members = without(layout.next_members, *hosts)
     name = next((host for host in hosts if on_host(layout.next_members, host)), hosts[0])
-    if not staying and kind == "leave":
+    if not remaining_members and kind == "leave":
         return Refused("last_member", f"{name} is the last member. All data would be lost.")
-    if not staying:
+    if not remaining_members:
         return Refused(
             "last_member",
             f"All other members are leaving. If {name} is permanently lost, start an "
             f"empty node under the name {name}, which copies their data.",
         )
-    if (left := count_hosts(staying)) >= copies or staying == layout.next_members:
+    if (
+        host_count := count_hosts(remaining_members)
+    ) >= copies or remaining_members == layout.next_members:
         return None
-    which = "it" if len(hosts) == 1 else name
-    other = f", or replace {which} by starting an empty node under the name {name}"
+    subject = "it" if len(hosts) == 1 else name
+    alternative = f", or replace {subject} by starting an empty node under the name {name}"
     return Refused(
         "too_few_members",
-        f"Without {format_names(hosts)} there are {left} members for {copies} replicas: add a "
-        f"node first{other if kind == 'remove' else ''}, or send "
+        f"Without {format_names(hosts)} there are {host_count} members for {copies} replicas: add "
+        f"a node first{alternative if kind == 'remove' else ''}, or send "
         '{"force": true} to continue with fewer replicas.',
     )
 
@@ -352,17 +363,17 @@ def _refusal_by_departures(
 ) -> Refused | None:
     """Reject a change in which live hosts leave, if the rest could lack acknowledged writes."""
     leavers = [host for host in layout.hosts if layout.leaves_by_itself(host) and host not in hosts]
-    before = min(copies, len(layout.hosts))
-    after = min(copies, count_hosts(without(layout.next_members, *hosts)))
-    if keeps_majorities(before, after) or (kind == "remove" and not leavers):
+    copies_before = min(copies, len(layout.hosts))
+    copies_after = min(copies, count_hosts(without(layout.next_members, *hosts)))
+    if keeps_majorities(copies_before, copies_after) or (kind == "remove" and not leavers):
         return None
     # Their departure may be waiting for these hosts.
     commands = ", ".join(f"`dynamo ring cancel {quote(host)}`" for host in leavers)
-    cancel = f" Or cancel their departure first: {commands}." if leavers else ""
+    cancel_advice = f" Or cancel their departure first: {commands}." if leavers else ""
     return Refused(
         "change_under_way",
         f"Other members are leaving already. Without {format_names(hosts)} as well, data that only "
-        f"these members hold would be lost. Try again when they have left.{cancel}",
+        f"these members hold would be lost. Try again when they have left.{cancel_advice}",
     )
 
 
@@ -372,35 +383,39 @@ def _owners(ring: Ring, partition: int) -> tuple[str, ...]:
 
 
 def _transfers(
-    old: tuple[str, ...], new: tuple[str, ...], alive: AbstractSet[str]
+    old_owners: tuple[str, ...], new_owners: tuple[str, ...], alive: AbstractSet[str]
 ) -> Iterator[tuple[str | None, str]]:
     """Yield (source, target) for each new owner of a partition.
 
     The preferred source is on the same host, then a departing owner, then the first live owner.
     """
-    targets = [name for name in new if name not in old]
+    targets = [name for name in new_owners if name not in old_owners]
     if not targets:
         return
-    there = [name for name in old if name in alive]
-    on_hosts = {host_of(name): name for name in there}
-    hosts = set(map(host_of, new))
-    sources = (name for name in there if host_of(name) not in hosts)
+    live_owners = [name for name in old_owners if name in alive]
+    owner_by_host = {host_of(name): name for name in live_owners}
+    new_hosts = set(map(host_of, new_owners))
+    sources = (name for name in live_owners if host_of(name) not in new_hosts)
     for target in targets:
-        yield on_hosts.get(host_of(target)) or next(sources, there[0] if there else None), target
+        yield (
+            owner_by_host.get(host_of(target))
+            or next(sources, live_owners[0] if live_owners else None),
+            target,
+        )
 
 
-def _copy_size(ring: Ring, held: Mapping[str, Held]) -> tuple[float, float]:
+def _copy_size(ring: Ring, usage: Mapping[str, Held]) -> tuple[float, float]:
     """Return the average number of objects and bytes in one replica of a partition."""
-    reporting = [m.name for m in ring.members if m.name in held]
-    owned = sum(ring.partitions_owned(name) for name in reporting)
-    if not owned:
+    reporters = [m.name for m in ring.members if m.name in usage]
+    replica_count = sum(ring.partitions_owned(name) for name in reporters)
+    if not replica_count:
         return 0.0, 0.0
-    objects = sum(held[name].objects for name in reporting)
-    return objects / owned, sum(held[name].bytes for name in reporting) / owned
+    objects = sum(usage[name].objects for name in reporters)
+    return objects / replica_count, sum(usage[name].bytes for name in reporters) / replica_count
 
 
 def _grown(before: Ring, after: Ring) -> float:
     """Return the total increase of the members' shares, in partition replicas."""
     shares = {m.name: before.share(m.name) for m in before.members}
-    grown = [after.share(m.name) - shares.get(m.name, 0.0) for m in after.members]
-    return sum(more for more in grown if more > 0)
+    deltas = [after.share(m.name) - shares.get(m.name, 0.0) for m in after.members]
+    return sum(delta for delta in deltas if delta > 0)

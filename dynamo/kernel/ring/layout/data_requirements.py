@@ -91,7 +91,7 @@ class PullRequirements:
 
 
 def gained_partitions(
-    ring: Ring, coming: Ring, me: str, copy_counts: Iterable[int]
+    ring: Ring, pending_ring: Ring, me: str, copy_counts: Iterable[int]
 ) -> list[tuple[int, int]]:
     """Return the (partition, replication factor) pairs that `me` must pull.
 
@@ -103,8 +103,11 @@ def gained_partitions(
         (partition, copies)
         for partition in range(ring.partitions)
         for copies in copy_counts
-        if me in (new := coming.owners(partition, copies))
-        and (me not in (old := ring.owners(partition, copies)) or len(new) < len(old))
+        if me in (new_owners := pending_ring.owners(partition, copies))
+        and (
+            me not in (old_owners := ring.owners(partition, copies))
+            or len(new_owners) < len(old_owners)
+        )
     ]
 
 
@@ -123,7 +126,7 @@ def shrunk_partitions(
 
 def owners_without_data(
     ring: Ring,
-    coming: Ring,
+    pending_ring: Ring,
     copy_counts: Iterable[int],
     *,
     removed: Collection[str],
@@ -138,19 +141,19 @@ def owners_without_data(
     either down and `removed`, or `full` and remains an owner.
     """
     for partition, copies in itertools.product(range(ring.partitions), sorted(set(copy_counts))):
-        old = ring.owners(partition, copies)
-        new = coming.owners(partition, copies)
-        if set(new) == set(old) or any(synced(name) for name in new):
+        old_owners = ring.owners(partition, copies)
+        new_owners = pending_ring.owners(partition, copies)
+        if set(new_owners) == set(old_owners) or any(synced(name) for name in new_owners):
             continue
-        surviving = [name for name in old if name not in removed or there(name)]
-        if not all(name in full and name in new for name in surviving):
-            return new
+        survivors = [name for name in old_owners if name not in removed or there(name)]
+        if not all(name in full and name in new_owners for name in survivors):
+            return new_owners
     return ()
 
 
 def owners_left_behind(
-    old: Ring,
-    new: Ring,
+    old_ring: Ring,
+    new_ring: Ring,
     copy_counts: Iterable[int],
     *,
     removed: Collection[str],
@@ -161,20 +164,24 @@ def owners_left_behind(
     `follows(name)` is True if the member will learn of the new ring. A majority that does not still
     forms a quorum in the old ring. Members in `removed` are never returned.
     """
-    for partition, copies in itertools.product(range(old.partitions), sorted(set(copy_counts))):
-        owners = old.owners(partition, copies)
-        behind = [name for name in owners if not follows(name)]
-        if len(behind) < majority(len(owners)) or set(owners) == set(new.owners(partition, copies)):
+    for partition, copies in itertools.product(
+        range(old_ring.partitions), sorted(set(copy_counts))
+    ):
+        owners = old_ring.owners(partition, copies)
+        lagging_owners = [name for name in owners if not follows(name)]
+        if len(lagging_owners) < majority(len(owners)) or set(owners) == set(
+            new_ring.owners(partition, copies)
+        ):
             continue
-        missed = tuple([name for name in behind if name not in removed])
-        if missed:
-            return missed
+        stale_owners = tuple([name for name in lagging_owners if name not in removed])
+        if stale_owners:
+            return stale_owners
     return ()
 
 
 def pull_requirements(
     ring: Ring,
-    coming: Ring,
+    pending_ring: Ring,
     me: str,
     copy_counts: Iterable[int],
     *,
@@ -183,26 +190,34 @@ def pull_requirements(
     taken: Callable[[Pair], bool],
     needs_all_owners: Collection[tuple[int, int]] = (),
 ) -> PullRequirements:
-    """Return what `me` must pull before reads switch to the ring `coming`.
+    """Return what `me` must pull before reads switch to the ring `pending_ring`.
 
     `there(name)` is False for down members, and `taken(pair)` is True for finished pulls. Down
     owners are awaited if a majority needs them, unless they are `removed`. Partitions in
     `needs_all_owners` have an incomplete source or shrink too far, so a majority is not enough.
     """
     pairs: list[Pair] = []
-    waiting: dict[int, set[str]] = {}
-    for partition, copies in gained_partitions(ring, coming, me, copy_counts):
+    awaited_owners: dict[int, set[str]] = {}
+    for partition, copies in gained_partitions(ring, pending_ring, me, copy_counts):
         owners = ring.owners(partition, copies)
-        sources = [o for o in owners if o == me or there(o) or taken((partition, o, copies))]
-        absent = [o for o in owners if o not in sources and o not in removed]
-        counted = len(sources) + len(absent)
+        sources = [
+            owner
+            for owner in owners
+            if owner == me or there(owner) or taken((partition, owner, copies))
+        ]
+        absent_owners = [owner for owner in owners if owner not in sources and owner not in removed]
+        owner_count = len(sources) + len(absent_owners)
         # Fewer owners than a majority may all lack an acknowledged write.
-        short = counted > 0 and len(sources) < majority(counted)
-        short |= bool(absent) and (partition, copies) in needs_all_owners
-        if short:
-            waiting.setdefault(partition, set()).update(absent)
-        wanted = [o for o in owners if o in sources or (short and o in absent)]
+        is_short = owner_count > 0 and len(sources) < majority(owner_count)
+        is_short |= bool(absent_owners) and (partition, copies) in needs_all_owners
+        if is_short:
+            awaited_owners.setdefault(partition, set()).update(absent_owners)
+        required_owners = [
+            owner for owner in owners if owner in sources or (is_short and owner in absent_owners)
+        ]
         # Prefer a source on the same host, to save network traffic.
-        wanted.sort(key=lambda owner: host_of(owner) != host_of(me))
-        pairs.extend([(partition, owner, copies) for owner in wanted if owner != me])
-    return PullRequirements(tuple(pairs), {p: tuple(sorted(names)) for p, names in waiting.items()})
+        required_owners.sort(key=lambda owner: host_of(owner) != host_of(me))
+        pairs.extend([(partition, owner, copies) for owner in required_owners if owner != me])
+    return PullRequirements(
+        tuple(pairs), {p: tuple(sorted(names)) for p, names in awaited_owners.items()}
+    )

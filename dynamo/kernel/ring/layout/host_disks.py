@@ -57,23 +57,25 @@ def list_faulty(disks: Mapping[str, Iterable[HostDisk]]) -> list[str]:
 
 
 def members_with_disks(
-    first: RingMember,
+    primary: RingMember,
     disks: Sequence[HostDisk],
-    present: Iterable[RingMember],
+    current_members: Iterable[RingMember],
     is_ready: Callable[[HostDisk], bool],
 ) -> tuple[RingMember, ...]:
     """Return the ring members that a host should have, or () if it has no usable disk.
 
-    `first` supplies the host's attributes. A `present` member that is missing from `disks` stays,
+    `primary` supplies the host's attributes. A current member that is missing from `disks` stays,
     because it may only be unmounted. A replaced disk stays until its successor `is_ready`, so that
     its data does not fill the other disks.
     """
-    kept = {m.name: replace(first, name=m.name, size=m.size, place=m.place) for m in present}
-    awaited = {disk.place for disk in disks if disk.state == "stays" and not is_ready(disk)}
+    by_name = {
+        m.name: replace(primary, name=m.name, size=m.size, place=m.place) for m in current_members
+    }
+    awaited_slots = {disk.place for disk in disks if disk.state == "stays" and not is_ready(disk)}
     for disk in disks:
-        name = member_name(first.name, disk.index)
-        was_there = kept.pop(name, None) is not None
-        if is_ready(disk) if disk.state == "stays" else was_there and disk.place in awaited:
-            kept[name] = replace(first, name=name, size=disk.size, place=disk.place)
-    members = tuple({first.name: first, **kept}.values())
+        name = member_name(primary.name, disk.index)
+        was_member = by_name.pop(name, None) is not None
+        if is_ready(disk) if disk.state == "stays" else was_member and disk.place in awaited_slots:
+            by_name[name] = replace(primary, name=name, size=disk.size, place=disk.place)
+    members = tuple({primary.name: primary, **by_name}.values())
     return members if any(member.size for member in members) else ()

@@ -102,8 +102,8 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def knows(self, name: str) -> bool:
         """Return True if the member is in either ring."""
-        now, second = self._names
-        return name in now or name in second
+        read_names, second_names = self._names
+        return name in read_names or name in second_names
 
     def is_evicted(self, name: str) -> bool:
         return any(member.name == name for member in self.evicted)
@@ -118,9 +118,9 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def role(self, name: str) -> Literal["joining", "active", "leaving"]:
         """Return a member's role in the ring. A node that is in neither ring counts as joining."""
-        now, second = self._names
-        if name in (second if self.stage == "coming" else now):
-            return "active" if name in now else "joining"
+        read_names, second_names = self._names
+        if name in (second_names if self.stage == "coming" else read_names):
+            return "active" if name in read_names else "joining"
         return "leaving" if self.knows(name) else "joining"
 
     def leaves_by_itself(self, name: str) -> bool:
@@ -180,32 +180,36 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         allowed while the old ring drains. `removed` is a permanently lost host, and `lost` lists
         members whose disks are lost. Evicted members among `members` are readmitted.
         """
-        wanted = _sorted(members)
+        target_members = _sorted(members)
         assert self.stage != "going", "the old ring has to drain before the next change"
-        leaving = self._names[0] - {member.name for member in wanted}
-        gone = tuple(sorted(leaving & {*self.removed, *self.members_of(removed), *lost}))
-        if wanted == self.next_members and gone == self.removed:
+        leavers = self._names[0] - {member.name for member in target_members}
+        removed_names = tuple(sorted(leavers & {*self.removed, *self.members_of(removed), *lost}))
+        if target_members == self.next_members and removed_names == self.removed:
             return None
-        if wanted == self.members:
-            return self._successor(members=wanted)
-        if len(self.hosts) == 2 and removed in gone:
-            return self._go_on_alone(removed, wanted)
-        return self._successor(members=self.members, second=wanted, coming=True, removed=gone)
+        if target_members == self.members:
+            return self._successor(members=target_members)
+        if len(self.hosts) == 2 and removed in removed_names:
+            return self._go_on_alone(removed, target_members)
+        return self._successor(
+            members=self.members, second=target_members, coming=True, removed=removed_names
+        )
 
     def remove_hosts(self, hosts: Sequence[str]) -> Layout | None:
         """Return the layout that removes permanently lost hosts together. See `change`."""
         voter = next(filter(self.in_ring, hosts), "")
-        lost = [name for host in hosts for name in self.members_of(host)]
+        lost_members = [name for host in hosts for name in self.members_of(host)]
         base = self.without_evicted(hosts)
-        successor = base.change(without(self.next_members, *hosts), removed=voter, lost=lost)
+        successor = base.change(
+            without(self.next_members, *hosts), removed=voter, lost=lost_members
+        )
         return successor or self.forget_evicted(hosts)
 
     def evict(self, names: Collection[str]) -> Layout | None:
         """Return the layout that removes hosts or members, but lets them rejoin. See `change`."""
-        staying = without(self.next_members, *names)
-        members = [member for member in self.next_members if member not in staying]
+        remaining_members = without(self.next_members, *names)
+        members = [member for member in self.next_members if member not in remaining_members]
         base = msgspec.structs.replace(self, evicted=_sorted((*self.evicted, *members)))
-        return base.change(staying, lost=[member.name for member in members])
+        return base.change(remaining_members, lost=[member.name for member in members])
 
     def forget_evicted(self, names: Collection[str]) -> Layout | None:
         """Return the layout that makes the removal of evicted hosts or members final, or None."""
@@ -249,22 +253,26 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         assert self.stage == "going", "no ring is draining"
         return msgspec.structs.replace(self, second_members=(), removed=())
 
-    def _go_on_alone(self, gone: str, wanted: tuple[RingMember, ...]) -> Layout:
+    def _go_on_alone(self, removed_host: str, target_members: tuple[RingMember, ...]) -> Layout:
         """Return the layout after one of two hosts has removed the other without its vote.
 
         The other host may have done the same, so a new lineage id keeps the two rings apart. The
         old ring ends immediately, or that host could rejoin it and be evicted permanently. Further
-        members in `wanted` become pending.
+        members in `target_members` become pending.
         """
-        staying = without(self.members, gone)
-        names = [member.name for member in staying]
+        remaining_members = without(self.members, removed_host)
+        names = [member.name for member in remaining_members]
         seed = f"{self.birth} {self.version + 1} {names}".encode()
-        drawn = int.from_bytes(blake2b(seed, digest_size=BIRTH_BITS // 8).digest())
-        grows = wanted != staying
-        alone = self._successor(members=staying, second=wanted if grows else (), coming=grows)
+        birth_bits = int.from_bytes(blake2b(seed, digest_size=BIRTH_BITS // 8).digest())
+        is_growing = target_members != remaining_members
+        successor = self._successor(
+            members=remaining_members,
+            second=target_members if is_growing else (),
+            coming=is_growing,
+        )
         return msgspec.structs.replace(
-            alone,
-            birth=(self.birth >> BIRTH_BITS << BIRTH_BITS) + drawn,
+            successor,
+            birth=(self.birth >> BIRTH_BITS << BIRTH_BITS) + birth_bits,
             former_births=(*self.former_births, self.birth),
             key=self.shared_key,
         )
@@ -272,9 +280,9 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def _names(self) -> tuple[frozenset[str], frozenset[str]]:
         """The names in both rings. They are cached, because each gossip update looks them up."""
-        now = self.members
-        second = self.second_members
-        return frozenset(m.name for m in now), frozenset(m.name for m in second)
+        read_members = self.members
+        second_members = self.second_members
+        return frozenset(m.name for m in read_members), frozenset(m.name for m in second_members)
 
     @cached_property
     def _sorted_names(self) -> tuple[str, ...]:
@@ -313,13 +321,17 @@ NONE = Layout()
 """The layout of a node that has not yet bootstrapped or joined a cluster."""
 
 
-def are_compatible(mine: int, theirs: int, min_layout: int = 0) -> bool:
-    """Return True if a node on layout `mine` may serve a request from a node on layout `theirs`.
+def are_compatible(local_version: int, peer_version: int, min_layout: int = 0) -> bool:
+    """Return True if a node on layout `local_version` may serve a peer on layout `peer_version`.
 
     Neighbouring layouts are compatible. 0 stands for an unknown layout and is always accepted. No
     known member uses a layout below `min_layout`, so requests from there are refused.
     """
-    return not mine or not theirs or (theirs >= min_layout and abs(mine - theirs) <= 1)
+    return (
+        not local_version
+        or not peer_version
+        or (peer_version >= min_layout and abs(local_version - peer_version) <= 1)
+    )
 
 
 def keeps_majorities(before: int, after: int) -> bool:
@@ -332,9 +344,9 @@ def keeps_majorities(before: int, after: int) -> bool:
     return (before - 1) // 2 <= after // 2
 
 
-def with_member(members: Iterable[RingMember], *own: RingMember) -> tuple[RingMember, ...]:
-    """Return `members` with all members of one host replaced by `own`."""
-    return (*without(members, host_of(own[0].name)), *own)
+def with_member(members: Iterable[RingMember], *host_members: RingMember) -> tuple[RingMember, ...]:
+    """Return `members` with all members of one host replaced by `host_members`."""
+    return (*without(members, host_of(host_members[0].name)), *host_members)
 
 
 def on_host(members: Iterable[RingMember], host: str) -> tuple[RingMember, ...]:
@@ -368,26 +380,28 @@ def missing_step(layout: Layout, name: str, *, there: bool, uses: int, synced: i
     """
     if layout.stage == "steady":
         return ""
-    coming = layout.stage == "coming"
+    is_pending = layout.stage == "coming"
     if not there:
         # A leaving member may hold the only replica of some data, such as hints.
-        leaves = layout.leaves_by_itself(name) and synced < layout.version
-        is_needed = leaves or not layout.in_ring(name)
-        return "presence" if coming and is_needed else ""
+        must_hand_over = layout.leaves_by_itself(name) and synced < layout.version
+        is_needed = must_hand_over or not layout.in_ring(name)
+        return "presence" if is_pending and is_needed else ""
     if uses < layout.version:
         return "use"
-    return "data" if coming and synced < layout.version else ""
+    return "data" if is_pending and synced < layout.version else ""
 
 
 FOLLOWING = "Older requests must end there first. Stop a member that stays behind for minutes."
 
 
-def describe_waiting(layout: Layout, lacks: Iterable[tuple[str, Lack]]) -> list[str]:
+def describe_waiting(layout: Layout, missing_steps: Iterable[tuple[str, Lack]]) -> list[str]:
     """Describe, for operators, which running members a ring change is waiting for."""
-    by_name = dict(lacks)
-    found = []
-    if behind := ", ".join(hosts_of(name for name in by_name if by_name[name] == "use")):
-        found.append(f"Not yet using layout {layout.version}: {behind}. {FOLLOWING}")
-    if who := ", ".join(hosts_of(name for name in by_name if by_name[name] == "data")):
-        found.append(f"Still copying data that they will own, or handing over hints: {who}.")
-    return found
+    by_name = dict(missing_steps)
+    reasons = []
+    if lagging_hosts := ", ".join(hosts_of(name for name in by_name if by_name[name] == "use")):
+        reasons.append(f"Not yet using layout {layout.version}: {lagging_hosts}. {FOLLOWING}")
+    if copying_hosts := ", ".join(hosts_of(name for name in by_name if by_name[name] == "data")):
+        reasons.append(
+            f"Still copying data that they will own, or handing over hints: {copying_hosts}."
+        )
+    return reasons

@@ -159,8 +159,12 @@ class LayoutProposal:
     def value_to_accept(self) -> Layout:
         """The value for the accept phase: the highest-ballot accepted value if it may have been
         decided, otherwise the proposer's own."""
-        last = max(self._promises.values(), key=lambda p: p.accepted)
-        return last.value if last.value and self._may_be_decided(last.value) else self.value
+        latest_promise = max(self._promises.values(), key=lambda promise: promise.accepted)
+        return (
+            latest_promise.value
+            if latest_promise.value and self._may_be_decided(latest_promise.value)
+            else self.value
+        )
 
     def _may_be_decided(self, value: Layout) -> bool:
         """Return True if enough acceptors may have accepted the value.
@@ -168,11 +172,11 @@ class LayoutProposal:
         An acceptor that has promised this ballot never accepts a lower one. So it has not accepted
         the value, unless it says so or may have forgotten it.
         """
-        others = {name for name, said in self._promises.items() if said.value != value}
-        may_have_accepted = self.acceptor_names - (others - self._forgot)
+        dissenters = {name for name, promise in self._promises.items() if promise.value != value}
+        may_have_accepted = self.acceptor_names - (dissenters - self._forgot)
         # A single vote may decide in a ring of two, or at bootstrap (see `acceptors`).
-        alone = len(self.acceptor_names) <= 2 or self.version == 1
-        return len(may_have_accepted) >= (1 if alone else self.needed)
+        one_vote_decides = len(self.acceptor_names) <= 2 or self.version == 1
+        return len(may_have_accepted) >= (1 if one_vote_decides else self.needed)
 
 
 def acceptors(layout: Layout, value: Layout, proposer: str) -> tuple[frozenset[str], int]:
@@ -185,10 +189,10 @@ def acceptors(layout: Layout, value: Layout, proposer: str) -> tuple[frozenset[s
     """
     ring = layout if layout.version else value
     names = frozenset(ring.hosts)
-    left = names & {m.name for m in value.next_members}
+    remaining_hosts = names & {m.name for m in value.next_members}
     # The proposer removes the only other host.
-    if len(names) == 2 and left == {host_of(proposer)}:
-        names = left
+    if len(names) == 2 and remaining_hosts == {host_of(proposer)}:
+        names = remaining_hosts
     return names, len(names) // 2 + 1
 
 
@@ -201,14 +205,12 @@ def decided_alone(name: str, layout: Layout, vote: AcceptorState) -> Layout | No
     return value if names == {name} else None
 
 
-def given_up(
-    value: Layout, names: Iterable[str], is_there: Callable[[str], bool]
-) -> frozenset[str]:
+def given_up(value: Layout, names: Iterable[str], is_up: Callable[[str], bool]) -> frozenset[str]:
     """Return the acceptors that are down, and that `value` removes from the ring for good."""
     removed = (name for name in names if name in value.removed and not value.is_evicted(name))
-    return frozenset([name for name in removed if not is_there(name)])
+    return frozenset([name for name in removed if not is_up(name)])
 
 
-def next_ballot(name: str, seen: Iterable[Ballot]) -> Ballot:
+def next_ballot(name: str, known_ballots: Iterable[Ballot]) -> Ballot:
     """Return a ballot of this proposer that is higher than all that it has seen."""
-    return (max([0, *(ballot[0] for ballot in seen)]) + 1, name)
+    return (max([0, *(ballot[0] for ballot in known_ballots)]) + 1, name)
