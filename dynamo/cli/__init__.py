@@ -33,21 +33,21 @@ def main() -> None:
 
 def _install_signal_handlers() -> None:
     """Turn SIGINT, SIGTERM and SIGHUP into exceptions, unless they were ignored at startup."""
-    ended_at = float("-inf")
+    signalled_at = float("-inf")
 
-    def end(number: int, _: object) -> None:
-        nonlocal ended_at
+    def handle_signal(signum: int, _: object) -> None:
+        nonlocal signalled_at
         now = time.monotonic()  # noqa: TID251 (there is no session yet)
-        if now - ended_at < CLEANUP_S:
+        if now - signalled_at < CLEANUP_S:
             return
-        ended_at = now
-        if number == signal.SIGINT:
+        signalled_at = now
+        if signum == signal.SIGINT:
             raise KeyboardInterrupt
-        sys.exit(128 + number)
+        sys.exit(128 + signum)
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
-            signal.signal(number, end)
+    for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(signum) in (signal.SIG_DFL, signal.default_int_handler):
+            signal.signal(signum, handle_signal)
 
 
 def _end_by_interrupt() -> NoReturn:
@@ -66,7 +66,7 @@ def _run() -> None:
         sys.exit("The standard input, output and error must be open. They may be /dev/null.")
     _use_placeholders()
     status = 1
-    last_words = ""
+    exit_message = ""
     try:
         try:
             status = root.main(prog_name="dynamo", standalone_mode=False)
@@ -75,26 +75,27 @@ def _run() -> None:
             error.show()
         sys.stdout.flush()
     except OSError as error:
-        status, last_words = 1, _describe(error)
+        status = 1
+        exit_message = _describe(error)
     except UnicodeEncodeError as error:
         status = 2
-        last_words = (
+        exit_message = (
             f"{error.object[:200]!a} contains bytes that are invalid in this locale. Check LANG "
             "and LC_ALL."
         )
     except click.Abort as abort:
         if isinstance(abort.__cause__, KeyboardInterrupt):
             _end_by_interrupt()
-        last_words = "Nothing was changed."
+        exit_message = "Nothing was changed."
     except Exception as error:
         if sys.flags.dev_mode:
             raise
-        last_words = (
+        exit_message = (
             f"dynamo failed unexpectedly ({type(error).__name__}). Check that the address is that "
             "of a node, and that this command is not older than the node. If both are true, this "
             "is a bug. PYTHONDEVMODE=1 shows the details for a report."
         )
-    for stream, text in ((sys.stdout, ""), (sys.stderr, last_words and f"{last_words}\n")):
+    for stream, text in ((sys.stdout, ""), (sys.stderr, exit_message and f"{exit_message}\n")):
         try:
             stream.write(text)
             stream.flush()
@@ -116,12 +117,12 @@ def _describe(error: OSError) -> str:
 def _use_placeholders() -> None:
     """Let the standard streams replace characters that the terminal's encoding does not have."""
 
-    def replace(error: UnicodeError) -> tuple[str, int]:
+    def replace_unencodable(error: UnicodeError) -> tuple[str, int]:
         assert isinstance(error, UnicodeEncodeError)
-        lacking = error.object[error.start : error.end].translate(_PLAIN_SIGNS)
-        return lacking.encode("ascii", "backslashreplace").decode(), error.end
+        unencodable = error.object[error.start : error.end].translate(_PLAIN_SIGNS)
+        return unencodable.encode("ascii", "backslashreplace").decode(), error.end
 
-    codecs.register_error("placeholder", replace)
+    codecs.register_error("placeholder", replace_unencodable)
     handlers = (sys.stdin, "replace"), (sys.stdout, "placeholder"), (sys.stderr, "placeholder")
     for stream, handler in handlers:
         if isinstance(stream, io.TextIOWrapper):

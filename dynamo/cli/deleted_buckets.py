@@ -15,9 +15,9 @@ ROWS_MAX = 5
 
 def ask_deleted(client: NodeClient, name: str | None = None) -> list[Any]:
     """Return the deleted buckets. An older release has none, and only admins can see them."""
-    answer = client.ask("GET", PATH, accept=(401, 403, 404, 503))
-    found = answer.json()["buckets"] if answer.status == 200 else []
-    return [each for each in found if name in (None, each["name"])]
+    response = client.ask("GET", PATH, accept=(401, 403, 404, 503))
+    buckets = response.json()["buckets"] if response.status == 200 else []
+    return [bucket for bucket in buckets if name in (None, bucket["name"])]
 
 
 def print_deleted(buckets: Sequence[Any], now: float, *, everything: bool = True) -> None:
@@ -26,18 +26,18 @@ def print_deleted(buckets: Sequence[Any], now: float, *, everything: bool = True
         return
     rows = [
         (
-            each["name"],
-            str(each["id"]),
-            number(each["objects"]),
-            size(each["bytes"]),
-            moment(each["deleted"], now),
-            moment(each["expires"], now),
+            bucket["name"],
+            str(bucket["id"]),
+            number(bucket["objects"]),
+            size(bucket["bytes"]),
+            moment(bucket["deleted"], now),
+            moment(bucket["expires"], now),
         )
-        for each in buckets[: None if everything else ROWS_MAX]
+        for bucket in buckets[: None if everything else ROWS_MAX]
     ]
-    head = ("DELETED BUCKET", "ID", "FILES", "SIZE", "DELETED", "KEPT UNTIL")
-    print_table(head, rows, right="ID FILES SIZE")
+    header = ("DELETED BUCKET", "ID", "FILES", "SIZE", "DELETED", "KEPT UNTIL")
+    print_table(header, rows, right="ID FILES SIZE")
     if len(rows) < len(buckets):
-        total = size(sum(each["bytes"] or 0 for each in buckets))
+        total = size(sum(bucket["bytes"] or 0 for bucket in buckets))
         print_text(f"`dynamo bucket ls --deleted` lists all {len(buckets)}, which hold {total}.")
     print_text("`dynamo bucket undelete NAME` restores one, `dynamo bucket purge NAME` frees it.")

@@ -23,67 +23,79 @@ _SENTENCE_END = re.compile(r"(?<=\.) (?=\S)")
 
 def merge_outage(problems: Sequence[Json]) -> list[Json]:
     """Merge the nodes that are down, and their effects, into one problem. The order is kept."""
-    away = [problem for problem in problems if problem["code"] == "node_away"]
-    if not away:
+    node_problems = [problem for problem in problems if problem["code"] == "node_away"]
+    if not node_problems:
         return list(problems)
     outages = [problem for problem in problems if problem["code"] in OUTAGE_CODES]
     effects = [problem for problem in problems if problem["code"] in _EFFECT_CODES]
-    parts = [*outages, *away, *effects]
-    first = next(problem for problem in problems if problem in parts)
-    says = [problem["says"] for problem in outages[:1]]
-    says += _describe_nodes(away, is_named=any(p["code"] == "quorum_lost" for p in outages))
-    means = [problem["means"] for problem in (outages or away)[:1]]
-    if not outages and len(away) > 1:
-        means = ["Other nodes store their writes as hints."]
-    merged = {
-        **(outages or away)[0],
-        "severity": first["severity"],
-        "says": " ".join(says),
-        "means": " ".join(filter(None, (*means, *_describe_effects(effects)))),
-        "do": list(_merge_remedies(outages, away, effects)),
+    related_problems = [*outages, *node_problems, *effects]
+    first_problem = next(problem for problem in problems if problem in related_problems)
+    statements = [problem["says"] for problem in outages[:1]]
+    statements += _describe_nodes(
+        node_problems, is_named=any(p["code"] == "quorum_lost" for p in outages)
+    )
+    consequences = [problem["means"] for problem in (outages or node_problems)[:1]]
+    if not outages and len(node_problems) > 1:
+        consequences = ["Other nodes store their writes as hints."]
+    merged_problem = {
+        **(outages or node_problems)[0],
+        "severity": first_problem["severity"],
+        "says": " ".join(statements),
+        "means": " ".join(filter(None, (*consequences, *_describe_effects(effects)))),
+        "do": list(_merge_remedies(outages, node_problems, effects)),
     }
-    return [merged if p is first else p for p in problems if p is first or p not in parts]
+    return [
+        merged_problem if p is first_problem else p
+        for p in problems
+        if p is first_problem or p not in related_problems
+    ]
 
 
-def _describe_nodes(away: Sequence[Json], *, is_named: bool) -> Iterator[str]:
+def _describe_nodes(node_problems: Sequence[Json], *, is_named: bool) -> Iterator[str]:
     """Yield the state of the nodes, and then once what their messages have in common.
 
-    With `is_named`, another message has already listed the nodes that are down.
+    With `are_listed`, another message has already listed the nodes that are down.
     """
-    messages = {problem["about"]: _SENTENCE_END.split(problem["says"]) for problem in away}
-    down = [name for name, (state, *_) in messages.items() if state == f"{name} is down."]
-    if down and not is_named:
-        yield f"{format_names(down)} {'is' if len(down) == 1 else 'are'} down."
-    yield from (state for name, (state, *_) in messages.items() if name not in down)
+    messages = {problem["about"]: _SENTENCE_END.split(problem["says"]) for problem in node_problems}
+    down_nodes = [name for name, (state, *_) in messages.items() if state == f"{name} is down."]
+    if down_nodes and not is_named:
+        yield f"{format_names(down_nodes)} {'is' if len(down_nodes) == 1 else 'are'} down."
+    yield from (state for name, (state, *_) in messages.items() if name not in down_nodes)
     yield from dict.fromkeys(sentence for _, *rest in messages.values() for sentence in rest)
 
 
 def _describe_effects(effects: Sequence[Json]) -> Iterator[str]:
     for code in ("copies_missing", "zone_away", "fragments_missing"):
-        alike = [problem for problem in effects if problem["code"] == code]
-        if alike:
-            yield _SENTENCE_END.split(alike[0]["says"])[0]
+        matches = [problem for problem in effects if problem["code"] == code]
+        if matches:
+            yield _SENTENCE_END.split(matches[0]["says"])[0]
             if code != "copies_missing":
-                yield alike[0]["means"]
-        if code == "fragments_missing" and len(alike) > 1:
-            yield f"Fragments are also missing in {format_count(len(alike) - 1, 'other bucket')}."
+                yield matches[0]["means"]
+        if code == "fragments_missing" and len(matches) > 1:
+            yield f"Fragments are also missing in {format_count(len(matches) - 1, 'other bucket')}."
     if any(problem["code"] in _WAITING_CODES for problem in effects):
         yield "Disk space is not freed meanwhile."
 
 
 def _merge_remedies(
-    outages: Sequence[Json], away: Sequence[Json], effects: Sequence[Json]
+    outages: Sequence[Json], node_problems: Sequence[Json], effects: Sequence[Json]
 ) -> Iterator[Json]:
-    zones = [problem for problem in effects if problem["code"] == "zone_away"]
-    remedies = [remedy for problem in (*outages, *away, *zones) for remedy in problem["do"]]
-    names = {f"Start {problem['about']} again.": problem["about"] for problem in away}
-    start = format_names(names[each["text"]] for each in remedies if each["text"] in names)
-    printed = set[str]()
+    zone_problems = [problem for problem in effects if problem["code"] == "zone_away"]
+    remedies = [
+        remedy for problem in (*outages, *node_problems, *zone_problems) for remedy in problem["do"]
+    ]
+    nodes_by_remedy = {
+        f"Start {problem['about']} again.": problem["about"] for problem in node_problems
+    }
+    node_names = format_names(
+        nodes_by_remedy[remedy["text"]] for remedy in remedies if remedy["text"] in nodes_by_remedy
+    )
+    seen_remedies = set[str]()
     for remedy in remedies:
-        is_start = remedy["text"] in names
-        text = f"Start {start} again." if is_start else remedy["text"]
-        if (remedy["command"] or text) not in printed and not (is_start and outages):
-            printed.add(remedy["command"] or text)
+        is_start = remedy["text"] in nodes_by_remedy
+        text = f"Start {node_names} again." if is_start else remedy["text"]
+        if (remedy["command"] or text) not in seen_remedies and not (is_start and outages):
+            seen_remedies.add(remedy["command"] or text)
             yield {**remedy, "text": text}
 
 
@@ -91,10 +103,10 @@ def describe_tolerance(tolerance: Json) -> str:
     """Return a line with the durability and the availability of `GET /v1/problems`."""
     durability = tolerance["durability"]
     availability = tolerance["availability"]
-    data = f"{durability} without losing data"
+    data_clause = f"{durability} without losing data"
     if durability < 0:
-        data = "some data is missing or not verified"
-    requests = f"{availability} without failing requests"
+        data_clause = "some data is missing or not verified"
+    request_clause = f"{availability} without failing requests"
     if availability < 0:
-        requests = "requests already fail"
-    return f"Further node failures tolerated: {data}; {requests}."
+        request_clause = "requests already fail"
+    return f"Further node failures tolerated: {data_clause}; {request_clause}."

@@ -74,38 +74,45 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
     Only a node itself knows the state of its disk and tasks. So one node is queried for all
     problems, and the others for their local ones.
     """
-    answer = client.ask("GET", "/v1/problems", accept=(404,))
-    found: list[Json] = (
+    response = client.ask("GET", "/v1/problems", accept=(404,))
+    problems: list[Json] = (
         list(_visible_problems(client, cluster))
-        if answer.status == 404
-        else answer.json()["problems"]
+        if response.status == 404
+        else response.json()["problems"]
     )
     members = {member["name"] for member in cluster["members"]}
-    others = [
+    peers = [
         member
         for member in cluster["members"]
         if member["liveness"] == "alive" and member["name"] != cluster["node"]
     ]
-    own: dict[str, list[Json]] = {}
-    has_survey = answer.status == 200 and "unknown" in answer.json().get("partitions", ())
+    local_problems: dict[str, list[Json]] = {}
+    has_survey = response.status == 200 and "unknown" in response.json().get("partitions", ())
 
-    def ask(member: Json) -> None:
+    def query_member(member: Json) -> None:
         try:
-            pinned = session.client_of(member["api"], MEMBER_ANSWER_S)
-            problems = pinned.ask("GET", "/v1/problems", {"scope": "node"}).json()["problems"]
+            member_client = session.client_of(member["api"], MEMBER_ANSWER_S)
+            member_response = member_client.ask("GET", "/v1/problems", {"scope": "node"})
+            member_problems = member_response.json()["problems"]
         except Failure:
             return  # The member may be unreachable from this machine only.
-        problems = [p for p in problems if not (has_survey and p["code"] in _SURVEYED)]
-        own[member["name"]] = [p for p in problems if p["about"] not in members - {member["name"]}]
+        member_problems = [
+            p for p in member_problems if not (has_survey and p["code"] in _SURVEYED)
+        ]
+        local_problems[member["name"]] = [
+            p for p in member_problems if p["about"] not in members - {member["name"]}
+        ]
 
-    work_on(others[:ASKED_MAX], lambda: ask, min(len(others), ASKED_AT_ONCE))
-    said = set(map(_identify, found))
-    for name in sorted(own):
-        found += [problem for problem in own[name] if _identify(problem) not in said]
-        said.update(map(_identify, own[name]))
-    found.sort(key=lambda p: (_RANKS.get(p["severity"], 2), _CAUSES.get(p["code"], 2)))
-    tolerance = answer.json().get("tolerance") if answer.status == 200 else None
-    return Diagnosis(found, describe_tolerance(tolerance) if tolerance else "")
+    work_on(peers[:ASKED_MAX], lambda: query_member, min(len(peers), ASKED_AT_ONCE))
+    reported_keys = set(map(_identify, problems))
+    for name in sorted(local_problems):
+        problems += [
+            problem for problem in local_problems[name] if _identify(problem) not in reported_keys
+        ]
+        reported_keys.update(map(_identify, local_problems[name]))
+    problems.sort(key=lambda p: (_RANKS.get(p["severity"], 2), _CAUSES.get(p["code"], 2)))
+    tolerance = response.json().get("tolerance") if response.status == 200 else None
+    return Diagnosis(problems, describe_tolerance(tolerance) if tolerance else "")
 
 
 def _identify(problem: Json) -> object:
@@ -120,11 +127,11 @@ def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
     members = [m for m in cluster["members"] if belongs(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
         yield _problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
-    if why := why_not_ready(client):
+    if reason := why_not_ready(client):
         # No file is affected if the node only joins or leaves.
         is_active = any(m["name"] == node and m["role"] == "active" for m in members)
-        says = f"{node} is not ready. {why}"
-        yield _problem("not_ready", "bad" if is_active else "warn", node, says)
+        message = f"{node} is not ready. {reason}"
+        yield _problem("not_ready", "bad" if is_active else "warn", node, message)
     yield _problem(
         "older_release",
         "note",
@@ -134,20 +141,27 @@ def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
     )
 
 
-def _problem(code: str, severity: str, about: str, says: str, *remedies: str) -> Json:
-    do = [{"text": remedy, "command": ""} for remedy in remedies]
-    return {"code": code, "severity": severity, "about": about, "says": says, "means": "", "do": do}
+def _problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
+    actions = [{"text": remedy, "command": ""} for remedy in remedies]
+    return {
+        "code": code,
+        "severity": severity,
+        "about": about,
+        "says": message,
+        "means": "",
+        "do": actions,
+    }
 
 
 def why_not_ready(client: NodeClient) -> str:
     """Return why a node does not serve clients yet, or "" if it does."""
     try:
-        answer = client.look("/readyz")
+        response = client.look("/readyz")
     except NetworkError as error:
         if error.is_refused:
             return "It is not running."  # The other members may need seconds to notice.
         return ""  # The node may be unreachable from this machine only.
-    return client.failure(answer).message if answer.status == 503 else ""
+    return client.failure(response).message if response.status == 503 else ""
 
 
 def no_problems_route_message(node: str) -> str:
@@ -171,21 +185,22 @@ def exit_status(problems: Iterable[Json]) -> int:
 
 def down_since(problems: Iterable[Json]) -> dict[str, float]:
     """Return the Unix time at which each down member went down."""
-    found = {p["about"]: epoch(p.get("since")) for p in problems if p["code"] == "node_away"}
-    return {name: since for name, since in found.items() if since is not None}
+    times_by_node = {
+        p["about"]: epoch(p.get("since")) for p in problems if p["code"] == "node_away"
+    }
+    return {name: since for name, since in times_by_node.items() if since is not None}
 
 
-def state_of(member: Json, away_s: float | None = None) -> str:
-    """Return a member's state label. `away_s` is its downtime in seconds."""
+def state_of(member: Json, downtime_s: float | None = None) -> str:
     liveness = member["liveness"]
     refill = member.get("refill")
     if liveness in ("dead", "left"):
-        word = "down" if liveness == "dead" else "stopped"
-        return word if away_s is None else f"{word} for {span(away_s)}"
+        label = "down" if liveness == "dead" else "stopped"
+        return label if downtime_s is None else f"{label} for {span(downtime_s)}"
     if liveness == "suspect":
         return "unresponsive"
-    if away := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
-        return f"{len(away)} of {format_count(len(member['disks']), 'disk')} down"
+    if down_disks := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
+        return f"{len(down_disks)} of {format_count(len(member['disks']), 'disk')} down"
     if missing := _missing_processes(member):
         return f"{len(missing)} of {len(processes_of(member))} processes down"
     if refill:
@@ -217,17 +232,17 @@ def belongs(member: Json) -> bool:
     return bool(member["liveness"] != "left" or member.get("partitions"))
 
 
-def check_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str]:
+def check_cluster(session: Session, drained_processes: set[str]) -> tuple[NodeAnswer | None, str]:
     """Return the `/v1/cluster` response, and the reason to keep waiting ("" if healthy).
 
-    `delivered` accumulates the processes that have drained their hints since all members came up.
+    `drained_processes` accumulates those that have drained their hints since all members came up.
     Their later hints are ignored, because late responses in a busy cluster always create some.
     Raise `Failure` if all work is done and files are lost.
     """
     try:
         session.nodes.has_responded = False  # The caller repeats the check, so fail fast.
-        answer = session.client().cluster()
-        cluster = answer.json()
+        response = session.client().cluster()
+        cluster = response.json()
     except Unreachable as failure:
         return None, f"{failure.summary} It may still be starting."
     except Failure as failure:
@@ -236,100 +251,111 @@ def check_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer | N
         return None, failure.message
     processes = [process for member in cluster["members"] for process in processes_of(member)]
     if any(process["liveness"] != "alive" for process in processes):
-        delivered.clear()
+        drained_processes.clear()
     else:
-        delivered.update(process["name"] for process in processes if not process["hints"])
-    found = unfinished_work(cluster, delivered)
-    if found:
-        return answer, printable(" ".join(found))
+        drained_processes.update(process["name"] for process in processes if not process["hints"])
+    pending_work = unfinished_work(cluster, drained_processes)
+    if pending_work:
+        return response, printable(" ".join(pending_work))
     for member in cluster["members"]:
         if belongs(member):
-            why = why_not_ready(session.client_of(member["api"], MEMBER_ANSWER_S))
-            if why:
-                return answer, printable(f"{member['name']} is not ready. {why}")
+            reason = why_not_ready(session.client_of(member["api"], MEMBER_ANSWER_S))
+            if reason:
+                return response, printable(f"{member['name']} is not ready. {reason}")
     try:
         redundancy = ask_redundancy(session.client())
-        moving = unfinished_fragments(ask_codes(session.client()))
+        fragment_work = unfinished_fragments(ask_codes(session.client()))
     except Failure as failure:
-        return answer, failure.message
+        return response, failure.message
     if redundancy is None or redundancy["settled"]:
-        return answer, moving
+        return response, fragment_work
     reasons = printable(" ".join(redundancy["reasons"]))
-    if redundancy["files_lost"] and not moving:
+    if redundancy["files_lost"] and not fragment_work:
         raise Failure(
             f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.", BAD
         )
-    return answer, f"{reasons} {moving or 'If this persists, run `dynamo doctor`.'}"
+    return response, f"{reasons} {fragment_work or 'If this persists, run `dynamo doctor`.'}"
 
 
 def ask_redundancy(client: NodeClient) -> Json | None:
     """Return `/v1/redundancy`, or None if the node runs a release without it."""
-    answer = client.ask("GET", "/v1/redundancy", accept=(404,))
-    return answer.json() if answer.status == 200 else None
+    response = client.ask("GET", "/v1/redundancy", accept=(404,))
+    return response.json() if response.status == 200 else None
 
 
-def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
+def unfinished_work(cluster: Json, drained_processes: Container[str] = ()) -> list[str]:
     """List the reasons why it is not yet safe to restart another node.
 
-    Hints held by the processes in `delivered` are ignored.
+    Hints held by the processes in `drained_processes` are ignored.
     """
     members = [member for member in cluster["members"] if belongs(member)]
-    away = [member["name"] for member in members if member["liveness"] != "alive"]
-    restoring = [member["name"] for member in members if member.get("refill")]
-    lacking = [n for m in members if m["name"] not in away for n in _missing_processes(m)]
-    kept = {
-        member["name"]: sum(p["hints"] for p in processes_of(member) if p["name"] not in delivered)
+    down_nodes = [member["name"] for member in members if member["liveness"] != "alive"]
+    recovering_nodes = [member["name"] for member in members if member.get("refill")]
+    down_processes = [
+        name for m in members if m["name"] not in down_nodes for name in _missing_processes(m)
+    ]
+    hint_counts = {
+        member["name"]: sum(
+            p["hints"] for p in processes_of(member) if p["name"] not in drained_processes
+        )
         for member in members
     }
-    hints = sum(kept.values())
-    keepers = [name for name, count in kept.items() if count]
+    hints = sum(hint_counts.values())
+    hint_holders = [name for name, count in hint_counts.items() if count]
     change = cluster.get("change")
-    found = []
-    if away:
-        found.append(f"{names(away)} {'is' if len(away) == 1 else 'are'} down.")
-    if lacking:
-        one = len(lacking) == 1
-        found.append(
-            f"The process{'' if one else 'es'} {names(lacking)} {'is' if one else 'are'} down."
+    reasons = []
+    if down_nodes:
+        reasons.append(f"{names(down_nodes)} {'is' if len(down_nodes) == 1 else 'are'} down.")
+    if down_processes:
+        is_single = len(down_processes) == 1
+        reasons.append(
+            f"The process{'' if is_single else 'es'} {names(down_processes)} "
+            f"{'is' if is_single else 'are'} down."
         )
-    rebuilt = set()
-    for node, disk in list_disks(member for member in members if member["name"] not in away):
+    evicted_disks = set()
+    for node, disk in list_disks(member for member in members if member["name"] not in down_nodes):
         if disk["state"] == "away" and disk["name"] in cluster.get("evicted", ()):
-            rebuilt.add(disk["name"])
-        elif words := _DISK_STATES.get(disk["state"]):
-            found.append(f"The disk {disk['folder'] or disk['name']} of {node} {words}.")
-    if restoring:
-        verb = "is" if len(restoring) == 1 else "are"
-        found.append(f"{names(restoring)} {verb} still recovering lost data.")
+            evicted_disks.add(disk["name"])
+        elif state_text := _DISK_STATES.get(disk["state"]):
+            reasons.append(f"The disk {disk['folder'] or disk['name']} of {node} {state_text}.")
+    if recovering_nodes:
+        verb = "is" if len(recovering_nodes) == 1 else "are"
+        reasons.append(f"{names(recovering_nodes)} {verb} still recovering lost data.")
     if hints:
-        verb = "holds" if len(keepers) == 1 else "hold"
-        found.append(f"{names(keepers)} {verb} {format_count(hints, 'hint')} for other nodes.")
+        verb = "holds" if len(hint_holders) == 1 else "hold"
+        reasons.append(
+            f"{names(hint_holders)} {verb} {format_count(hints, 'hint')} for other nodes."
+        )
     joining = [p["name"] for m in members for p in processes_of(m) if _joins(p)]
     if change:
-        found.append(change_text(change))
-    elif joining := [name for name in joining if name not in rebuilt]:
-        found.append(change_text({"joining": joining}))  # The change is about to begin.
-    return found
+        reasons.append(change_text(change))
+    elif joining := [name for name in joining if name not in evicted_disks]:
+        reasons.append(change_text({"joining": joining}))  # The change is about to begin.
+    return reasons
 
 
 def change_text(change: Json) -> str:
     """Describe a ring change in progress."""
     joining = change.get("joining") or ()
     leaving = change.get("leaving") or ()
-    who = [f"{names(joining)} {'is' if len(joining) == 1 else 'are'} joining"] if joining else []
-    who += [f"{names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"] if leaving else []
+    clauses = (
+        [f"{names(joining)} {'is' if len(joining) == 1 else 'are'} joining"] if joining else []
+    )
+    clauses += (
+        [f"{names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"] if leaving else []
+    )
     if regrouping := change.get("regrouping"):
         verb = "is" if len(regrouping) == 1 else "are"
-        who.append(f"{names(regrouping)} {verb} changing the number of processes")
-    text = " and ".join(who) or "The ring is changing"
-    left = change.get("partitions_left")
-    seconds = change.get("seconds_left")
+        clauses.append(f"{names(regrouping)} {verb} changing the number of processes")
+    text = " and ".join(clauses) or "The ring is changing"
+    partitions_left = change.get("partitions_left")
+    seconds_left = change.get("seconds_left")
     if change.get("missing"):
         return f"{text}, waiting for {names(change['missing'])}."
-    if left:
-        text += f", {format_count(left, 'partition')} left"
+    if partitions_left:
+        text += f", {format_count(partitions_left, 'partition')} left"
     elif records := change.get("records_left"):
         text += f", {format_count(records, 'record')} left to verify"
-    if seconds:
-        text += f", about {span(seconds)}"
+    if seconds_left:
+        text += f", about {span(seconds_left)}"
     return text + "."

@@ -39,10 +39,10 @@ def check_clock(node: str, ahead_s: float) -> Finding:
     """Assess the clock skew, given that the local clock is `ahead_s` seconds ahead of `node`."""
     if abs(ahead_s) < CLOCK_S:
         return Finding("ok", f"The clock agrees with {printable(node)}.")
-    word = "ahead of" if ahead_s > 0 else "behind"
+    direction = "ahead of" if ahead_s > 0 else "behind"
     return Finding(
         "warn",
-        f"The clock is {span(abs(ahead_s))} {word} that of {printable(node)}.",
+        f"The clock is {span(abs(ahead_s))} {direction} that of {printable(node)}.",
         "Enable NTP: timedatectl set-ntp true",
     )
 
@@ -56,7 +56,7 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
     try:
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
         yield Finding("ok", f"{printable(path)} is valid.")
-        yield from (Finding("warn", printable(doubt)) for doubt in config.doubts)
+        yield from (Finding("warn", printable(warning)) for warning in config.doubts)
         if _is_running(session, config):
             yield Finding("ok", f"{printable(config.node.name)} is running on {config.listen.api}.")
         else:
@@ -82,11 +82,11 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
 
 def _is_running(session: Session, config: Config) -> bool:
     try:
-        answer = session.client_of(str(config.listen.api), CONNECT_S).look("/healthz")
+        response = session.client_of(str(config.listen.api), CONNECT_S).look("/healthz")
     except OSError:
         return False
     # A node that requires access keys hides its name from unauthenticated clients.
-    return answer.status == 200 and answer.json().get("node") in (None, config.node.name)
+    return response.status == 200 and response.json().get("node") in (None, config.node.name)
 
 
 def _check_data(config: Config) -> Iterator[Finding]:
@@ -109,8 +109,8 @@ def _check_data(config: Config) -> Iterator[Finding]:
         except DynamoError as error:
             yield Finding("bad", printable(f"{member.node.name} cannot start. {error}"))
         except OSError as error:
-            says = f"{member.node.data_dir} cannot be checked: {error.strerror}."
-            yield Finding("warn", printable(says), "Run this command as the node's user.")
+            message = f"{member.node.data_dir} cannot be checked: {error.strerror}."
+            yield Finding("warn", printable(message), "Run this command as the node's user.")
 
 
 def _check_certificate(config: Config) -> Iterator[Finding]:
@@ -126,7 +126,9 @@ def _check_certificate(config: Config) -> Iterator[Finding]:
     except (OSError, ValueError):
         yield Finding("note", "tls.cert cannot be read as PEM, so its names were not checked.")
         return
-    for host in sorted({each.host for each in (config.advertise.api, config.advertise.s3) if each}):
+    for host in sorted(
+        {address.host for address in (config.advertise.api, config.advertise.s3) if address}
+    ):
         try:
             try:
                 identity.verify_certificate_ip_address(certificate, host)
@@ -141,35 +143,37 @@ def _check_certificate(config: Config) -> Iterator[Finding]:
 
 
 def _check_disk(folder: str) -> Finding:
-    there = folder
-    while not exists(there, if_unknown=False):
-        there = os.path.dirname(there)
-    space = shutil.disk_usage(there)
-    says = f"The disk of {printable(folder)} has {size(space.free)} free of {size(space.total)}."
-    if not os.access(there, os.W_OK | os.X_OK):
+    existing_folder = folder
+    while not exists(existing_folder, if_unknown=False):
+        existing_folder = os.path.dirname(existing_folder)
+    usage = shutil.disk_usage(existing_folder)
+    message = f"The disk of {printable(folder)} has {size(usage.free)} free of {size(usage.total)}."
+    if not os.access(existing_folder, os.W_OK | os.X_OK):
         return Finding(
-            "bad", f"{printable(there)} cannot be written by this user.", "Change its owner."
+            "bad",
+            f"{printable(existing_folder)} cannot be written by this user.",
+            "Change its owner.",
         )
-    if space.free < SPACE_MIN * space.total:
-        return Finding("warn", says, "Free up disk space, or add a node.")
-    return Finding("ok", says)
+    if usage.free < SPACE_MIN * usage.total:
+        return Finding("warn", message, "Free up disk space, or add a node.")
+    return Finding("ok", message)
 
 
 def _check_seeds(config: Config) -> Iterator[Finding]:
     """Check if other nodes can be reached from here."""
-    own = {str(config.listen.cluster), str(config.advertise.cluster)}
-    seeds = [seed for seed in config.cluster.seeds if str(seed) not in own]
-    silent = []
+    local_addresses = {str(config.listen.cluster), str(config.advertise.cluster)}
+    seeds = [seed for seed in config.cluster.seeds if str(seed) not in local_addresses]
+    unreachable_seeds = []
     for seed in seeds:
         try:
             socket.create_connection((seed.host, seed.port), CONNECT_S).close()
         except (OSError, UnicodeError):
-            silent.append(str(seed))
-    if seeds and len(silent) < len(seeds):
+            unreachable_seeds.append(str(seed))
+    if seeds and len(unreachable_seeds) < len(seeds):
         yield Finding("ok", "Other nodes can be reached.")
-    if silent:
+    if unreachable_seeds:
         yield Finding(
-            "note" if len(silent) < len(seeds) else "warn",
-            f"{names(silent)} of cluster.seeds cannot be reached.",
+            "note" if len(unreachable_seeds) < len(seeds) else "warn",
+            f"{names(unreachable_seeds)} of cluster.seeds cannot be reached.",
             "Check that these nodes are running, and that firewalls allow TCP and UDP.",
         )

@@ -21,23 +21,27 @@ _CHECK_VALUES = (
 def check_rollback(client: NodeClient) -> Iterator[Finding]:
     """Yield the oldest possible release, and what prevents an older one."""
     try:
-        answer = client.ask("GET", "/v1/rollback", accept=(404,))
+        response = client.ask("GET", "/v1/rollback", accept=(404,))
     except Failure as failure:
         yield Finding("note", f"{_OLDEST} unknown. {failure.message}")
         return
-    if answer.status == 404:
+    if response.status == 404:
         yield Finding("note", f"{_OLDEST} unknown. Releases before 0.6.0 do not report it.")
         return
-    report = answer.json()
-    oldest = report["oldest_release"] or "unknown"
+    report = response.json()
+    oldest_release = report["oldest_release"] or "unknown"
     yield Finding(
-        "note", f"{_OLDEST} {oldest}.", _CHECK_VALUES if oldest in _WITHOUT_VARIABLES else ""
+        "note",
+        f"{_OLDEST} {oldest_release}.",
+        _CHECK_VALUES if oldest_release in _WITHOUT_VARIABLES else "",
     )
-    for member, why in report["unchecked"].items():
-        yield Finding("note", f"{member} {why}.")
-    for each in report["obstacles"]:
-        text = f"Needs {each['needs']} ({format_names(each['nodes'])}): {each['reason']}"
-        if each["remedy"]:
-            yield Finding("note", text, each["remedy"])
+    for member, reason in report["unchecked"].items():
+        yield Finding("note", f"{member} {reason}.")
+    for obstacle in report["obstacles"]:
+        message = (
+            f"Needs {obstacle['needs']} ({format_names(obstacle['nodes'])}): {obstacle['reason']}"
+        )
+        if obstacle["remedy"]:
+            yield Finding("note", message, obstacle["remedy"])
         else:
-            yield Finding("note", f"{text} This is permanent.")
+            yield Finding("note", f"{message} This is permanent.")

@@ -67,16 +67,20 @@ class LazyGroup(click.Group):
             MODULES.get(name, f"dynamo.cli.commands.{name}")
         ).command
         if name in EXTENSIONS and isinstance(subcommand, click.Group):
-            for added in import_module(EXTENSIONS[name]).SUBCOMMANDS:
-                subcommand.add_command(added)
+            for extension in import_module(EXTENSIONS[name]).SUBCOMMANDS:
+                subcommand.add_command(extension)
         return subcommand
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        known = self.list_commands(ctx)
-        if args[0] not in known and not args[0].startswith("-") and not ctx.resilient_parsing:
-            raise click.UsageError(no_such_subcommand(args[0], known), ctx)
+        command_names = self.list_commands(ctx)
+        if (
+            args[0] not in command_names
+            and not args[0].startswith("-")
+            and not ctx.resilient_parsing
+        ):
+            raise click.UsageError(no_such_subcommand(args[0], command_names), ctx)
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -61,8 +61,8 @@ class Attempts:
     def candidates(self) -> list[str]:
         """Return the addresses for the next attempt of this round, best first."""
         urls = [*self.owners, *self._nodes.rank(self.path)]
-        untried = [url for url in urls if url not in self.tried]
-        return [url for url in untried if url not in self.postponed] or untried
+        untried_urls = [url for url in urls if url not in self.tried]
+        return [url for url in untried_urls if url not in self.postponed] or untried_urls
 
     def add_refusal(self, node: str, refusal: Failure, retry_after: str) -> None:
         """Record a 502, 503 or 504, and decide whether another address may do better."""
@@ -108,15 +108,15 @@ class Attempts:
 
     def begin_round(self, sleep: Callable[[float], None]) -> list[str]:
         """Back off, and return the candidates. Return none if the rounds or time are used up."""
-        seconds = max(backoff(self._rounds, WAIT_S), self._retry_after_s)
+        backoff_s = max(backoff(self._rounds, WAIT_S), self._retry_after_s)
         self._rounds += 1
-        self._waited_s += seconds
+        self._waited_s += backoff_s
         # One more round lets a load balancer choose another node than a frozen one.
         is_hopeless = self.has_queue_timeout and self._rounds > 1
         if is_hopeless or self._rounds >= self._rounds_max or self._waited_s > WAITS_S_MAX:
             self._refused_by.clear()  # No address did better.
             return []
-        sleep(seconds)
+        sleep(backoff_s)
         self._retry_after_s = 0.0
         self.tried.clear()
         return self.candidates()

@@ -37,23 +37,23 @@ class BalancedClient(NodeClient):
         timeout_s: float | None,
         advice: Advice,
     ) -> None:
-        answer_s = ANSWER_S if timeout_s is None else timeout_s
-        super().__init__(nodes, timing, login, answer_s=answer_s, advice=advice)
+        read_timeout_s = ANSWER_S if timeout_s is None else timeout_s
+        super().__init__(nodes, timing, login, answer_s=read_timeout_s, advice=advice)
         self._waits_for_queue = timeout_s is None
         self._lock = Lock()
         self._last_writer = BoundedMap[bytes, str](WRITES_REMEMBERED)
 
     def _prepare(self, node: str, attempts: Attempts) -> bool:
-        others = set(attempts.candidates()) - attempts.postponed - {node}
-        alternatives = [url for url in others if not self.nodes.is_avoided(url)]
+        other_urls = set(attempts.candidates()) - attempts.postponed - {node}
+        alternatives = [url for url in other_urls if not self.nodes.is_avoided(url)]
         if alternatives and not self.nodes.is_healthy(node) and not self._check_readiness(node):
             return False
         if attempts.method != "PUT" or attempts.path.split("/")[4:5] != ["objects"]:
             return True
         name = file_name(attempts.path)
-        previous = self._last_writer.get(name)
+        previous_writer = self._last_writer.get(name)
         # A recovered node may still lack the file's last write.
-        if previous in alternatives and not self._add_context(node, attempts):
+        if previous_writer in alternatives and not self._add_context(node, attempts):
             return False
         with self._lock:
             self._last_writer[name] = node

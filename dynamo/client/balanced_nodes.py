@@ -68,7 +68,7 @@ class BalancedNodes(NodeList):
         if self.is_avoided(url):
             self._avoided_until[url] = self._now()
 
-    def mark_failed(self, url: str, why: str, *, is_restarting: bool = False) -> None:
+    def mark_failed(self, url: str, reason: str, *, is_restarting: bool = False) -> None:
         if not self.is_avoided(url):  # Concurrent requests report the same failure.
             now = self._now()
             is_repeated = url in self._avoided_until and (

@@ -20,7 +20,7 @@ def _normalize(name: str, value: object) -> object:
         return "siblings"
     number_type = Annotated[int, SIZE] if name == "max_bytes" else int
     try:
-        parsed = read_values(value, describe_type(number_type))
+        parsed_value = read_values(value, describe_type(number_type))
     except Misread as error:
         raise Failure(f"{name}: {value!r} {error}.", WRONG_USE, "bad_properties") from None
-    return parsed.strip().lower() if isinstance(parsed, str) else parsed
+    return parsed_value.strip().lower() if isinstance(parsed_value, str) else parsed_value

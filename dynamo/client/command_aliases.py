@@ -28,12 +28,14 @@ class AliasGroup(click.Group):
         return super().get_command(ctx, _SAME.get(name, name))
 
 
-def no_such_subcommand(name: str, known: Iterable[str]) -> str:
+def no_such_subcommand(name: str, command_names: Iterable[str]) -> str:
     """Return the error message for an unknown subcommand, with a suggestion."""
     from difflib import get_close_matches
 
-    close = _SIMILAR.get(name) or next(iter(get_close_matches(name, known, 1)), "")
+    suggestion = _SIMILAR.get(name) or next(iter(get_close_matches(name, command_names, 1)), "")
     advice = (
-        f"Did you mean `dynamo {close}`?" if close else ("`dynamo --help` lists all subcommands.")
+        f"Did you mean `dynamo {suggestion}`?"
+        if suggestion
+        else ("`dynamo --help` lists all subcommands.")
     )
     return f"There is no subcommand {name!r}. {advice}"

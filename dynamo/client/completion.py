@@ -34,18 +34,18 @@ def complete_member(
 def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
     """Return the buckets, folders and files whose names begin with `incomplete`."""
     if incomplete.startswith("s3://"):
-        found = complete_path(ctx, incomplete.removeprefix("s3://"))
-        return _items((f"s3://{item.value}" for item in found), incomplete)
+        completions = complete_path(ctx, incomplete.removeprefix("s3://"))
+        return _items((f"s3://{item.value}" for item in completions), incomplete)
     if "/" not in incomplete:
         buckets = _ask(ctx, "/v1/buckets", "buckets")
-        return _items((f"{each['name']}/" for each in buckets), incomplete)
+        return _items((f"{bucket_info['name']}/" for bucket_info in buckets), incomplete)
     bucket, _, prefix = incomplete.partition("/")
     if not bucket:
         return []
     url = f"/v1/buckets/{quoted(bucket)}/objects"
     query = f"?prefix={quoted(prefix)}&delimiter=/&limit={NAMES_MAX}"
     files = _ask(ctx, url + query, "objects", "prefixes")
-    keys = (each if isinstance(each, str) else each["key"] for each in files)
+    keys = (entry if isinstance(entry, str) else entry["key"] for entry in files)
     return _items((f"{bucket}/{key}" for key in keys), incomplete)
 
 
@@ -54,10 +54,10 @@ def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionIte
     from click.shell_completion import CompletionItem
 
     # The shell offers its own files only if no others follow.
-    here = CompletionItem(incomplete, type="file")
+    local_files = CompletionItem(incomplete, type="file")
     if incomplete.startswith((".", "/", "~")):
-        return [here]
-    return [here, *complete_path(ctx, incomplete)]
+        return [local_files]
+    return [local_files, *complete_path(ctx, incomplete)]
 
 
 def _ask(ctx: click.Context, path: str, *fields: str) -> list[Any]:
@@ -66,12 +66,12 @@ def _ask(ctx: click.Context, path: str, *fields: str) -> list[Any]:
     session = root.ensure_object(Session)
     session.node = ctx.params.get("node") or root.params.get("node") or session.node
     try:
-        answer = session.client(ANSWER_S).look(path)
+        response = session.client(ANSWER_S).look(path)
     except OSError:
         return []
-    if answer.status != 200:
+    if response.status != 200:
         return []
-    return [each for field in fields for each in answer.json()[field]]
+    return [entry for field in fields for entry in response.json()[field]]
 
 
 def _items(names: Iterable[str], incomplete: str) -> list[CompletionItem[str]]:

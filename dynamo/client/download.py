@@ -33,9 +33,9 @@ class Download:
     def __init__(
         self,
         client: NodeClient,
-        place: StoredPath,
+        path: StoredPath,
         version: str | None,
-        option: str = "--version",
+        version_option: str = "--version",
         *,
         byte_range: str = "",
         r: int | str | None = None,
@@ -44,12 +44,12 @@ class Download:
 
         `byte_range` is the value of a Range header, and `r` the read quorum.
         Raise `Failure` if there is no such file, or if it has several siblings and none is named.
-        That error tells the user to choose one with `option`.
+        That error tells the user to choose one with `version_option`.
         """
         self._client = client
-        self._place = place
-        self._option = option
-        self._target = place.url_with(version=version or None, r=r)
+        self._place = path
+        self._option = version_option
+        self._target = path.url_with(version=version or None, r=r)
         self._response = self._open({"Range": byte_range} if byte_range else {})
         self.headers = self._response.headers
         length = self.headers.get("Content-Length")
@@ -69,32 +69,32 @@ class Download:
             self._response.close()
 
     def _read_blocks(self) -> Iterator[bytes]:
-        received = breaks = 0
+        received_bytes = resumes = 0
         digest = blake3()
-        while received < self.size:
+        while received_bytes < self.size:
             try:
-                block = self._response.read(min(BLOCK, self.size - received))
+                block = self._response.read(min(BLOCK, self.size - received_bytes))
             except OSError:
                 block = b""
             if not block:
-                breaks += 1
-                if breaks > BREAKS_MAX:
+                resumes += 1
+                if resumes > BREAKS_MAX:
                     raise Failure("The download failed because the connection was lost too often.")
                 self._client.fail_over(self._response.node)
-                self._resume_from(received)
+                self._resume_from(received_bytes)
                 continue
-            received += len(block)
+            received_bytes += len(block)
             digest.update(block)
             yield block
         self._response.read()
-        expected = _DIGEST.fullmatch(self.etag)
-        if expected and self._offset is None and expected[1] != digest.hexdigest():
+        etag_match = _DIGEST.fullmatch(self.etag)
+        if etag_match and self._offset is None and etag_match[1] != digest.hexdigest():
             raise FileReplaced
 
-    def _resume_from(self, received: int) -> None:
-        start = (self._offset or 0) + received
-        last = "" if self._offset is None else self._offset + self.size - 1
-        self._response = self._open({"Range": f"bytes={start}-{last}", "If-Range": self.etag})
+    def _resume_from(self, received_bytes: int) -> None:
+        start = (self._offset or 0) + received_bytes
+        end = "" if self._offset is None else self._offset + self.size - 1
+        self._response = self._open({"Range": f"bytes={start}-{end}", "If-Range": self.etag})
         if _range_start(self._response) != start:
             raise FileReplaced
 
@@ -104,19 +104,21 @@ class Download:
     def _require_content(self, response: StreamedResponse) -> StreamedResponse:
         if response.status in (200, 206):
             return response
-        answer = read_all(response)
-        if answer.status == 300:
-            failure = self._client.failure(answer, self._siblings(answer.json()["versions"]))
+        error_response = read_all(response)
+        if error_response.status == 300:
+            failure = self._client.failure(
+                error_response, self._siblings(error_response.json()["versions"])
+            )
             failure.code = "siblings"
             raise failure
-        raise self._client.failure(answer)
+        raise self._client.failure(error_response)
 
     def _siblings(self, versions: list[dict[str, Any]]) -> str:
         now = self._client.timing.wall()
         lines = [
-            f"  {printable(each['id'])}  from {printable(each['node'])}, "
-            f"{moment(each['modified'], now)}, {size(each['size'])}"
-            for each in versions
+            f"  {printable(version['id'])}  from {printable(version['node'])}, "
+            f"{moment(version['modified'], now)}, {size(version['size'])}"
+            for version in versions
         ]
         return (
             f"{self._place} has {format_count(len(versions), 'sibling')}, because clients wrote "
@@ -126,5 +128,5 @@ class Download:
 
 def _range_start(response: StreamedResponse) -> int | None:
     """Return the offset of a partial response in its file, or None for a whole file."""
-    covered = re.match(r"bytes (\d+)-", response.headers.get("Content-Range", ""))
-    return int(covered[1]) if covered and response.status == 206 else None
+    range_match = re.match(r"bytes (\d+)-", response.headers.get("Content-Range", ""))
+    return int(range_match[1]) if range_match and response.status == 206 else None

@@ -33,13 +33,13 @@ class KnownCluster(NamedTuple):
 
 def member_cache_file() -> str | None:
     """Return the path of the member cache, or None if the user has no home directory."""
-    state = os.environ.get("XDG_STATE_HOME", "")
-    if not os.path.isabs(state):
+    state_dir = os.environ.get("XDG_STATE_HOME", "")
+    if not os.path.isabs(state_dir):
         home = os.path.expanduser("~")
         if not os.path.isabs(home):
             return None
-        state = os.path.join(home, ".local", "state")
-    return os.path.join(state, "dynamo", "members.json")
+        state_dir = os.path.join(home, ".local", "state")
+    return os.path.join(state_dir, "dynamo", "members.json")
 
 
 class KnownMembers:
@@ -48,22 +48,25 @@ class KnownMembers:
     def __init__(self, path: str | None) -> None:
         self._path = path
 
-    def find(self, start: str) -> KnownCluster | None:
-        """Return the cached cluster that was reached through `start` or has it as a member."""
-        known = self._read()
-        if start in known:
-            return known[start]
-        return next((seen for seen in known.values() if start in seen.members), None)
+    def find(self, seed_url: str) -> KnownCluster | None:
+        """Return the cached cluster that was reached through `seed_url` or has it as a member."""
+        clusters = self._read()
+        if seed_url in clusters:
+            return clusters[seed_url]
+        return next((cluster for cluster in clusters.values() if seed_url in cluster.members), None)
 
-    def remember(self, start: str, cluster: KnownCluster) -> None:
-        """Cache the cluster reached through `start`. Write errors are ignored."""
-        found = cluster._replace(members=cluster.members[:MEMBERS_MAX])
-        known = self._read()
-        if self._path is None or known.get(start) == found:
+    def remember(self, seed_url: str, cluster: KnownCluster) -> None:
+        """Cache the cluster reached through `seed_url`. Write errors are ignored."""
+        trimmed_cluster = cluster._replace(members=cluster.members[:MEMBERS_MAX])
+        clusters = self._read()
+        if self._path is None or clusters.get(seed_url) == trimmed_cluster:
             return
-        latest = BoundedMap[str, KnownCluster](STARTS_MAX)
-        latest.update([*known.items(), (start, found)])
-        text = json.dumps({url: seen._asdict() for url, seen in latest.items()}, indent=1)
+        recent_clusters = BoundedMap[str, KnownCluster](STARTS_MAX)
+        recent_clusters.update([*clusters.items(), (seed_url, trimmed_cluster)])
+        text = json.dumps(
+            {url: cached_cluster._asdict() for url, cached_cluster in recent_clusters.items()},
+            indent=1,
+        )
         with suppress(OSError):
             os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)
             replace_file(self._path, text.encode())
@@ -73,12 +76,12 @@ class KnownMembers:
             return {}
         try:
             with open(self._path, "rb") as file:
-                stored = json.loads(file.read(FILE_BYTES_MAX))
+                document = json.loads(file.read(FILE_BYTES_MAX))
             return {
                 str(url): KnownCluster(
-                    str(seen["name"]), list(map(str, seen["members"])), seen["day"]
+                    str(fields["name"]), list(map(str, fields["members"])), fields["day"]
                 )
-                for url, seen in stored.items()
+                for url, fields in document.items()
             }
         except (OSError, ValueError, TypeError, KeyError, AttributeError):
             return {}

@@ -90,8 +90,11 @@ class Client:
         is 15, and longer while the node is busy. With `partition_aware`, requests for a file go
         directly to one of its owners, if the client can reach one.
         """
-        given = nodes or os.environ.get("DYNAMO_NODE") or ()
-        urls = [node_url(each) for each in ([given] if isinstance(given, str) else given)]
+        addresses = nodes or os.environ.get("DYNAMO_NODE") or ()
+        urls = [
+            node_url(address)
+            for address in ([addresses] if isinstance(addresses, str) else addresses)
+        ]
         login = present_login(urls[0] if urls else "")
         if nodes == [] and not login.node:
             raise Failure("The list of nodes is empty. Give at least one address.", WRONG_USE)
@@ -114,12 +117,12 @@ class Client:
 
     def close(self) -> None:
         """Close the idle connections. A later request opens a new one."""
-        with self._cluster() as node:
-            node.close()
+        with self._cluster() as client:
+            client.close()
 
     def buckets(self) -> builtins.list[str]:
         """Return the names of the buckets that this client may see."""
-        return [each["name"] for each in self.request("GET", "/v1/buckets").json()["buckets"]]
+        return [bucket["name"] for bucket in self.request("GET", "/v1/buckets").json()["buckets"]]
 
     def create_bucket(self, bucket: str, **properties: Any) -> None:
         """Create a bucket with properties such as `conflicts="latest"`, unless it exists.
@@ -129,11 +132,13 @@ class Client:
         path = _bucket_path(bucket)
         response = self.request("GET", path, accept=(403, 404))
         if response.status != 200:
-            with self._cluster() as node:
-                node.ask("PUT", path, body=properties)
-        elif other := find_differences(properties, response.json()):
-            text = f"The bucket {bucket!r} exists with another value for {', '.join(other)}."
-            raise Failure(f"{text} `dynamo bucket set` changes it.", code="bucket_exists")
+            with self._cluster() as client:
+                client.ask("PUT", path, body=properties)
+        elif differences := find_differences(properties, response.json()):
+            message = (
+                f"The bucket {bucket!r} exists with another value for {', '.join(differences)}."
+            )
+            raise Failure(f"{message} `dynamo bucket set` changes it.", code="bucket_exists")
 
     def delete_bucket(self, bucket: str) -> None:
         """Delete a bucket with all its files, if it exists."""
@@ -177,9 +182,9 @@ class Client:
             query["limit"] = page_size
         if r is not None:
             query["r"] = r
-        with self._cluster() as node:
-            for answer in pages(node, folder, deep=True, **query):
-                page = answer.json()
+        with self._cluster() as client:
+            for response in pages(client, folder, deep=True, **query):
+                page = response.json()
                 entries: builtins.list[FileInfo | CommonPrefix]
                 entries = [*map(parse_entry, page["objects"]), *map(CommonPrefix, page["prefixes"])]
                 yield from sorted(entries, key=lambda entry: entry.key)
@@ -190,15 +195,17 @@ class Client:
         """Describe a file without reading it. Raise `NotFound` if it does not exist."""
         file = _file(bucket, key)
         sibling = version
-        with self._cluster() as node:
+        with self._cluster() as client:
             for _ in range(RACES_MAX):
-                head = _head(node, file.url_with(version=sibling, r=r))
+                head = _head(client, file.url_with(version=sibling, r=r))
                 if head is not None:
                     return parse_stat(key, head.headers)
                 # Only a GET has an error code or a list of siblings. This one transfers no content.
                 url = file.url_with(version=version, r=r)
-                answer = node.ask("GET", url, headers={"If-None-Match": "*"})
-                sibling = answer.json()["versions"][0]["id"] if answer.status == 300 else version
+                response = client.ask("GET", url, headers={"If-None-Match": "*"})
+                sibling = (
+                    response.json()["versions"][0]["id"] if response.status == 300 else version
+                )
         raise _contended(bucket, key)
 
     def get(
@@ -210,12 +217,12 @@ class Client:
         """
         file = _file(bucket, key)
         byte_range = format_range(offset, length)
-        with self._cluster() as node:
+        with self._cluster() as client:
             for _ in range(RACES_MAX):
                 with suppress(FileReplaced):
                     if byte_range:
-                        return _read_range(node, file, byte_range, r)
-                    return _read(node, file, r)
+                        return _read_range(client, file, byte_range, r)
+                    return _read(client, file, r)
         raise _contended(bucket, key)
 
     def stream(
@@ -235,9 +242,9 @@ class Client:
         """
         file = _file(bucket, key)
         byte_range = format_range(offset, length)
-        with self._cluster() as node:
+        with self._cluster() as client:
             try:
-                yield from Download(node, file, version, "version=", byte_range=byte_range, r=r)
+                yield from Download(client, file, version, "version=", byte_range=byte_range, r=r)
             except FileReplaced:
                 raise _contended(bucket, key) from None
 
@@ -283,8 +290,8 @@ class Client:
     ) -> str:
         """Return a URL with which anyone can read or write one file, for up to 7 days."""
         link = {"bucket": bucket, "key": key, "method": method, "seconds": seconds}
-        with self._cluster() as node:
-            return str(node.ask("POST", "/v1/links", body=link).json()["url"])
+        with self._cluster() as client:
+            return str(client.ask("POST", "/v1/links", body=link).json()["url"])
 
     def update(
         self,
@@ -308,27 +315,31 @@ class Client:
         for attempt in range(RACES_MAX):
             try:
                 file = self.get(bucket, key, r=r)
-            except NotFound as missing:
-                if missing.code != "no_such_file":
+            except NotFound as not_found:
+                if not_found.code != "no_such_file":
                     raise
-                old = etag = newest = None
-                context = missing.context
+                old_content = etag = newest_sibling = None
+                context = not_found.context
             else:
-                contents = [each.data for each in file.siblings]
-                old = merge(contents) if merge and len(contents) > 1 else file.data
-                newest = file.siblings[0]
-                etag = newest.etag
+                contents = [sibling.data for sibling in file.siblings]
+                old_content = merge(contents) if merge and len(contents) > 1 else file.data
+                newest_sibling = file.siblings[0]
+                etag = newest_sibling.etag
                 context = file.context
-            new = change(old)
-            data = _read_bytes(new)
-            headers = headers_for_update(newest.headers, newest.data, data) if newest else {}
+            new_content = change(old_content)
+            data = _read_bytes(new_content)
+            headers = (
+                headers_for_update(newest_sibling.headers, newest_sibling.data, data)
+                if newest_sibling
+                else {}
+            )
             if has_siblings:
                 headers |= write_headers(context, None)
             else:
                 headers |= write_headers(None, etag, if_absent=not etag)
             try:
                 self._replace_content(_file(bucket, key), data, headers, r, w)
-                return new
+                return new_content
             except Failure as failure:
                 if failure.code not in ("precondition_failed", "no_such_file", "too_many_versions"):
                     raise
@@ -351,21 +362,21 @@ class Client:
         """
         if not path.startswith("/") or "#" in path:
             raise Failure(f"The path {path!r} must begin with / and be percent-encoded.", WRONG_USE)
-        length = {} if body is None else {"Content-Length": str(len(body))}
-        with self._cluster() as node:
-            return node.ask(
+        length_header = {} if body is None else {"Content-Length": str(len(body))}
+        with self._cluster() as client:
+            return client.ask(
                 method,
                 path,
                 blocks=None if body is None else lambda: (body,),
-                headers={**(headers or {}), **length},
+                headers={**(headers or {}), **length_header},
                 accept=accept,
                 repeat=method != "POST",
             )
 
     def _upload(self, url: str, data: object, headers: Mapping[str, str]) -> PutResult:
-        with _accept_replaced(), self._cluster() as node:
-            stored = upload_file(node, _readable(data), url, lambda _: None, headers).json()
-            return PutResult(stored["id"], stored["etag"], stored["size"])
+        with _accept_replaced(), self._cluster() as client:
+            receipt = upload_file(client, _readable(data), url, lambda _: None, headers).json()
+            return PutResult(receipt["id"], receipt["etag"], receipt["size"])
         return PutResult("", "", 0, is_replaced=True)
 
     def _replace_content(
@@ -381,8 +392,8 @@ class Client:
             self._upload(file.url_with(w=w), data, headers)  # The node is older than 0.6.0.
 
     def _conflict_mode(self, bucket: str) -> str:
-        mode, expires = self._conflict_modes.get(bucket, ("", 0.0))
-        if not mode or self._timing.now() >= expires:
+        mode, expires_at = self._conflict_modes.get(bucket, ("", 0.0))
+        if not mode or self._timing.now() >= expires_at:
             mode = self.request("GET", _bucket_path(bucket)).json()["conflicts"]
             self._conflict_modes[bucket] = mode, self._timing.now() + BUCKET_CACHE_S
         return mode
@@ -404,49 +415,54 @@ class Client:
         return factory(nodes, self._timing, self._login, timeout_s=self._timeout, advice=_ADVICE)
 
 
-def _head(node: NodeClient, url: str) -> NodeAnswer | None:
+def _head(client: NodeClient, url: str) -> NodeAnswer | None:
     """Return the response to a HEAD request if its status is 200."""
     try:
-        answer = node.ask("HEAD", url)
+        response = client.ask("HEAD", url)
     except Failure as failure:
         if failure.ends_all or failure.code:
             raise
         return None
-    return answer if answer.status == 200 else None
+    return response if response.status == 200 else None
 
 
-def _read_range(node: NodeClient, file: StoredPath, byte_range: str, r: Quorum) -> FetchedFile:
-    part = Download(node, file, None, "stream(version=)", byte_range=byte_range, r=r)
-    sibling = parse_sibling(part.headers, b"".join(part))
-    return FetchedFile((sibling,), part.headers.get("X-Dynamo-Context", ""))
+def _read_range(client: NodeClient, file: StoredPath, byte_range: str, r: Quorum) -> FetchedFile:
+    download = Download(client, file, None, "stream(version=)", byte_range=byte_range, r=r)
+    sibling = parse_sibling(download.headers, b"".join(download))
+    return FetchedFile((sibling,), download.headers.get("X-Dynamo-Context", ""))
 
 
-def _read(node: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
+def _read(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
     """Return a file with all its siblings. Raise `FileReplaced` if one is replaced meanwhile."""
-    answer = _get(node, file.url_with(r=r))
-    context = answer.headers.get("X-Dynamo-Context", "")
-    if answer.status == 404:
-        failure = node.failure(answer)
-        missing = NotFound(failure.message, NOT_THERE, failure.code)
-        missing.context = context
-        raise missing if failure.code in _ERRORS else failure
-    if answer.status == 200:
-        return FetchedFile((parse_sibling(answer.headers, answer.body),), context)
-    if boundary := answer.headers.get_boundary():
-        return FetchedFile(parse_multipart(answer.body, boundary), context)
+    response = _get(client, file.url_with(r=r))
+    context = response.headers.get("X-Dynamo-Context", "")
+    if response.status == 404:
+        failure = client.failure(response)
+        not_found = NotFound(failure.message, NOT_THERE, failure.code)
+        not_found.context = context
+        raise not_found if failure.code in _ERRORS else failure
+    if response.status == 200:
+        return FetchedFile((parse_sibling(response.headers, response.body),), context)
+    if boundary := response.headers.get_boundary():
+        return FetchedFile(parse_multipart(response.body, boundary), context)
     # Nodes before release 0.5.0 only list the siblings.
-    parts = [_get(node, file.url_with(version=v["id"], r=r)) for v in answer.json()["versions"]]
+    parts = [
+        _get(client, file.url_with(version=version["id"], r=r))
+        for version in response.json()["versions"]
+    ]
     if any(part.status != 200 for part in parts):
         raise FileReplaced
     return FetchedFile(tuple(parse_sibling(part.headers, part.body) for part in parts), context)
 
 
-def _get(node: NodeClient, url: str) -> NodeAnswer:
-    accept = {"Accept": "multipart/mixed, */*;q=0.5"}
-    answer = node.exchange("GET", url, accept, lambda r: NodeAnswer(r.status, r.headers, r.read()))
-    if answer.status not in (200, 300, 404):
-        raise node.failure(answer)
-    return answer
+def _get(client: NodeClient, url: str) -> NodeAnswer:
+    headers = {"Accept": "multipart/mixed, */*;q=0.5"}
+    response = client.exchange(
+        "GET", url, headers, lambda stream: NodeAnswer(stream.status, stream.headers, stream.read())
+    )
+    if response.status not in (200, 300, 404):
+        raise client.failure(response)
+    return response
 
 
 @contextmanager
@@ -485,5 +501,5 @@ def _file(bucket: str, key: str) -> StoredPath:
 
 
 def _contended(bucket: str, key: str) -> Failure:
-    text = f"Other clients changed {StoredPath(bucket, key)} during the request. Try again."
-    return Failure(text, TRY_LATER, "contended")
+    message = f"Other clients changed {StoredPath(bucket, key)} during the request. Try again."
+    return Failure(message, TRY_LATER, "contended")

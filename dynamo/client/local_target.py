@@ -89,19 +89,19 @@ class TargetFolder:
 
         Raise `Failure` if the path is invalid or would escape this directory.
         """
-        *folders, last = name.split("/")
-        if any(part in ("", ".", "..") for part in (*folders, last)):
+        *folders, file_name = name.split("/")
+        if any(part in ("", ".", "..") for part in (*folders, file_name)):
             raise Failure(
                 "This name is not a valid local path. Copy the file separately under another name."
             )
-        handle = os.dup(self._handle)
+        folder_fd = os.dup(self._handle)
         try:
             for part in folders:
-                above, handle = handle, _enter(handle, part)
-                os.close(above)
-            draft = _Draft(handle, last)
+                parent_fd, folder_fd = folder_fd, _enter(folder_fd, part)
+                os.close(parent_fd)
+            draft = _Draft(folder_fd, file_name)
         except OSError as error:
-            os.close(handle)
+            os.close(folder_fd)
             raise _failure(error) from None
         with self._lock:
             self._drafts.add(draft)
@@ -121,23 +121,23 @@ class TargetFolder:
 
 
 class _Draft:
-    """A temporary file in the directory with the descriptor `folder`."""
+    """A temporary file in the directory with the descriptor `folder_fd`."""
 
-    def __init__(self, folder: int, name: str) -> None:
-        self._folder = folder
+    def __init__(self, folder_fd: int, name: str) -> None:
+        self._folder = folder_fd
         self._name = name
         self._draft = f".dynamo-{secrets.token_hex(6)}.part"
         mode = self._mode()
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        self._file = os.open(self._draft, flags, mode or 0o666, dir_fd=folder)
+        self._file = os.open(self._draft, flags, mode or 0o666, dir_fd=folder_fd)
         if mode is not None:
             os.fchmod(self._file, mode)
 
     def write(self, block: bytes) -> None:
-        rest = memoryview(block)
+        remainder = memoryview(block)
         with _writing():
-            while rest:
-                rest = rest[os.write(self._file, rest) :]
+            while remainder:
+                remainder = remainder[os.write(self._file, remainder) :]
 
     def restart(self) -> None:
         os.ftruncate(self._file, 0)
@@ -165,17 +165,17 @@ class _Draft:
     def _mode(self) -> int | None:
         """Return the permissions of the file that will be replaced, or None if there is none."""
         try:
-            found = os.stat(self._name, dir_fd=self._folder, follow_symlinks=False)
+            status = os.stat(self._name, dir_fd=self._folder, follow_symlinks=False)
         except FileNotFoundError:
             return None
-        return stat.S_IMODE(found.st_mode) if stat.S_ISREG(found.st_mode) else None
+        return stat.S_IMODE(status.st_mode) if stat.S_ISREG(status.st_mode) else None
 
 
-def _enter(folder: int, name: str) -> int:
+def _enter(folder_fd: int, name: str) -> int:
     """Open the subdirectory `name`, creating it if needed, and return its descriptor."""
     with suppress(FileExistsError):
-        os.mkdir(name, dir_fd=folder)
-    return os.open(name, _FOLDER | os.O_NOFOLLOW, dir_fd=folder)
+        os.mkdir(name, dir_fd=folder_fd)
+    return os.open(name, _FOLDER | os.O_NOFOLLOW, dir_fd=folder_fd)
 
 
 @contextmanager

@@ -83,8 +83,12 @@ class Login(NamedTuple):
         parts = urlsplit(url)
         if parts.scheme != "https" and not is_loopback(parts.hostname or ""):
             return []
-        both = [self.admin_token, self.key]
-        return [each for each in (both if _is_for_admin(path) else reversed(both)) if each]
+        candidates = [self.admin_token, self.key]
+        return [
+            credential
+            for credential in (candidates if _is_for_admin(path) else reversed(candidates))
+            if credential
+        ]
 
     def tls_context(self, cluster_ca: str = "") -> SSLContext:
         """Return a TLS context that also trusts `cluster_ca`. Raise `Failure` for an invalid CA."""
@@ -95,11 +99,11 @@ NO_LOGIN = Login()
 
 
 def _is_for_admin(path: str) -> bool:
-    words = path.partition("?")[0].split("/")[2:]
+    segments = path.partition("?")[0].split("/")[2:]
     return (
-        words[:1] in ([word] for word in _FOR_ADMIN)
-        or words in (["ring"], ["ring", "plan"])
-        or (words[:1] == ["buckets"] and words[2:3] == ["keys"])
+        segments[:1] in ([segment] for segment in _FOR_ADMIN)
+        or segments in (["ring"], ["ring", "plan"])
+        or (segments[:1] == ["buckets"] and segments[2:3] == ["keys"])
     )
 
 
@@ -139,8 +143,8 @@ def read_login() -> Login:
         return NO_LOGIN
     try:
         with open(path, "rb") as file:
-            stored = json.loads(file.read(FILE_BYTES_MAX))
-        return Login(**{name: str(stored.get(name, "")) for name in Login._fields})
+            document = json.loads(file.read(FILE_BYTES_MAX))
+        return Login(**{name: str(document.get(name, "")) for name in Login._fields})
     except (OSError, ValueError, AttributeError):
         return NO_LOGIN
 
@@ -152,8 +156,8 @@ def store_login(login: Login | None) -> None:
         raise Failure("This user has no home directory. Set DYNAMO_KEY instead.")
     try:
         if login is None:
-            for each in filter(exists, (path, path + REPLACED)):
-                os.unlink(each)
+            for file_path in filter(exists, (path, path + REPLACED)):
+                os.unlink(file_path)
             return
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
         replace_file(path, json.dumps(login._asdict(), indent=1).encode())
@@ -173,19 +177,24 @@ def present_login(node: str) -> Login:
 
     Stored credentials are sent only to the stored node, or over TLS verified by the stored CA.
     """
-    given = Login(
+    env_login = Login(
         node,
         read_variable("DYNAMO_KEY"),
         read_variable("DYNAMO_ADMIN_TOKEN"),
         _read_ca(os.environ.get("DYNAMO_CA", "")),
     )
-    stored = read_login()
-    is_proved = stored.ca and urlsplit(node).scheme == "https"
-    if node and node != stored.node and not is_proved:
-        return given
-    if given.has_credentials:
-        stored = stored._replace(key="", admin_token="")
-    return Login(*(mine or kept for mine, kept in zip(given, stored, strict=True)))
+    stored_login = read_login()
+    is_verified = stored_login.ca and urlsplit(node).scheme == "https"
+    if node and node != stored_login.node and not is_verified:
+        return env_login
+    if env_login.has_credentials:
+        stored_login = stored_login._replace(key="", admin_token="")
+    return Login(
+        *(
+            env_value or stored_value
+            for env_value, stored_value in zip(env_login, stored_login, strict=True)
+        )
+    )
 
 
 def read_variable(name: str) -> str:
@@ -193,16 +202,16 @@ def read_variable(name: str) -> str:
     return check_credential(os.environ.get(name, ""), name)
 
 
-def check_credential(text: str, source: str) -> str:
+def check_credential(credential: str, source: str) -> str:
     """Return a credential without surrounding whitespace. Raise `Failure` if it is malformed."""
-    text = text.strip().removeprefix(MARK)
-    if not text.isprintable() or max(text, default="") > "\xff":
+    credential = credential.strip().removeprefix(MARK)
+    if not credential.isprintable() or max(credential, default="") > "\xff":
         raise Failure(
             f"{source} has a character that is invalid in a key or token, such as a curly quote "
             "or a line break. Copy it again.",
             WRONG_USE,
         )
-    return tidy_key(text)
+    return tidy_key(credential)
 
 
 def read_piped() -> str:

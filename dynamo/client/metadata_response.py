@@ -18,29 +18,31 @@ METADATA_BYTES_MAX = 64 * 1024
 class MetadataResponse(HTTPResponse):
     """A response that parses its metadata separately from the other headers."""
 
-    def __init__(self, start: bytes, *args: Any, **options: Any) -> None:
-        """`start` is the part of the status line that has already been read from the socket."""
+    def __init__(self, prefix: bytes, *args: Any, **options: Any) -> None:
+        """`prefix` is the part of the status line that has already been read from the socket."""
         super().__init__(*args, **options)
-        self._start = start
+        self._start = prefix
 
     def begin(self) -> None:
-        head = _MetadataFilter(self.fp, self._start)
-        self.fp = cast(BufferedReader, head)
+        header_filter = _MetadataFilter(self.fp, self._start)
+        self.fp = cast(BufferedReader, header_filter)
         try:
             super().begin()
         finally:
             if not self.isclosed():
-                self.fp = head.stream
-        if head.metadata:
-            for name, value in HeaderParser().parsestr(head.metadata.decode("latin-1")).items():
+                self.fp = header_filter.stream
+        if header_filter.metadata:
+            for name, value in (
+                HeaderParser().parsestr(header_filter.metadata.decode("latin-1")).items()
+            ):
                 self.headers[name] = value
 
 
 class _MetadataFilter:
     """Reads the lines of a response's head, and sets the metadata aside."""
 
-    def __init__(self, stream: BufferedReader, start: bytes) -> None:
-        self._start = start
+    def __init__(self, stream: BufferedReader, prefix: bytes) -> None:
+        self._start = prefix
         self.stream = stream
         self.metadata = bytearray()
 

@@ -64,46 +64,50 @@ class NetworkError(OSError):
         self.is_wrong_address = type(cause) in (gaierror, BadStatusLine)
 
 
-def explain_outage(errors: Mapping[str, NetworkError], advice: Advice, is_new: bool) -> Failure:
-    """Combine the last error of each address. `is_new` if this machine may have no node yet."""
-    silent: dict[str, list[str]] = {}
-    untrusted = ""
-    start = "Start it" if len(errors) == 1 else "Start one of them"
+def explain_outage(
+    errors: Mapping[str, NetworkError], advice: Advice, is_first_use: bool
+) -> Failure:
+    """Combine the last error of each address. On first use, there may be no local node yet."""
+    nodes_by_error: dict[str, list[str]] = {}
+    tls_message = ""
+    action = "Start it" if len(errors) == 1 else "Start one of them"
     for node, error in errors.items():
         if error.is_untrusted:
-            untrusted = untrusted or _explain_handshake(short(node), error.cause, advice)
+            tls_message = tls_message or _explain_handshake(short(node), error.cause, advice)
         else:
-            silent.setdefault(str(error), []).append(short(node))
+            nodes_by_error.setdefault(str(error), []).append(short(node))
         if error.is_wrong_address:
-            start = "Check the address"
-    if not silent:
-        return Failure(untrusted, ends_all=True)
-    places = " or ".join(f"{', '.join(sorted(nodes))} ({why})" for why, nodes in silent.items())
-    remedy = f"{start}, or {advice.other_node}{advice.first_node if is_new else ''}"
-    return Unreachable(f"No node responds at {places}.", f"{remedy} {untrusted}".rstrip())
+            action = "Check the address"
+    if not nodes_by_error:
+        return Failure(tls_message, ends_all=True)
+    addresses = " or ".join(
+        f"{', '.join(sorted(nodes))} ({reason})" for reason, nodes in nodes_by_error.items()
+    )
+    remedy = f"{action}, or {advice.other_node}{advice.first_node if is_first_use else ''}"
+    return Unreachable(f"No node responds at {addresses}.", f"{remedy} {tls_message}".rstrip())
 
 
-def _explain_handshake(where: str, error: BaseException, advice: Advice) -> str:
+def _explain_handshake(address: str, error: BaseException, advice: Advice) -> str:
     if not isinstance(error, SSLCertVerificationError):
-        plain = where.replace("https://", "http://")
-        text = f"{where} does not use TLS. A node without a certificate is at {plain}."
+        http_url = address.replace("https://", "http://")
+        message = f"{address} does not use TLS. A node without a certificate is at {http_url}."
     elif error.verify_code in WRONG_NAME:
-        text = (
-            f"The certificate of {where} is for another host name. Use the address in the "
+        message = (
+            f"The certificate of {address} is for another host name. Use the address in the "
             "node's advertise.api, or add this name to its advertise.names."
         )
     elif error.verify_code in WRONG_TIME:
-        text = (
-            f"The certificate of {where} has expired or is not valid yet. Check the clocks of "
+        message = (
+            f"The certificate of {address} has expired or is not valid yet. Check the clocks of "
             "both machines. If they are right, renew the certificate."
         )
     else:
-        text = (
-            f"The certificate of {where} is not trusted. If the node generated it, "
-            f"{advice.trust.format(node=where)} with the file secrets/ca.pem from its "
+        message = (
+            f"The certificate of {address} is not trusted. If the node generated it, "
+            f"{advice.trust.format(node=address)} with the file secrets/ca.pem from its "
             f"data directory. OpenSSL reports {error.reason}."
         )
-    return text
+    return message
 
 
 def _describe(error: BaseException) -> str:
@@ -115,5 +119,5 @@ def _describe(error: BaseException) -> str:
         return "the server does not speak plain HTTP"
     if not isinstance(error, OSError) or isinstance(error, BadStatusLine | SSLError):
         return "the connection was closed"
-    text = error.strerror or str(error)
-    return text[:1].lower() + text[1:]
+    message = error.strerror or str(error)
+    return message[:1].lower() + message[1:]

@@ -97,7 +97,7 @@ class NodeClient:
         answer_s: float = ANSWER_S,
         advice: Advice = COMMAND_ADVICE,
     ) -> None:
-        """`keep_errors` attaches response bodies to failures. `answer_s` is the read timeout."""
+        """`keep_errors` attaches response bodies to failures."""
         # Imported lazily, so that help and local commands start without urllib3.
         from dynamo.client.transport import ConnectionPools
 
@@ -112,7 +112,7 @@ class NodeClient:
         self._pools = ConnectionPools(login, nodes.cluster_host, nodes.cluster_ca)
         self._responded_at: dict[str, float] = {}
         self._thread = threading.local()
-        """The `node` and the `attempts` of the calling thread's last request, for `failure`."""
+        """The `node` and `attempts` of the calling thread's last request, for `make_failure`."""
 
     def ask(
         self,
@@ -132,38 +132,45 @@ class NodeClient:
         request that may have taken effect is not sent again. `blocks` is described at
         `exchange`.
         """
-        sent = dict(headers or {})
-        is_new = method in ("PUT", "DELETE") and "idempotency-key" not in map(str.lower, sent)
-        if is_new:
-            sent["Idempotency-Key"] = secrets.token_hex(16)
+        request_headers = dict(headers or {})
+        is_new_key = method in ("PUT", "DELETE") and "idempotency-key" not in map(
+            str.lower, request_headers
+        )
+        if is_new_key:
+            request_headers["Idempotency-Key"] = secrets.token_hex(16)
         if body is not None:
             data = json.dumps(body, ensure_ascii=False).encode()
-            sent |= {"Content-Type": "application/json", "Content-Length": str(len(data))}
+            request_headers |= {
+                "Content-Type": "application/json",
+                "Content-Length": str(len(data)),
+            }
             blocks = lambda: (data,)  # noqa: E731
         target = f"{path}?{urlencode(query, quote_via=quote)}" if query else path
-        answer = self.exchange(method, target, sent, read_all, blocks, repeat=repeat, is_new=is_new)
-        is_denied = answer.status == 403 and _field(answer, "code") == "access_denied"
+        response = self.exchange(
+            method, target, request_headers, read_all, blocks, repeat=repeat, is_new=is_new_key
+        )
+        is_denied = response.status == 403 and _field(response, "code") == "access_denied"
         if is_denied and self._credential(self._last_node, target, 1):
-            answer = self.exchange(
-                method, target, sent, read_all, blocks, repeat=repeat, credential=1
+            response = self.exchange(
+                method, target, request_headers, read_all, blocks, repeat=repeat, credential=1
             )
-        if answer.status > 300 and answer.status not in (304, *accept):
-            failure = self.failure(answer)
+        if response.status > 300 and response.status not in (304, *accept):
+            failure = self.failure(response)
             raise failure if repeat else _warn_of_outcome(failure)
-        return answer
+        return response
 
     def cluster(self) -> NodeAnswer:
         """Fetch `/v1/cluster`, and cache its members for failover."""
         self.nodes.wants_members = False
-        answer = self.ask("GET", "/v1/cluster", accept=(404,))
-        if answer.status == 404:
+        response = self.ask("GET", "/v1/cluster", accept=(404,))
+        if response.status == 404:
             raise Failure(
                 f"{short(self.nodes.current)} is not the API port of a node. Use listen.api from "
                 "the node's configuration.",
                 ends_all=True,
             )
-        self.nodes.learn(answer.json())
-        return answer
+        self.nodes.learn(response.json())
+        return response
 
     def look(self, path: str) -> NodeAnswer:
         """Send one GET without retries. Raise `NetworkError` if there is no response."""
@@ -187,8 +194,8 @@ class NodeClient:
         """Send a request with retries and failover, and return `read(response)`.
 
         Each attempt calls `blocks` for a fresh body, and may call `read`. Without a Content-Length,
-        the body uses chunked transfer encoding. `credential` is an index into the login's.
-        `is_new` states that the request's idempotency key has never been sent.
+        the body uses chunked transfer encoding. `credential_index` selects one of the login's.
+        `is_new_key` states that the request's idempotency key has never been sent.
         """
         if self.nodes.wants_members:
             self._discover_members()
@@ -206,60 +213,62 @@ class NodeClient:
                 # After a probe, the server is not about to close the connection as idle.
                 self._probe(node, is_forced=not repeat)
                 is_probed = True
-                fields = {**self._credential(node, target, credential), **attempts.headers}
+                request_headers = {**self._credential(node, target, credential), **attempts.headers}
                 if is_new and not attempts.has_failed and self.nodes.is_discovered(node):
-                    _mark_first_attempt(fields)
-                response = self._send(node, method, target, fields, blocks() if blocks else None)
+                    _mark_first_attempt(request_headers)
+                response = self._send(
+                    node, method, target, request_headers, blocks() if blocks else None
+                )
                 if self._is_final(attempts, response, repeat):
                     return read(response)
             except NetworkError as error:
                 self._note_error(attempts, node, error, is_probed, is_reused)
                 if attempts.is_outcome_unknown and not repeat:
                     raise _lost_connection(error) from None
-            except BodyConsumed as consumed:
-                attempts.refusal = attempts.refusal or consumed
+            except BodyConsumed as consumed_error:
+                attempts.refusal = attempts.refusal or consumed_error
                 break
             if attempts.is_outcome_unknown and not repeat:
                 break
         attempts.avoid_refusers()
         raise self._give_up(attempts, repeat)
 
-    def failure(self, answer: NodeAnswer, text: str = "") -> Failure:
-        """Convert an error response to a `Failure`. `text` overrides its message."""
-        detail = text or _field(answer, "detail")
-        code = _field(answer, "code") or _field(answer, "error")
+    def failure(self, response: NodeAnswer, message: str = "") -> Failure:
+        """Convert an error response to a `Failure`. `message` overrides its message."""
+        detail = message or _field(response, "detail")
+        code = _field(response, "code") or _field(response, "error")
         if not detail:
-            detail = f"{short(self._last_node)} responded with status {answer.status}."
-            if answer.status < 500:
+            detail = f"{short(self._last_node)} responded with status {response.status}."
+            if response.status < 500:
                 detail += " Is this listen.api of a node, and not its S3 or cluster port?"
-        if code == "no_credentials" and not text:
+        if code == "no_credentials" and not message:
             node = self._last_node
             if self._login.has_credentials and not self._login.credentials(node, "/"):
                 advice = self._advice.use_tls.format(node=short(node))
                 detail += f" Your credential is only sent over TLS. {advice}"
             else:
                 detail += f" {self._advice.log_in}"
-        status = STATUSES.get(answer.status, NOT_DONE)
+        status = STATUSES.get(response.status, NOT_DONE)
         if code == "digest_mismatch":
             status = NOT_DONE
-        earlier = getattr(self._thread, "attempts", None)
-        is_rejected = answer.status < 500 or answer.headers["X-Dynamo-Outcome"] == "rejected"
+        attempts = getattr(self._thread, "attempts", None)
+        is_rejected = response.status < 500 or response.headers["X-Dynamo-Outcome"] == "rejected"
         return Failure(
-            detail if text else printable(detail),
+            detail if message else printable(detail),
             status,
             code,
-            document=answer.body if self._keep_errors else b"",
+            document=response.body if self._keep_errors else b"",
             ends_all=code in _ENDS_ALL,
-            is_outcome_unknown=not is_rejected or bool(earlier and earlier.is_outcome_unknown),
+            is_outcome_unknown=not is_rejected or bool(attempts and attempts.is_outcome_unknown),
         )
 
     def fail_over(
-        self, node: str, why: str = "dropped the connection", *, is_restarting: bool = False
+        self, node: str, reason: str = "dropped the connection", *, is_restarting: bool = False
     ) -> None:
         """Prefer other addresses to `node`, and do not reuse its connections."""
         self._responded_at.pop(node, None)
         self._pools.disconnect(node)
-        self.nodes.mark_failed(node, why, is_restarting=is_restarting)
+        self.nodes.mark_failed(node, reason, is_restarting=is_restarting)
 
     def check_health(self, node: str, timeout_s: float) -> float:
         """Return when an address last responded. All waiting threads share one health check."""
@@ -321,32 +330,34 @@ class NodeClient:
     def _discover_nodes(self) -> None:
         """Discover nodes through `/v1/access`, which needs no admin token."""
         self.nodes.wants_members = False
-        answer = self.ask("GET", "/v1/access", accept=(404,))
-        if answer.status == 404:
+        response = self.ask("GET", "/v1/access", accept=(404,))
+        if response.status == 404:
             self.cluster()
-        self.nodes.learn_addresses(answer.json())
+        self.nodes.learn_addresses(response.json())
 
-    def _credential(self, node: str, target: str, number: int = 0) -> dict[str, str]:
+    def _credential(self, node: str, target: str, index: int = 0) -> dict[str, str]:
         """Return the header with the user's credential for a request, if there is one."""
-        found = self._login.credentials(node, target)
-        return {"Authorization": f"Bearer {found[number]}"} if len(found) > number else {}
+        credentials = self._login.credentials(node, target)
+        return {"Authorization": f"Bearer {credentials[index]}"} if len(credentials) > index else {}
 
     def _probe(self, node: str, *, is_forced: bool = False) -> None:
         """Raise `NetworkError` if a node is unresponsive or in a different cluster."""
-        expected = self.nodes.expected_cluster(node)
+        expected_cluster = self.nodes.expected_cluster(node)
         is_recent = self.timing.now() - self._responded_at.get(node, -inf) < PROBE_AFTER_S
-        if not is_forced and (is_recent or (self._answer_s <= PROBE_S and not expected)):
+        if not is_forced and (is_recent or (self._answer_s <= PROBE_S and not expected_cluster)):
             return
-        answer = self._send_probe(node, "/", PROBE_S)
-        if not expected or node.startswith("https:"):
+        response = self._send_probe(node, "/", PROBE_S)
+        if not expected_cluster or node.startswith("https:"):
             return  # The TLS certificate has already authenticated the node.
         # A node that requires keys hides its cluster name. If it belongs to another cluster, it
         # will reject the user's key.
-        is_closed = _field(answer, "service") == "dynamo" and not _field(answer, "cluster")
-        if not (is_closed and self._login.has_credentials) and (
-            _field(answer, "cluster") != expected
+        hides_cluster = _field(response, "service") == "dynamo" and not _field(response, "cluster")
+        if not (hides_cluster and self._login.has_credentials) and (
+            _field(response, "cluster") != expected_cluster
         ):
-            raise NetworkError(OSError(f"it is no longer in the cluster {expected}"), is_sent=False)
+            raise NetworkError(
+                OSError(f"it is no longer in the cluster {expected_cluster}"), is_sent=False
+            )
 
     def _is_final(self, attempts: Attempts, response: StreamedResponse, repeat: bool) -> bool:
         """Return True if a response ends its request. Otherwise record it in `attempts`."""
@@ -403,8 +414,8 @@ def read_all(response: StreamedResponse) -> NodeAnswer:
         body.write(block)
         if body.tell() > BODY_BYTES_MAX:
             response.close()
-            text = "The response is larger than 1 GiB. Request a part of it, or stream it."
-            raise Failure(text, code="response_too_large")
+            message = "The response is larger than 1 GiB. Request a part of it, or stream it."
+            raise Failure(message, code="response_too_large")
     return NodeAnswer(response.status, response.headers, body.getvalue())
 
 
@@ -425,8 +436,8 @@ def _mark_first_attempt(headers: dict[str, str]) -> None:
 
 
 def _lost_connection(error: NetworkError) -> Failure:
-    text = f"The connection was lost before the response arrived ({error})."
-    return _warn_of_outcome(Failure(text, is_outcome_unknown=True))
+    message = f"The connection was lost before the response arrived ({error})."
+    return _warn_of_outcome(Failure(message, is_outcome_unknown=True))
 
 
 def _is_gateway_error(response: StreamedResponse) -> bool:
@@ -434,9 +445,9 @@ def _is_gateway_error(response: StreamedResponse) -> bool:
     return response.status in (502, 504) and "json" not in response.headers.get_content_type()
 
 
-def _field(answer: NodeAnswer, name: str) -> str:
+def _field(response: NodeAnswer, name: str) -> str:
     """Return a field of a JSON response, or "" if it is missing."""
     try:
-        return str(json.loads(answer.body).get(name) or "")
+        return str(json.loads(response.body).get(name) or "")
     except (ValueError, AttributeError):
         return ""

@@ -55,10 +55,10 @@ class NodeList:
     is_fixed = False
     """True if the user has listed all addresses, and any of them may serve any request."""
 
-    def __init__(self, start: str, known: KnownMembers | None, now: float = 0.0) -> None:
-        """`start` is the preferred node, and `now` Unix time. Failover needs the cache `known`."""
-        self._start = node_url(start)
-        self._known = known or KnownMembers(None)
+    def __init__(self, seed_url: str, cache: KnownMembers | None, now: float = 0.0) -> None:
+        """`seed_url` is the preferred node, and `now` Unix time. Failover needs the `cache`."""
+        self._start = node_url(seed_url)
+        self._known = cache or KnownMembers(None)
         self._day = int(now // 86400)
         self._urls = [self._start]
         self._remembered = ""
@@ -66,8 +66,10 @@ class NodeList:
         self.current = self._start
         """The URL that requests currently go to."""
 
-        seen = self._known.find(self._start)
-        self.wants_members = known is not None and (seen is None or seen.day != self._day)
+        cached_cluster = self._known.find(self._start)
+        self.wants_members = cache is not None and (
+            cached_cluster is None or cached_cluster.day != self._day
+        )
         """True if the cached member list, which failover needs, is missing or stale."""
 
         self.is_quiet = False
@@ -88,46 +90,48 @@ class NodeList:
     @property
     def has_never_answered(self) -> bool:
         """True if the preferred node is local and not in the member cache."""
-        is_here = is_loopback(urlsplit(self._start).hostname or "")
-        return is_here and self._known.find(self._start) is None
+        is_local = is_loopback(urlsplit(self._start).hostname or "")
+        return is_local and self._known.find(self._start) is None
 
-    def learn(self, seen: Any) -> None:
+    def learn(self, cluster: Any) -> None:
         """Cache the members from a `GET /v1/cluster` response."""
         try:
-            members = sorted(seen["members"], key=lambda member: member["liveness"] != "alive")
-            own_address = {member["name"]: member["api"] for member in members}.get(
-                seen["node"], ""
+            members = sorted(cluster["members"], key=lambda member: member["liveness"] != "alive")
+            advertised_address = {member["name"]: member["api"] for member in members}.get(
+                cluster["node"], ""
             )
-            self._take(str(seen["cluster"]), [member["api"] for member in members], own_address)
+            self._take(
+                str(cluster["cluster"]), [member["api"] for member in members], advertised_address
+            )
         except (KeyError, TypeError, AttributeError):
             return
 
-    def learn_addresses(self, seen: Any) -> None:
+    def learn_addresses(self, access: Any) -> None:
         """Cache the nodes from a `GET /v1/access` response."""
         try:
-            addresses = list(seen["nodes"])
-            self._take(str(seen["cluster"]), addresses, addresses[0])
+            addresses = list(access["nodes"])
+            self._take(str(access["cluster"]), addresses, addresses[0])
         except (KeyError, TypeError, IndexError):
             return
 
-    def _take(self, name: str, addresses: list[str], own_address: str) -> None:
-        """Cache a cluster. `own_address` is the advertised address of the queried node."""
+    def _take(self, name: str, addresses: list[str], advertised_address: str) -> None:
+        """Cache a cluster. `advertised_address` is that of the queried node."""
         scheme = urlsplit(self._start).scheme
         urls = [f"{scheme}://{address}" for address in addresses]
         cluster = KnownCluster(name, urls, self._day)
         self._urls = list(dict.fromkeys((self._start, *urls)))
         self._remembered = ""
-        if self.current == self._start and not _leads_elsewhere(self._start, own_address):
+        if self.current == self._start and not _leads_elsewhere(self._start, advertised_address):
             self._known.remember(self._start, cluster)
 
-    def others(self, silent: set[str]) -> list[str]:
-        """Return the failover candidates, excluding those in `silent`."""
+    def others(self, excluded_urls: set[str]) -> list[str]:
+        """Return the failover candidates, excluding those in `excluded_urls`."""
         if len(self._urls) == 1:
-            known = self._known.find(self._start)
-            if known is not None:
-                self._urls = list(dict.fromkeys((self._start, *known.members)))
-                self._remembered = known.name
-        return [url for url in self._urls if url not in silent]
+            cached_cluster = self._known.find(self._start)
+            if cached_cluster is not None:
+                self._urls = list(dict.fromkeys((self._start, *cached_cluster.members)))
+                self._remembered = cached_cluster.name
+        return [url for url in self._urls if url not in excluded_urls]
 
     def is_discovered(self, url: str) -> bool:
         """Return True for an owner's address that a program has not given."""
@@ -146,20 +150,27 @@ class NodeList:
 
     def choose(self, candidates: Sequence[str]) -> str:
         """Choose the address for one attempt."""
-        before = self.current
-        url = min(candidates, key=lambda each: (each in self._failures, each != before))
+        previous_url = self.current
+        url = min(
+            candidates,
+            key=lambda candidate: (candidate in self._failures, candidate != previous_url),
+        )
         self.current = url
-        if url != before and not self.is_quiet and (why := self._failures.get(before)):
-            click.echo(f"{short(before)} {why}. Using {short(url)} instead.", err=True)
+        if (
+            url != previous_url
+            and not self.is_quiet
+            and (reason := self._failures.get(previous_url))
+        ):
+            click.echo(f"{short(previous_url)} {reason}. Using {short(url)} instead.", err=True)
         self._failures.pop(url, None)
         return url
 
     def mark_healthy(self, url: str) -> None:
         self.has_responded = True
 
-    def mark_failed(self, url: str, why: str, *, is_restarting: bool = False) -> None:
+    def mark_failed(self, url: str, reason: str, *, is_restarting: bool = False) -> None:
         """`is_restarting` means that the node is stopped or not ready, which is cheap to check."""
-        self._failures[url] = why
+        self._failures[url] = reason
 
 
 def short(url: str) -> str:
@@ -167,15 +178,15 @@ def short(url: str) -> str:
     return url.removeprefix("http://")
 
 
-def _leads_elsewhere(start: str, own_address: str) -> bool:
-    """Return True if `start` is a local tunnel to a remote node at `own_address`.
+def _leads_elsewhere(seed_url: str, advertised_address: str) -> bool:
+    """Return True if `seed_url` is a local tunnel to a remote node at `advertised_address`.
 
     Such a cluster must not be cached: once the tunnel is closed, the user expects the local node.
     """
-    host = urlsplit(start).hostname or ""
+    host = urlsplit(seed_url).hostname or ""
     if not is_loopback(host):
         return False
-    return not is_local_address(urlsplit(f"//{own_address}").hostname or "")
+    return not is_local_address(urlsplit(f"//{advertised_address}").hostname or "")
 
 
 def is_loopback(host: str) -> bool:

@@ -16,14 +16,14 @@ SECONDS_MAX = 1000 * 366 * 86400
 class Quantity(click.ParamType):  # type: ignore[type-arg]
     """A click parameter type that accepts a quantity parsed by `read`, or a keyword."""
 
-    def __init__(self, name: str, read: Callable[[str], object], *words: str) -> None:
+    def __init__(self, name: str, read: Callable[[str], object], *keywords: str) -> None:
         self.name = name
         self._read = read
-        self._words = words
+        self._words = keywords
 
-    def or_word(self, *words: str) -> Quantity:
+    def or_word(self, *keywords: str) -> Quantity:
         """Return a variant of this type that accepts these keywords."""
-        return Quantity(self.name, self._read, *words)
+        return Quantity(self.name, self._read, *keywords)
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Any:
         if not isinstance(value, str):
@@ -33,8 +33,8 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]
         try:
             return self._read(value)
         except ValueError as error:
-            others = "".join(f", or {word}" for word in self._words)
-            self.fail(f"{value!r} {error}{others}.", param, ctx)
+            alternatives = "".join(f", or {word}" for word in self._words)
+            self.fail(f"{value!r} {error}{alternatives}.", param, ctx)
 
 
 def _read_duration(text: str) -> int:

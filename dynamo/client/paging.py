@@ -19,8 +19,8 @@ def paginate(
     """
     position: dict[str, str] = {}
     while True:
-        answer = fetch(position)
-        yield answer
-        if (cursor := answer.json().get(field)) is None:
+        response = fetch(position)
+        yield response
+        if (cursor := response.json().get(field)) is None:
             return
         position = {parameter: cursor}

@@ -87,26 +87,26 @@ class PartitionAwareClient(BalancedClient):
         self._verify_after = -inf
 
     def fail_over(
-        self, node: str, why: str = "dropped the connection", *, is_restarting: bool = False
+        self, node: str, reason: str = "dropped the connection", *, is_restarting: bool = False
     ) -> None:
         self._cluster_ids.pop(node, None)
-        super().fail_over(node, why, is_restarting=is_restarting)
+        super().fail_over(node, reason, is_restarting=is_restarting)
 
     def _find_owners(self, path: str) -> list[str]:
-        file = _FILE_PATH.fullmatch(path)
-        if file is None or (ring := self._find_ring(file[1])) is None:
+        match = _FILE_PATH.fullmatch(path)
+        if match is None or (ring := self._find_ring(match[1])) is None:
             return []
-        owners = ring.find_owners(unquote_to_bytes(file[2]))
-        return [url for url in owners if self._verify_address(url, file[1], ring.cluster_id)]
+        owners = ring.find_owners(unquote_to_bytes(match[2]))
+        return [url for url in owners if self._verify_address(url, match[1], ring.cluster_id)]
 
     def _find_ring(self, bucket_path: str) -> BucketRing | None:
         """Return a bucket's ring. While one thread refreshes it, the others use the old one."""
         now = self.timing.now()
         with self._lock:
-            ring, expires = self._rings.touch(bucket_path) or (None, -inf)
-            if now < expires:
+            ring, expires_at = self._rings.touch(bucket_path) or (None, -inf)
+            if now < expires_at:
                 return ring
-            if now < expires + REFRESH_S:  # An older ring may list addresses of former members.
+            if now < expires_at + REFRESH_S:  # An older ring may list addresses of former members.
                 self._rings[bucket_path] = ring, now + REFRESH_S
         ring = self._refresh_ring(bucket_path)
         with self._lock:
@@ -115,14 +115,14 @@ class PartitionAwareClient(BalancedClient):
 
     def _refresh_ring(self, bucket_path: str) -> BucketRing | None:
         """Fetch a bucket's ring from a given address or, failing that, from a verified one."""
-        verified = self._cluster_ids.copy()
-        for url in sorted([*self._given, *verified], key=self.nodes.is_avoided)[:SOURCES_MAX]:
+        cluster_ids = self._cluster_ids.copy()
+        for url in sorted([*self._given, *cluster_ids], key=self.nodes.is_avoided)[:SOURCES_MAX]:
             ring = self._fetch_ring(url, bucket_path, PROBE_S)
-            if ring is not None and (url in self._given or ring.cluster_id == verified[url]):
+            if ring is not None and (url in self._given or ring.cluster_id == cluster_ids[url]):
                 ring.addresses = [self._make_url(address) for address in ring.addresses]
-                for absent in verified.keys() - set(ring.addresses):
-                    self._cluster_ids.pop(absent, None)
-                    self._pools.disconnect(absent)
+                for stale_url in cluster_ids.keys() - set(ring.addresses):
+                    self._cluster_ids.pop(stale_url, None)
+                    self._pools.disconnect(stale_url)
                 self._latest = ring
                 return ring
         return None
@@ -131,14 +131,14 @@ class PartitionAwareClient(BalancedClient):
         """Return True if an advertised address is known to lead to the cluster."""
         if url in self._given or self._cluster_ids.get(url) == cluster_id:
             return True
-        began = self.timing.now()
-        if began < self._verify_after or self.nodes.is_avoided(url):
+        started_at = self.timing.now()
+        if started_at < self._verify_after or self.nodes.is_avoided(url):
             return False
         ring = self._fetch_ring(url, bucket_path, VERIFY_S)
         now = self.timing.now()
         if ring is None or ring.cluster_id != cluster_id:
             self.fail_over(url)
-            pause_s = VERIFY_PAUSE_FACTOR * min(now - began, PROBE_S)
+            pause_s = VERIFY_PAUSE_FACTOR * min(now - started_at, PROBE_S)
             self._verify_after = max(self._verify_after, now + pause_s)
             return False
         self._cluster_ids[url] = cluster_id
@@ -147,21 +147,23 @@ class PartitionAwareClient(BalancedClient):
 
     def _fetch_ring(self, url: str, bucket_path: str, timeout_s: float) -> BucketRing | None:
         """Request a ring once. Return None for any error, as from releases before 0.6.0."""
-        known = self._latest
-        target = f"{bucket_path}/ring" + (f"?known={quote(known.version)}" if known else "")
+        latest_ring = self._latest
+        target = f"{bucket_path}/ring" + (
+            f"?known={quote(latest_ring.version)}" if latest_ring else ""
+        )
         headers = self._credential(url, target)
         timeout_s = min(timeout_s, self._answer_s)
         try:
-            answer = read_all(self._pools.send(url, "GET", target, headers, None, timeout_s))
-            ring = msgspec.json.decode(answer.body, type=BucketRing)
+            response = read_all(self._pools.send(url, "GET", target, headers, None, timeout_s))
+            ring = msgspec.json.decode(response.body, type=BucketRing)
         except NetworkError:
             self.fail_over(url)
             return None
         except (Failure, msgspec.DecodeError, UnicodeDecodeError):
             return None
         self._responded_at[url] = self.timing.now()
-        if known is not None and known.version == ring.version:
-            ring.owners = known.owners
+        if latest_ring is not None and latest_ring.version == ring.version:
+            ring.owners = latest_ring.owners
         return ring
 
     def _make_url(self, address: str | None) -> str | None:

@@ -35,8 +35,8 @@ class StoredPath(NamedTuple):
 
     def url_with(self, **parameters: str | int | None) -> str:
         """Return `url` with a query of those parameters that are not None."""
-        given = {name: value for name, value in parameters.items() if value is not None}
-        return f"{self.url}?{urlencode(given, quote_via=quote)}" if given else self.url
+        query = {name: value for name, value in parameters.items() if value is not None}
+        return f"{self.url}?{urlencode(query, quote_via=quote)}" if query else self.url
 
     @property
     def is_folder(self) -> bool:
@@ -60,70 +60,70 @@ def read_path(text: str) -> StoredPath:
 
 def read_file_path(text: str) -> StoredPath:
     """Parse BUCKET/KEY, requiring a key."""
-    place = read_path(text)
-    if not place.key:
+    path = read_path(text)
+    if not path.key:
         raise Failure(
             f"{text!r} does not name a file. Write BUCKET/KEY, such as photos/cat.jpg.", WRONG_USE
         )
-    return place
+    return path
 
 
 def pages(
-    client: NodeClient, place: StoredPath, *, deep: bool, **more: str | int
+    client: NodeClient, path: StoredPath, *, deep: bool, **parameters: str | int
 ) -> Iterator[NodeAnswer]:
-    """Yield the pages of a folder's listing, recursively if `deep`. `more` are parameters."""
-    query: dict[str, str | int] = {"prefix": place.key, "limit": PAGE}
+    """Yield the pages of a folder's listing. `parameters` are added to the query."""
+    query: dict[str, str | int] = {"prefix": path.key, "limit": PAGE}
     if not deep:
         query["delimiter"] = "/"
-    url = f"/v1/buckets/{quoted(place.bucket)}/objects"
-    return paginate(lambda position: client.ask("GET", url, {**query, **more, **position}))
+    url = f"/v1/buckets/{quoted(path.bucket)}/objects"
+    return paginate(lambda position: client.ask("GET", url, {**query, **parameters, **position}))
 
 
-def files_in(client: NodeClient, place: StoredPath) -> Iterator[dict[str, Any]]:
+def files_in(client: NodeClient, path: StoredPath) -> Iterator[dict[str, Any]]:
     """Yield the listing entry of each file under a folder, recursively."""
-    for answer in pages(client, place, deep=True):
-        yield from answer.json()["objects"]
+    for response in pages(client, path, deep=True):
+        yield from response.json()["objects"]
 
 
-def find_file(client: NodeClient, place: StoredPath) -> NodeAnswer | None:
+def find_file(client: NodeClient, path: StoredPath) -> NodeAnswer | None:
     """Return a listing response with just this file, or None if it does not exist."""
     # An exact match sorts first among the keys with this prefix.
-    query: dict[str, str | int] = {"prefix": place.key, "limit": 1}
-    answer = client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}/objects", query)
-    found = answer.json()["objects"]
-    return answer if found and found[0]["key"] == place.key else None
+    query: dict[str, str | int] = {"prefix": path.key, "limit": 1}
+    response = client.ask("GET", f"/v1/buckets/{quoted(path.bucket)}/objects", query)
+    entries = response.json()["objects"]
+    return response if entries and entries[0]["key"] == path.key else None
 
 
-def is_file(client: NodeClient, place: StoredPath) -> bool:
+def is_file(client: NodeClient, path: StoredPath) -> bool:
     # Read one byte, because a HEAD error has no message. An empty file gives 416.
-    answer = client.ask("GET", place.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
-    return answer.status != 404
+    response = client.ask("GET", path.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
+    return response.status != 404
 
 
-def has_siblings(client: NodeClient, place: StoredPath) -> bool:
+def has_siblings(client: NodeClient, path: StoredPath) -> bool:
     """Return True if a file has several siblings. Return False without read permission."""
     try:
         # A conditional GET transfers no content and, unlike HEAD, has error messages.
         headers = {"If-None-Match": "*"}
-        return client.ask("GET", place.url, headers=headers, accept=(400, 403, 404)).status == 300
+        return client.ask("GET", path.url, headers=headers, accept=(400, 403, 404)).status == 300
     except Failure as failure:
         if failure.ends_all:
             raise
     # A damaged file cannot be read, but it is listed, and it must be possible to replace it.
-    listed = find_file(client, place)
-    return listed is not None and listed.json()["objects"][0].get("versions", 1) > 1
+    listing = find_file(client, path)
+    return listing is not None and listing.json()["objects"][0].get("versions", 1) > 1
 
 
 def has_files(client: NodeClient, folder: StoredPath) -> bool:
     """Return True if there is at least one file in a folder."""
     query: dict[str, str | int] = {"prefix": folder.key, "limit": 1}
-    answer = client.ask("GET", f"/v1/buckets/{quoted(folder.bucket)}/objects", query)
-    return bool(answer.json()["objects"])
+    response = client.ask("GET", f"/v1/buckets/{quoted(folder.bucket)}/objects", query)
+    return bool(response.json()["objects"])
 
 
-def not_there(place: StoredPath) -> Failure:
+def not_there(path: StoredPath) -> Failure:
     """Return the error for a file or folder that does not exist."""
-    return Failure(f"There is no {place}.", NOT_THERE)
+    return Failure(f"There is no {path}.", NOT_THERE)
 
 
 class StoredPathType(click.ParamType):  # type: ignore[type-arg]

@@ -40,7 +40,7 @@ class QueueWait:
     def run(self, sock: socket, operation: Callable[[], T], timeout_s: float) -> T:
         """Repeat one `send` or `recv` until the node has been silent for `timeout_s`."""
         deadline = self._now() + timeout_s
-        limit = deadline + QUEUE_S
+        final_deadline = deadline + QUEUE_S
         while (remaining_s := deadline - self._now()) > 0:
             sock.settimeout(min(CHECK_S, remaining_s))
             try:
@@ -48,5 +48,5 @@ class QueueWait:
             except TimeoutError:
                 # Half of the time remains for a response that arrives during the check.
                 responded_at = self._source.check_health(self._node, (deadline - self._now()) / 2)
-                deadline = min(limit, max(deadline, responded_at + timeout_s))
-        raise QueueTimeout if deadline == limit else TimeoutError
+                deadline = min(final_deadline, max(deadline, responded_at + timeout_s))
+        raise QueueTimeout if deadline == final_deadline else TimeoutError

@@ -17,8 +17,8 @@ def format_range(offset: int, length: int | None) -> str:
     if length is None:
         return f"bytes={offset:d}{'-' if offset > 0 else ''}" if offset else ""
     if offset < 0 or length < 1:
-        text = "A length must be at least 1, and cannot be combined with a negative offset."
-        raise Failure(text, WRONG_USE, "bad_parameter")
+        message = "A length must be at least 1, and cannot be combined with a negative offset."
+        raise Failure(message, WRONG_USE, "bad_parameter")
     return f"bytes={offset:d}-{offset + length - 1:d}"
 
 
@@ -27,8 +27,8 @@ def metadata_headers(metadata: Mapping[str, str]) -> dict[str, str]:
         raise Failure(f"Metadata can have at most {METADATA_MAX} entries.", WRONG_USE, "bad_header")
     for name, value in metadata.items():
         if not re.fullmatch(r"[\w!#$%&'*+.^`|~-]+", name, re.A) or re.search("[\0-\x1f]", value):
-            text = f"The metadata {name!r} needs a valid header name, and no control characters."
-            raise Failure(text, WRONG_USE, "bad_header")
+            message = f"The metadata {name!r} needs a valid header name, and no control characters."
+            raise Failure(message, WRONG_USE, "bad_header")
     return {
         META_PREFIX + name.lower(): value.encode().decode("latin-1")
         for name, value in metadata.items()
@@ -46,7 +46,7 @@ def write_headers(
     return headers
 
 
-def require_value(value: str, what: str) -> str:
+def require_value(value: str, label: str) -> str:
     if not value:
-        raise Failure(f"The {what} must not be empty.", WRONG_USE, "missing_field")
+        raise Failure(f"The {label} must not be empty.", WRONG_USE, "missing_field")
     return value

@@ -45,18 +45,18 @@ class Session:
     def nodes(self) -> NodeList:
         return NodeList(self.login.node, KnownMembers(member_cache_file()), self.timing.wall())
 
-    def client(self, answer_s: float = ANSWER_S) -> NodeClient:
-        """Return a client with read timeout `answer_s`. A session's clients fail over together."""
-        return self._client(self.nodes, answer_s, COMMAND_ADVICE)
+    def client(self, read_timeout_s: float = ANSWER_S) -> NodeClient:
+        """Return a client that fails over together with the session's other clients."""
+        return self._client(self.nodes, read_timeout_s, COMMAND_ADVICE)
 
-    def client_of(self, address: str, answer_s: float = ANSWER_S) -> NodeClient:
+    def client_of(self, address: str, read_timeout_s: float = ANSWER_S) -> NodeClient:
         """Return a client for one node, without failover."""
         scheme = self.login.node.partition("://")[0]
         member = NodeList(f"{scheme}://{address}", None)
         member.cluster_host = self.nodes.cluster_host
         if scheme == "https" and self.nodes.has_responded:
             member.cluster_ca = self._cluster_ca
-        return self._client(member, answer_s, MEMBER_ADVICE)
+        return self._client(member, read_timeout_s, MEMBER_ADVICE)
 
     @cached_property
     def _cluster_ca(self) -> str:
@@ -66,27 +66,27 @@ class Session:
         except (OSError, Failure):
             return ""  # The user's own CA may be enough.
 
-    def _client(self, nodes: NodeList, answer_s: float, advice: Advice) -> NodeClient:
+    def _client(self, nodes: NodeList, read_timeout_s: float, advice: Advice) -> NodeClient:
         return NodeClient(
             nodes,
             self.timing,
             self.login,
             keep_errors=self.as_json,
-            answer_s=answer_s,
+            answer_s=read_timeout_s,
             advice=advice,
         )
 
-    def print_answer(self, answer: NodeAnswer) -> None:
+    def print_answer(self, response: NodeAnswer) -> None:
         """Print the raw response body."""
-        if answer.body:
-            click.echo(answer.body)
+        if response.body:
+            click.echo(response.body)
 
-    def print_or_say(self, answer: NodeAnswer, text: str) -> None:
-        """With --json, print the response. Always print `text` on stderr: it may have warnings."""
+    def print_or_say(self, response: NodeAnswer, message: str) -> None:
+        """With --json, print the response. Always print `message` on stderr, as it may warn."""
         if self.as_json:
-            self.print_answer(answer)
-        if text:
-            click.echo(text, err=True)
+            self.print_answer(response)
+        if message:
+            click.echo(message, err=True)
 
 
 def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
@@ -98,13 +98,15 @@ def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     )
     @click.pass_context
     @wraps(subcommand)
-    def run(ctx: click.Context, /, node: str | None, as_json: bool, **options: Any) -> Any:
+    def run_with_session(
+        ctx: click.Context, /, node: str | None, as_json: bool, **options: Any
+    ) -> Any:
         session = ctx.ensure_object(Session)
         session.node = node or session.node
         session.as_json = as_json
         return subcommand(session, **options)
 
-    return run
+    return run_with_session
 
 
 def with_yes(subcommand: Callable[..., Any]) -> Callable[..., Any]:
@@ -127,20 +129,18 @@ def confirm_or_warn(warning: str, yes: bool = False) -> None:
         warn(warning)
 
 
-def confirm(question: str, yes: bool, *, is_warning: bool = False) -> None:
+def confirm(prompt: str, yes: bool, *, is_warning: bool = False) -> None:
     """Prompt for confirmation, and raise unless the user agrees.
 
-    `yes` skips the prompt. The question is still printed if it has several sentences or
+    `yes` skips the prompt. Its text is still printed if it has several sentences or
     `is_warning` is set.
     """
     if yes:
-        if is_warning or re.search(r"[.?!]\s|\n", question):
-            warn(
-                f"{question.removesuffix(' Go on?').removesuffix(' Continue?')} Confirmed by --yes."
-            )
+        if is_warning or re.search(r"[.?!]\s|\n", prompt):
+            warn(f"{prompt.removesuffix(' Go on?').removesuffix(' Continue?')} Confirmed by --yes.")
         return
     if not sys.stdin.isatty():
         raise Failure(
-            f"{question} Cannot prompt without a terminal. If you are sure, add --yes.", WRONG_USE
+            f"{prompt} Cannot prompt without a terminal. If you are sure, add --yes.", WRONG_USE
         )
-    click.confirm(question, abort=True, err=True)
+    click.confirm(prompt, abort=True, err=True)

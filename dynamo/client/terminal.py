@@ -23,7 +23,7 @@ STYLES = {"warn": "yellow", "bad": "red"}
 
 
 def print_text(text: str, *, start: str = "", colour: str | None = None) -> None:
-    """Print a paragraph after the prefix `start`, which gets `colour`. Wrap it on a terminal."""
+    """Print a paragraph after `prefix`, which gets `colour`. Wrap it on a terminal."""
     indent = " " * len(start)
     if sys.stdout.isatty():
         width = shutil.get_terminal_size().columns
@@ -34,7 +34,7 @@ def print_text(text: str, *, start: str = "", colour: str | None = None) -> None
 
 
 def print_table(
-    head: Sequence[str], rows: Sequence[Sequence[str]], right: str = "", wrapped: str = ""
+    header: Sequence[str], rows: Sequence[Sequence[str]], right: str = "", wrapped: str = ""
 ) -> None:
     """Print a table. The columns named in `right` are right-aligned.
 
@@ -42,33 +42,36 @@ def print_table(
     """
     cells = [[printable(cell) for cell in row] for row in rows]
     if sys.stdout.isatty():
-        _draw_table(head, cells, right.split(), wrapped.split())
+        _draw_table(header, cells, right.split(), wrapped.split())
         return
-    widths = [max(map(len, column)) for column in zip(head, *cells, strict=True)]
-    for row in (head, *cells):
-        aligned = [
+    widths = [max(map(len, column)) for column in zip(header, *cells, strict=True)]
+    for row in (header, *cells):
+        aligned_cells = [
             cell.rjust(width) if title in right.split() else cell.ljust(width)
-            for cell, width, title in zip(row, widths, head, strict=True)
+            for cell, width, title in zip(row, widths, header, strict=True)
         ]
-        click.echo("  ".join(aligned).rstrip())
+        click.echo("  ".join(aligned_cells).rstrip())
 
 
 def _draw_table(
-    head: Sequence[str], rows: Sequence[Sequence[str]], right: Sequence[str], wrapped: Sequence[str]
+    header: Sequence[str],
+    rows: Sequence[Sequence[str]],
+    right: Sequence[str],
+    wrapped: Sequence[str],
 ) -> None:
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
 
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
-    for number, title in enumerate(head):
+    for index, title in enumerate(header):
         table.add_column(
             title,
             justify="right" if title in right else "left",
             # Names come first. They are shortened before anything else.
-            no_wrap=title not in wrapped if wrapped else number >= NAMES,
+            no_wrap=title not in wrapped if wrapped else index >= NAMES,
             overflow="fold" if title in wrapped else "ellipsis",
-            min_width=min(8, max(len(row[number]) for row in (head, *rows))),
+            min_width=min(8, max(len(row[index]) for row in (header, *rows))),
         )
     for row in rows:
         table.add_row(*map(Text, row))
@@ -96,9 +99,9 @@ class Bar:
         if self._drawn is not None:
             self._drawn.stop()
 
-    def show(self, text: str = "", done: int | None = None, total: int | None = None) -> None:
+    def show(self, label: str = "", done: int | None = None, total: int | None = None) -> None:
         """Update the bar's label and progress."""
-        self._text = text or self._text
+        self._text = label or self._text
         self.done = self.done if done is None else done
         self.total = self.total if total is None else total
         if not self.visible:
@@ -126,13 +129,13 @@ def _start_bar(in_bytes: bool) -> Any:
     if in_bytes:
         columns += [progress.DownloadColumn(), progress.TransferSpeedColumn()]
     columns.append(progress.TimeRemainingColumn(compact=True))
-    drawn = progress.Progress(
+    display = progress.Progress(
         *columns,
         console=Console(stderr=True),
         transient=True,
         # What goes into a file or a pipe must not end up in the bar.
         redirect_stdout=sys.stdout.isatty(),
     )
-    drawn.add_task("")
-    drawn.start()
-    return drawn
+    display.add_task("")
+    display.start()
+    return display

@@ -9,33 +9,35 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def work_on(items: Iterable[T], begin: Callable[[], Callable[[T], object]], threads: int) -> None:
+def work_on(
+    items: Iterable[T], make_worker: Callable[[], Callable[[T], object]], thread_count: int
+) -> None:
     """Process `items` in parallel, consuming them lazily, and wait for completion.
 
-    Each thread calls `begin()` once to get its per-item function. The first exception stops all
-    threads and is re-raised.
+    Each thread calls `make_worker()` once to get its per-item function. The first exception stops
+    all threads and is re-raised.
     """
     iterator = iter(items)
     lock = Lock()
     errors = list[BaseException]()
 
-    def run() -> None:
+    def run_worker() -> None:
         try:
-            work = begin()
+            worker = make_worker()
             while not errors:
                 with lock:
                     item = next(iterator, lock)
                 if item is lock:
                     return
-                work(item)  # type: ignore[arg-type]
+                worker(item)  # type: ignore[arg-type]
         except BaseException as error:
             errors.append(error)
 
     # If the command is interrupted, its threads end with the process.
-    running = [Thread(target=run, daemon=True) for _ in range(threads)]
-    for thread in running:
+    threads = [Thread(target=run_worker, daemon=True) for _ in range(thread_count)]
+    for thread in threads:
         thread.start()
-    for thread in running:
+    for thread in threads:
         thread.join()
     if errors:
         raise errors[0]

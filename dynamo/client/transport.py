@@ -40,13 +40,13 @@ _queue_wait: ContextVar[QueueWait | None] = ContextVar("queue_wait")
 class StreamedResponse:
     """A response from the address `node`, with an unread body. A truncated body raises."""
 
-    def __init__(self, node: str, raw: BaseHTTPResponse) -> None:
+    def __init__(self, node: str, raw_response: BaseHTTPResponse) -> None:
         self.node = node
-        self.status = raw.status
+        self.status = raw_response.status
         self.headers = HTTPMessage()
-        for name, value in raw.headers.items():
+        for name, value in raw_response.headers.items():
             self.headers[name] = value
-        self._raw = raw
+        self._raw = raw_response
 
     def read(self, size: int | None = None) -> bytes:
         """Return up to `size` bytes, by default all. At the end, the connection is reused."""
@@ -55,10 +55,10 @@ class StreamedResponse:
 
     def lines(self) -> Iterator[bytes]:
         """Yield each complete line as soon as it arrives, without its newline."""
-        rest = b""
+        partial_line = b""
         with _network_errors():
-            while len(rest) <= LINE_BYTES_MAX and (block := self._raw.read1(SEND_BYTES)):
-                *lines, rest = (rest + block).split(b"\n")
+            while len(partial_line) <= LINE_BYTES_MAX and (block := self._raw.read1(SEND_BYTES)):
+                *lines, partial_line = (partial_line + block).split(b"\n")
                 yield from lines
 
     def close(self) -> None:
@@ -84,12 +84,12 @@ class ConnectionPools:
         headers: Mapping[str, str],
         body: Iterable[bytes] | None,
         timeout_s: float,
-        wait: QueueWait | None = None,
+        queue_wait: QueueWait | None = None,
     ) -> StreamedResponse:
         """Send a request once. Bodies are never decoded, and redirects are not followed."""
         pool = self._pools.get(node) or self._pools.setdefault(node, self._new_pool(node))
-        with _network_errors(), _waiting(wait):
-            raw = pool.urlopen(
+        with _network_errors(), _waiting(queue_wait):
+            raw_response = pool.urlopen(
                 method,
                 target,
                 body,
@@ -100,7 +100,7 @@ class ConnectionPools:
                 preload_content=False,
                 decode_content=False,
             )
-        return StreamedResponse(node, raw)
+        return StreamedResponse(node, raw_response)
 
     def disconnect(self, node: str) -> None:
         """Drop the pool of an address. urllib3 closes it once its last request has ended."""
@@ -157,7 +157,7 @@ class _Connection(HTTPConnection):
 
     def send(self, data: Any) -> None:
         view = memoryview(data).cast("B")
-        wait = _queue_wait.get()
+        queue_wait = _queue_wait.get()
         if self.sock is None:
             self.connect()
         try:
@@ -166,9 +166,9 @@ class _Connection(HTTPConnection):
                 if is_watched and wait_for_read(self.sock, 0):
                     raise BrokenPipeError
                 send = partial(self.sock.send, view[:SEND_BYTES])
-                count = wait.run(self.sock, send, self.timeout) if wait else send()
-                self._sent_bytes += count
-                view = view[count:]
+                sent_bytes = queue_wait.run(self.sock, send, self.timeout) if queue_wait else send()
+                self._sent_bytes += sent_bytes
+                view = view[sent_bytes:]
         except (ConnectionError, SSLError):
             self._is_interrupted = True
             raise BrokenPipeError from None  # After this error, urllib3 reads the response.
@@ -178,9 +178,13 @@ class _Connection(HTTPConnection):
         self._sent_bytes = 0
         self._expects_tickets = False
         # The response's reader is unusable after a timeout, so wait for one byte without it.
-        wait = _queue_wait.get()
-        start = wait.run(self.sock, partial(self.sock.recv, 1), self.timeout) if wait else b""
-        self.response_class = partial(MetadataResponse, start)
+        queue_wait = _queue_wait.get()
+        first_byte = (
+            queue_wait.run(self.sock, partial(self.sock.recv, 1), self.timeout)
+            if queue_wait
+            else b""
+        )
+        self.response_class = partial(MetadataResponse, first_byte)
         return super().getresponse()
 
 
@@ -193,12 +197,12 @@ class _TlsConnection(_Connection, HTTPSConnection):
         self._expects_tickets = True
         try:
             super().connect()
-        except _ConnectFailed as failed:
-            error = failed.__cause__
-            is_name = (
+        except _ConnectFailed as connect_error:
+            error = connect_error.__cause__
+            is_name_mismatch = (
                 isinstance(error, SSLCertVerificationError) and error.verify_code in WRONG_NAME
             )
-            if not is_name or self._cluster_host in ("", self.host):
+            if not is_name_mismatch or self._cluster_host in ("", self.host):
                 raise
             self.server_hostname = self._cluster_host
             super().connect()
@@ -213,8 +217,8 @@ class _TlsPool(HTTPSConnectionPool):
 
 
 @contextmanager
-def _waiting(wait: QueueWait | None) -> Iterator[None]:
-    token = _queue_wait.set(wait)
+def _waiting(queue_wait: QueueWait | None) -> Iterator[None]:
+    token = _queue_wait.set(queue_wait)
     try:
         yield
     finally:
@@ -229,9 +233,9 @@ def _network_errors() -> Iterator[None]:
     except (HTTPError, _ConnectFailed) as error:
         cause: BaseException = error
         while isinstance(cause, HTTPError | _ConnectFailed) and (
-            inner := cause.__cause__ or next(filter(_is_error, cause.args), None)
+            inner_error := cause.__cause__ or next(filter(_is_error, cause.args), None)
         ):
-            cause = inner
+            cause = inner_error
         if type(cause) is HTTPException:  # http.client raises the base class only for this limit.
             raise Failure(
                 "The response has more than the 100 headers that Python accepts. Check that this "

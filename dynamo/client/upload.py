@@ -45,24 +45,24 @@ class BlockReader:
         return bytes(block[:size])
 
 
-def upload(client: NodeClient, path: str, place: StoredPath, count: Count) -> NodeAnswer:
+def upload(client: NodeClient, path: str, target: StoredPath, on_progress: Count) -> NodeAnswer:
     """Upload a local file, pipe or device."""
     try:
         with open(path, "rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                return upload_stream(client, file, place, count)
-            return upload_file(client, file, place.url, count, _guess_type(path))
+                return upload_stream(client, file, target, on_progress)
+            return upload_file(client, file, target.url, on_progress, _guess_type(path))
     except OSError as error:
         raise Failure(f"The file cannot be read: {error.strerror}.") from None
 
 
 def upload_file(
-    client: NodeClient, source: Readable, url: str, count: Count, headers: Mapping[str, str]
+    client: NodeClient, source: Readable, url: str, on_progress: Count, headers: Mapping[str, str]
 ) -> NodeAnswer:
     """Upload the rest of an open file. A seekable file is retried on failure."""
     file: Any = source
     if not (hasattr(file, "seekable") and file.seekable()):
-        return _upload_unseekable(client, file, url, count, headers)
+        return _upload_unseekable(client, file, url, on_progress, headers)
     start = file.tell()
     digest = hashlib.sha256()
     while block := _read(file, BLOCK):
@@ -71,7 +71,7 @@ def upload_file(
     return _put(
         client,
         url,
-        lambda: _blocks(file, start, length, count),
+        lambda: _blocks(file, start, length, on_progress),
         digest.hexdigest(),
         length,
         headers,
@@ -79,77 +79,81 @@ def upload_file(
 
 
 def upload_stream(
-    client: NodeClient, stream: Readable, place: StoredPath, count: Count
+    client: NodeClient, stream: Readable, target: StoredPath, on_progress: Count
 ) -> NodeAnswer:
     """Upload a non-seekable stream, with the content type that its key suggests."""
-    return _upload_unseekable(client, stream, place.url, count, _guess_type(place.key))
+    return _upload_unseekable(client, stream, target.url, on_progress, _guess_type(target.key))
 
 
 def _upload_unseekable(
-    client: NodeClient, stream: Readable, url: str, count: Count, headers: Mapping[str, str]
+    client: NodeClient, stream: Readable, url: str, on_progress: Count, headers: Mapping[str, str]
 ) -> NodeAnswer:
-    start = _read(stream, KEPT_BYTES)
-    if len(start) < KEPT_BYTES:
-        digest = hashlib.sha256(start).hexdigest()
-        count(len(start))
-        return _put(client, url, lambda: (start,), digest, len(start), headers)
-    seen = blake3()
-    unsent = [start]
+    first_block = _read(stream, KEPT_BYTES)
+    if len(first_block) < KEPT_BYTES:
+        digest = hashlib.sha256(first_block).hexdigest()
+        on_progress(len(first_block))
+        return _put(client, url, lambda: (first_block,), digest, len(first_block), headers)
+    hasher = blake3()
+    unsent_blocks = [first_block]
 
-    def blocks() -> Iterator[bytes]:
-        if not unsent:
+    def read_blocks() -> Iterator[bytes]:
+        if not unsent_blocks:
             raise BodyConsumed(
                 "The connection was lost, and the input cannot be read a second time."
             )
-        block = unsent.pop()
-        sent = 0
+        block = unsent_blocks.pop()
+        sent_bytes = 0
         while block:
-            seen.update(block)
-            sent += len(block)
-            count(sent)
+            hasher.update(block)
+            sent_bytes += len(block)
+            on_progress(sent_bytes)
             yield block
             block = _read(stream, BLOCK)
 
-    answer = client.ask("PUT", url, blocks=blocks, headers=headers)
-    _compare(answer, seen.hexdigest())
-    return answer
+    response = client.ask("PUT", url, blocks=read_blocks, headers=headers)
+    _compare(response, hasher.hexdigest())
+    return response
 
 
 def relay(
     source: NodeClient,
     target: NodeClient,
-    places: tuple[StoredPath, StoredPath],
+    paths: tuple[StoredPath, StoredPath],
     version: str | None,
-    count: Count,
+    on_progress: Count,
 ) -> NodeAnswer:
     """Copy a file and its metadata within the store, through this client.
 
     If source and target are the same, the sibling `version` replaces all others.
     """
     for _ in range(RESTARTS_MAX):
-        file = Download(source, places[0], version)
+        file = Download(source, paths[0], version)
         headers = stored_headers(file.headers)
         headers["Content-Length"] = str(file.size)
-        if places[0] == places[1]:
+        if paths[0] == paths[1]:
             headers["X-Dynamo-Context"] = file.headers["X-Dynamo-Context"]
-        unread = [file]
+        unread_downloads = [file]
 
-        def blocks(expected: str = file.etag, unread: list[Download] = unread) -> Iterator[bytes]:
-            again = unread.pop() if unread else Download(source, places[0], version)
-            if again.etag != expected:
+        def read_blocks(
+            expected_etag: str = file.etag, unread_downloads: list[Download] = unread_downloads
+        ) -> Iterator[bytes]:
+            download = (
+                unread_downloads.pop() if unread_downloads else Download(source, paths[0], version)
+            )
+            if download.etag != expected_etag:
                 raise FileReplaced
-            sent = 0
-            for block in again:
-                sent += len(block)
-                count(sent)
+            sent_bytes = 0
+            for block in download:
+                sent_bytes += len(block)
+                on_progress(sent_bytes)
                 yield block
 
         try:
-            answer = target.ask("PUT", places[1].url, blocks=blocks, headers=headers)
+            response = target.ask("PUT", paths[1].url, blocks=read_blocks, headers=headers)
         except FileReplaced:
             continue
-        _compare(answer, file.etag.strip('"'))
-        return answer
+        _compare(response, file.etag.strip('"'))
+        return response
     raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
 
 
@@ -171,31 +175,31 @@ def _put(
 
 
 def _guess_type(name: str) -> dict[str, str]:
-    kind, packed = guess_media_type(name)
-    return {"Content-Type": kind} if kind and not packed else {}
+    content_type, encoding = guess_media_type(name)
+    return {"Content-Type": content_type} if content_type and not encoding else {}
 
 
-def _blocks(file: BinaryIO, start: int, length: int, count: Count) -> Iterator[bytes]:
+def _blocks(file: BinaryIO, start: int, length: int, on_progress: Count) -> Iterator[bytes]:
     """Yield `length` bytes of a file, from the offset `start`."""
     file.seek(start)
-    sent = 0
-    while sent < length:
-        block = _read(file, min(BLOCK, length - sent))
+    sent_bytes = 0
+    while sent_bytes < length:
+        block = _read(file, min(BLOCK, length - sent_bytes))
         if not block:
             raise _changed()
-        sent += len(block)
-        count(sent)
+        sent_bytes += len(block)
+        on_progress(sent_bytes)
         yield block
 
 
-def _read(file: Readable, most: int) -> bytes:
-    """Read up to `most` bytes. `OSError` is wrapped, or it would look like a network error."""
+def _read(file: Readable, max_bytes: int) -> bytes:
+    """Read up to `max_bytes`. `OSError` is wrapped, or it would look like a network error."""
     try:
         blocks = []
         # An unbuffered stream may return fewer bytes although more follow.
-        while most and (block := file.read(most)) != b"":
+        while max_bytes and (block := file.read(max_bytes)) != b"":
             blocks.append(block)
-            most -= len(block)
+            max_bytes -= len(block)
         return b"".join(blocks)
     except OSError as error:
         raise Failure(f"The file cannot be read: {error.strerror}.") from None
@@ -205,10 +209,10 @@ def _changed() -> Failure:
     return Failure("The file changed while it was copied. Copy it again.")
 
 
-def _compare(answer: NodeAnswer, digest: str) -> None:
+def _compare(response: NodeAnswer, digest: str) -> None:
     """Compare the digest of what was sent with that of what was stored."""
-    stored = answer.json()["etag"]
-    if len(stored) == len(digest) and stored != digest:
+    stored_etag = response.json()["etag"]
+    if len(stored_etag) == len(digest) and stored_etag != digest:
         raise Failure(
             "The checksum of the stored file does not match the data sent. Copy the file again."
         )

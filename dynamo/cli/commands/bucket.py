@@ -129,14 +129,16 @@ def make(session: Session, name: str, **properties: Any) -> None:
     code = codes.take_code(properties)
     if settings.get("versioning") == "on":
         properties["conflicts"] = properties["conflicts"] or "latest"
-    answer = client.ask("PUT", path, body=_given(properties))
+    response = client.ask("PUT", path, body=_given(properties))
     if settings:
         client.ask("PUT", f"{path}/settings", body=settings)
-    text = f"Bucket {printable(name)} created."
+    message = f"Bucket {printable(name)} created."
     if code:
-        done = f"{text} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
-        text = _with_code(text, codes.set_code(client, path, code, done))
-    session.print_or_say(answer, text)
+        partial_outcome = (
+            f"{message} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
+        )
+        message = _with_code(message, codes.set_code(client, path, code, partial_outcome))
+    session.print_or_say(response, message)
 
 
 @command.command("set")
@@ -152,41 +154,46 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
     code = codes.take_code(properties)
     client = session.client()
     path = _path(name)
-    given = _given(properties)
-    if not (given or settings or code):
+    changes = _given(properties)
+    if not (changes or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
     # Older releases reset every property that a request omits.
-    now = client.ask("GET", path).json()
-    kept = {key: now[key] for key in PROPERTIES if now.get(key) is not None}
-    if settings.get("versioning") == "on" and (kept | given)["conflicts"] != "latest":
+    bucket = client.ask("GET", path).json()
+    old_properties = {key: bucket[key] for key in PROPERTIES if bucket.get(key) is not None}
+    if settings.get("versioning") == "on" and (old_properties | changes)["conflicts"] != "latest":
         raise Failure(
             "This bucket keeps concurrent writes as siblings. Versioning requires "
             "last-write-wins, which discards all but the newest sibling of each file. To accept "
             "this, add --conflicts latest."
         )
-    if given.get("conflicts") == "latest" != now["conflicts"]:
+    if changes.get("conflicts") == "latest" != bucket["conflicts"]:
         confirm_or_warn(
             f"Files in {printable(name)} that have siblings keep only the newest one. Switching "
             "back does not restore the others.",
             yes,
         )
-    if given:
-        answer = client.ask("PUT", path, body=kept | given)
+    if changes:
+        response = client.ask("PUT", path, body=old_properties | changes)
     if settings:
-        answer = client.ask("PUT", f"{path}/settings", body=settings)
-    text = f"Bucket {printable(name)} updated."
+        response = client.ask("PUT", f"{path}/settings", body=settings)
+    message = f"Bucket {printable(name)} updated."
     if code:
-        done = "All settings except erasure coding were updated." if given or settings else ""
-        text = _with_code(text, answer := codes.set_code(client, path, code, done))
-    elif "n" in given:  # The replication factor affects the fault tolerance of erasure-coded files.
-        coded = client.ask("GET", f"{path}/code", accept=(403, 404))
-        if coded.status == 200 and coded.json()["code"] != "off":
-            text = _with_code(text, coded)
-    session.print_or_say(answer, text)
+        partial_outcome = (
+            "All settings except erasure coding were updated." if changes or settings else ""
+        )
+        message = _with_code(
+            message, response := codes.set_code(client, path, code, partial_outcome)
+        )
+    elif "n" in changes:
+        # The replication factor affects the fault tolerance of erasure-coded files.
+        code_response = client.ask("GET", f"{path}/code", accept=(403, 404))
+        if code_response.status == 200 and code_response.json()["code"] != "off":
+            message = _with_code(message, code_response)
+    session.print_or_say(response, message)
 
 
-def _with_code(text: str, code: NodeAnswer) -> str:
-    return "\n".join([text, *map(printable, codes.code_sentences(code.json()))])
+def _with_code(message: str, code_response: NodeAnswer) -> str:
+    return "\n".join([message, *map(printable, codes.code_sentences(code_response.json()))])
 
 
 @command.command("show")
@@ -196,13 +203,13 @@ def show(session: Session, name: str) -> None:
     """Show a bucket's properties, disk usage and fault tolerance."""
     client = session.client()
     path = _path(name)
-    answer = client.ask("GET", path)
+    response = client.ask("GET", path)
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
-    bucket = answer.json()
-    coded = client.ask("GET", f"{path}/code", accept=(404,))
-    code = coded.json() if coded.status == 200 else None
+    bucket = response.json()
+    code_response = client.ask("GET", f"{path}/code", accept=(404,))
+    code = code_response.json() if code_response.status == 200 else None
     rows = [
         ("files", _about(bucket, number(bucket.get("objects")))),
         ("size", _about(bucket, size(bucket.get("bytes")))),
@@ -220,14 +227,14 @@ def show(session: Session, name: str) -> None:
 def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Pop the versioning options from `options`, and return them as bucket settings."""
     versioning = options.pop("versioning")
-    keep_s = options.pop("keep_old")
+    retention_s = options.pop("keep_old")
     settings = {} if versioning is None else {"versioning": versioning}
-    if keep_s == "always":
+    if retention_s == "always":
         settings["old_versions"] = None
-    elif keep_s is not None:
-        if keep_s % DAY_S:
+    elif retention_s is not None:
+        if retention_s % DAY_S:
             raise click.UsageError("--keep-old takes whole days, such as 30d or 4w.")
-        settings["old_versions"] = {"days": keep_s // DAY_S}
+        settings["old_versions"] = {"days": retention_s // DAY_S}
     return settings
 
 
@@ -244,25 +251,27 @@ def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
     client = session.client()
     path = _path(name)
     name = name.removesuffix("/")
-    earlier = deleted_buckets.ask_deleted(client, name) if purge else []
-    found = client.ask("GET", path, accept=(404,) if purge and earlier else ())
-    if found.status == 404:
+    deleted_namesakes = deleted_buckets.ask_deleted(client, name) if purge else []
+    bucket_response = client.ask("GET", path, accept=(404,) if purge and deleted_namesakes else ())
+    if bucket_response.status == 404:
         _purge(session, name, None, yes)
         return
     action = "Permanently delete" if purge else "Delete"
-    confirm(f"{action} bucket {printable(name)} and {_contents(found.json())}?", yes)
+    confirm(f"{action} bucket {printable(name)} and {_contents(bucket_response.json())}?", yes)
     # Older releases always purge, and reject the parameter.
     if purge and client.ask("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
         purge = False
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
-    answer = client.ask("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
-    if answer.status != 404:
-        session.print_or_say(answer, "")
-    kept = deleted_buckets.ask_deleted(client, name) if sys.stderr.isatty() and not purge else []
-    if kept:
-        until = moment(kept[0]["expires"], session.timing.wall())
-        undo = f"dynamo bucket undelete {printable(shlex.quote(name))}"
-        click.echo(f"The data is kept until {until}. `{undo}` restores it.", err=True)
+    response = client.ask("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
+    if response.status != 404:
+        session.print_or_say(response, "")
+    retained_buckets = (
+        deleted_buckets.ask_deleted(client, name) if sys.stderr.isatty() and not purge else []
+    )
+    if retained_buckets:
+        expiry = moment(retained_buckets[0]["expires"], session.timing.wall())
+        undo_command = f"dynamo bucket undelete {printable(shlex.quote(name))}"
+        click.echo(f"The data is kept until {expiry}. `{undo_command}` restores it.", err=True)
 
 
 _with_id = click.option(
@@ -285,19 +294,21 @@ def undelete(session: Session, name: str, which: int | None) -> None:
     """
     client = session.client()
     path = _path(name, deleted_buckets.PATH)
-    once = {"Idempotency-Key": secrets.token_hex(16)}
-    answer = client.ask("POST", f"{path}/undelete", _id_query(which), headers=once, accept=(409,))
-    if answer.status == 409:
-        problem = answer.json()
+    headers = {"Idempotency-Key": secrets.token_hex(16)}
+    response = client.ask(
+        "POST", f"{path}/undelete", _id_query(which), headers=headers, accept=(409,)
+    )
+    if response.status == 409:
+        problem = response.json()
         advice = (
             " Delete it first with `dynamo bucket rm`. Then find the earlier one with "
             "`dynamo bucket ls --deleted`, and pass its --id."
         )
         raise Failure(printable(problem["detail"]) + advice * (problem["code"] == "bucket_exists"))
-    session.print_or_say(answer, f"Bucket {printable(name)} is restored.")
-    if not session.as_json and (others := deleted_buckets.ask_deleted(client, name.rstrip("/"))):
+    session.print_or_say(response, f"Bucket {printable(name)} is restored.")
+    if not session.as_json and (namesakes := deleted_buckets.ask_deleted(client, name.rstrip("/"))):
         click.echo("Other deleted buckets have the same name:")
-        deleted_buckets.print_deleted(others, session.timing.wall())
+        deleted_buckets.print_deleted(namesakes, session.timing.wall())
 
 
 @command.command("purge")
@@ -313,16 +324,16 @@ def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> 
     _purge(session, name, which, yes)
 
 
-def _purge(session: Session, name: str, which: int | None, yes: bool) -> None:
+def _purge(session: Session, name: str, bucket_id: int | None, yes: bool) -> None:
     path = _path(name, deleted_buckets.PATH)
-    what = "all deleted buckets" if which is None else f"deleted bucket {which}"
-    confirm(f"Permanently free the data of {what} named {printable(name)}?", yes)
-    answer = session.client().ask("POST", f"{path}/purge", _id_query(which), repeat=False)
-    session.print_or_say(answer, "")
+    subject = "all deleted buckets" if bucket_id is None else f"deleted bucket {bucket_id}"
+    confirm(f"Permanently free the data of {subject} named {printable(name)}?", yes)
+    response = session.client().ask("POST", f"{path}/purge", _id_query(bucket_id), repeat=False)
+    session.print_or_say(response, "")
 
 
-def _id_query(which: int | None) -> dict[str, str]:
-    return {} if which is None else {"id": str(which)}
+def _id_query(bucket_id: int | None) -> dict[str, str]:
+    return {} if bucket_id is None else {"id": str(bucket_id)}
 
 
 @command.command("ls")
@@ -333,40 +344,50 @@ def listed(session: Session, deleted: bool) -> None:
     if not deleted:
         print_buckets(session)
         return
-    answer = session.client().ask("GET", deleted_buckets.PATH)
-    if session.as_json or not answer.json()["buckets"]:
-        session.print_or_say(answer, "No deleted buckets are retained.")
+    response = session.client().ask("GET", deleted_buckets.PATH)
+    if session.as_json or not response.json()["buckets"]:
+        session.print_or_say(response, "No deleted buckets are retained.")
     else:
-        deleted_buckets.print_deleted(answer.json()["buckets"], session.timing.wall())
+        deleted_buckets.print_deleted(response.json()["buckets"], session.timing.wall())
 
 
 def print_buckets(session: Session) -> None:
     client = session.client()
-    answer = client.ask("GET", "/v1/buckets")
+    response = client.ask("GET", "/v1/buckets")
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
-    buckets = answer.json()["buckets"]
+    buckets = response.json()["buckets"]
     if not buckets:
         click.echo("There are no buckets. Create one with `dynamo bucket make NAME`.", err=True)
         return
     is_exact = all(bucket.get("exact", True) for bucket in buckets)
-    coded = {c["bucket"]: codes.code_name(c) for c in codes.ask_codes(client) if c["code"] != "off"}
+    code_names = {
+        c["bucket"]: codes.code_name(c) for c in codes.ask_codes(client) if c["code"] != "off"
+    }
     rows = [
         (
             bucket["name"] + "/",
             _about(bucket, number(bucket.get("objects"))),
             _about(bucket, size(bucket.get("bytes"))),
             str(bucket.get("n") or "default"),
-            *[coded.get(bucket["name"], "off")] * bool(coded),
+            *[code_names.get(bucket["name"], "off")] * bool(code_names),
             bucket["conflicts"],
             moment(bucket["created"], session.timing.wall())
             + (" (undeleted)" if bucket.get("undeleted") else ""),
         )
         for bucket in buckets
     ]
-    head = ("BUCKET", "FILES", "SIZE", "REPLICAS", *["CODE"] * bool(coded), "CONFLICTS", "CREATED")
-    print_table(head, rows, right="FILES SIZE")
+    header = (
+        "BUCKET",
+        "FILES",
+        "SIZE",
+        "REPLICAS",
+        *["CODE"] * bool(code_names),
+        "CONFLICTS",
+        "CREATED",
+    )
+    print_table(header, rows, right="FILES SIZE")
     if not is_exact:
         click.echo(
             "~ approximate: a node is down or still counting, or the bucket has many versions"
@@ -383,9 +404,9 @@ def _contents(bucket: Any) -> str:
     return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
 
 
-def _about(bucket: Any, text: str) -> str:
-    """Prefix `text` with "~" if the bucket's totals are approximate."""
-    return text if text == MISSING or bucket.get("exact", True) else f"~{text}"
+def _about(bucket: Any, cell: str) -> str:
+    """Prefix `cell` with "~" if the bucket's totals are approximate."""
+    return cell if cell == MISSING or bucket.get("exact", True) else f"~{cell}"
 
 
 def _path(name: str, base: str = "/v1/buckets") -> str:
@@ -397,5 +418,5 @@ def _path(name: str, base: str = "/v1/buckets") -> str:
 
 def _given(properties: dict[str, Any]) -> dict[str, Any]:
     """Return the properties that the user specified, as a request body."""
-    given = {name: value for name, value in properties.items() if value is not None}
-    return {name: None if value in UNSET else value for name, value in given.items()}
+    specified = {name: value for name, value in properties.items() if value is not None}
+    return {name: None if value in UNSET else value for name, value in specified.items()}

@@ -19,7 +19,7 @@ from dynamo.client.session import Session, with_cluster
 def command(session: Session, files: tuple[str, ...], version: str | None) -> None:
     """Print the contents of files."""
     client = session.client()
-    for place in [read_file_path(text) for text in files]:
+    for path in [read_file_path(argument) for argument in files]:
         sink = StreamSink(sys.stdout.buffer)
-        receive(place, sink, client, version, lambda _: None)
+        receive(path, sink, client, version, lambda _: None)
         sink.finish()

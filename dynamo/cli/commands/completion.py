@@ -32,7 +32,7 @@ def command(shell: str) -> None:
 
     from dynamo.cli.root import root
 
-    kind = get_completion_class(shell)
-    assert kind is not None, "click knows these shells"
-    script = kind(root, {}, "dynamo", "_DYNAMO_COMPLETE").source()
+    completion_class = get_completion_class(shell)
+    assert completion_class is not None, "click knows these shells"
+    script = completion_class(root, {}, "dynamo", "_DYNAMO_COMPLETE").source()
     click.echo(script.replace(_END_OF_BASH, _NO_SPACE))

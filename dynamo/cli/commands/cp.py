@@ -63,14 +63,15 @@ def command(
         if failure.code == "no_such_file" and _is_stored_folder(session, sources[0]):
             # Without a trailing slash, the plan treated the folder as a file.
             raise folder_refused(sources[0]) from None
-        meant = next((text for text in sources if _looks_stored(text)), None)
-        kind, folder = "file", os.path.dirname(target)
-        if meant is None and failure.code == "no_such_bucket" and _looks_stored(f"{folder}/"):
-            kind = "folder"
-            meant = folder
-        if failure.exit_code != NOT_THERE or meant is None:
+        local_path = next((source for source in sources if _looks_stored(source)), None)
+        noun = "file"
+        folder = os.path.dirname(target)
+        if local_path is None and failure.code == "no_such_bucket" and _looks_stored(f"{folder}/"):
+            noun = "folder"
+            local_path = folder
+        if failure.exit_code != NOT_THERE or local_path is None:
             raise
-        advice = f"The {kind} on this machine is ./{printable(meant)}."
+        advice = f"The {noun} on this machine is ./{printable(local_path)}."
         raise Failure(f"{failure.message} {advice}", NOT_THERE, failure.code) from None
 
 
@@ -78,30 +79,33 @@ def _copy_all(
     session: Session,
     sources: tuple[str, ...],
     target: str,
-    deep: bool,
+    recursive: bool,
     version: str | None,
     yes: bool,
 ) -> None:
     client = session.client()
     plan = CopyPlan(
-        client, [read_copy_path(text) for text in sources], read_copy_path(target), deep=deep
+        client,
+        [read_copy_path(source) for source in sources],
+        read_copy_path(target),
+        deep=recursive,
     )
     _confirm_siblings(plan, yes)
     stream = _stream(plan, target)
-    quiet = target == "-" and sys.stdout.isatty()
-    into = TargetFolder(plan.folder) if plan.folder and stream is None else None
-    with into or nullcontext(), Bar(session.timing, in_bytes=True, hidden=quiet) as bar:
-        copy = _Copy(session, plan, bar, into, stream, version)
+    is_bar_hidden = target == "-" and sys.stdout.isatty()
+    folder = TargetFolder(plan.folder) if plan.folder and stream is None else None
+    with folder or nullcontext(), Bar(session.timing, in_bytes=True, hidden=is_bar_hidden) as bar:
+        job = _Copy(session, plan, bar, folder, stream, version)
         if bar.visible:
-            Thread(target=copy.count_all, daemon=True).start()
-        work_on(plan.items(), copy.begin_thread, 1 if plan.is_single else FILES_AT_ONCE)
-    copy.conclude()
+            Thread(target=job.count_all, daemon=True).start()
+        work_on(plan.items(), job.begin_thread, 1 if plan.is_single else FILES_AT_ONCE)
+    job.conclude()
 
 
 def _confirm_siblings(plan: CopyPlan, yes: bool) -> None:
     try:
-        if found := [*map(str, plan.targets_with_siblings())]:
-            confirm_or_warn(f"This overwrites all siblings of {names(found)}.", yes)
+        if conflicted_paths := [*map(str, plan.targets_with_siblings())]:
+            confirm_or_warn(f"This overwrites all siblings of {names(conflicted_paths)}.", yes)
     except Failure as failure:
         if failure.code != "quorum_not_met":
             raise
@@ -133,47 +137,47 @@ class _Copy:
         """Return the function that copies one file."""
         clients = self._session.client(), self._session.client()
 
-        def copy(item: CopyItem) -> None:
+        def copy_item(item: CopyItem) -> None:
             self._copy(item, *clients)
 
-        return copy
+        return copy_item
 
     def count_all(self) -> None:
         """Compute the total size for the progress bar."""
         try:
-            total = sum(item.size or 0 for item in self._plan.items(self._session.client()))
+            total_bytes = sum(item.size or 0 for item in self._plan.items(self._session.client()))
         except Failure:
             return
-        self._bar.show(total=total or None)
+        self._bar.show(total=total_bytes or None)
 
     def conclude(self) -> None:
         """Print the summary. Raise `Failure` if any file failed."""
-        copied = f"{format_count(self._done, 'file')}, {size(self._bytes)}"
+        summary = f"{format_count(self._done, 'file')}, {size(self._bytes)}"
         if self._failed:
             raise Failure(
-                f"{format_count(self._failed, 'file')} could not be copied. Copied: {copied}."
+                f"{format_count(self._failed, 'file')} could not be copied. Copied: {summary}."
             )
         if not self._plan.is_single:
-            click.echo(f"Copied: {copied}.", err=True)
+            click.echo(f"Copied: {summary}.", err=True)
 
-    def _copy(self, item: CopyItem, client: NodeClient, second: NodeClient) -> None:
-        copied = 0
+    def _copy(self, item: CopyItem, client: NodeClient, upload_client: NodeClient) -> None:
+        reported_bytes = 0
 
-        def count(now: int) -> None:
-            nonlocal copied
+        def on_progress(copied_bytes: int) -> None:
+            nonlocal reported_bytes
             with self._lock:
-                self._bytes += now - copied
+                self._bytes += copied_bytes - reported_bytes
                 self._bar.show(printable(str(item.source))[-40:], done=self._bytes)
-            copied = now
+            reported_bytes = copied_bytes
 
         try:
             if item.fault:
                 raise Failure(item.fault)
-            answer = self._transfer(item, client, second, count)
+            response = self._transfer(item, client, upload_client, on_progress)
         except Failure as failure:
             if self._plan.is_single or failure.ends_all:
                 raise
-            count(0)
+            on_progress(0)
             with self._lock:
                 self._failed += 1
                 self._refused += not item.fault
@@ -185,64 +189,66 @@ class _Copy:
             return
         with self._lock:
             self._done += 1
-        if answer is not None and self._session.as_json:
-            self._session.print_answer(answer)
+        if response is not None and self._session.as_json:
+            self._session.print_answer(response)
 
     def _transfer(
-        self, item: CopyItem, client: NodeClient, second: NodeClient, count: Count
+        self, item: CopyItem, client: NodeClient, upload_client: NodeClient, on_progress: Count
     ) -> NodeAnswer | None:
         source = item.source
         target = item.target
         if isinstance(source, StoredPath):
             if isinstance(target, StoredPath):
-                return relay(client, second, (source, target), self._version, count)
-            self._download(source, target, client, count)
+                return relay(client, upload_client, (source, target), self._version, on_progress)
+            self._download(source, target, client, on_progress)
             return None
         assert isinstance(target, StoredPath), "one of the two is in the store"
         if source == "-":
-            return upload_stream(client, sys.stdin.buffer, target, count)
-        return upload(client, source, target, count)
+            return upload_stream(client, sys.stdin.buffer, target, on_progress)
+        return upload(client, source, target, on_progress)
 
-    def _download(self, source: StoredPath, name: str, client: NodeClient, count: Count) -> None:
+    def _download(
+        self, source: StoredPath, name: str, client: NodeClient, on_progress: Count
+    ) -> None:
         if self._stream is not None:
-            receive(source, self._stream, client, self._version, count)
+            receive(source, self._stream, client, self._version, on_progress)
             self._stream.finish()
             return
         assert self._folder is not None, "a file needs a folder"
         draft = self._folder.begin(name)
-        complete = False
+        is_complete = False
         try:
-            receive(source, draft, client, self._version, count)
-            complete = True
+            receive(source, draft, client, self._version, on_progress)
+            is_complete = True
         finally:
-            self._folder.end(draft, complete=complete)
+            self._folder.end(draft, complete=is_complete)
 
 
 def receive(
-    source: StoredPath, sink: Sink, client: NodeClient, version: str | None, count: Count
+    source: StoredPath, sink: Sink, client: NodeClient, version: str | None, on_progress: Count
 ) -> None:
     """Download a file into `sink`, restarting if the file is overwritten meanwhile."""
     for _ in range(RESTARTS_MAX):
-        received = 0
+        received_bytes = 0
         try:
             for block in Download(client, source, version):
                 sink.write(block)
-                received += len(block)
-                count(received)
+                received_bytes += len(block)
+                on_progress(received_bytes)
             return
         except FileReplaced:
             sink.restart()
     raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
 
 
-def _is_stored_folder(session: Session, text: str) -> bool:
-    place = read_copy_path(text)
-    return isinstance(place, StoredPath) and has_files(session.client(), place.as_folder())
+def _is_stored_folder(session: Session, argument: str) -> bool:
+    path = read_copy_path(argument)
+    return isinstance(path, StoredPath) and has_files(session.client(), path.as_folder())
 
 
-def _looks_stored(text: str) -> bool:
-    """Return True if `text` parses as BUCKET/KEY but also exists as a local path."""
-    return isinstance(read_copy_path(text), StoredPath) and exists(text, if_unknown=False)
+def _looks_stored(argument: str) -> bool:
+    """Return True if `argument` parses as BUCKET/KEY but also exists as a local path."""
+    return isinstance(read_copy_path(argument), StoredPath) and exists(argument, if_unknown=False)
 
 
 def _stream(plan: CopyPlan, target: str) -> Sink | None:
@@ -253,7 +259,7 @@ def _stream(plan: CopyPlan, target: str) -> Sink | None:
         return None
     try:
         mode = os.stat(target).st_mode
-        special = not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
-        return StreamSink(open(target, "wb")) if special else None
+        is_special = not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
+        return StreamSink(open(target, "wb")) if is_special else None
     except OSError:
         return None

@@ -37,19 +37,19 @@ def command(session: Session, conf: str | None) -> None:
     client = session.client()
     severities = list[Mapping[str, Any]]()
     if session.as_json:
-        answer = client.ask("GET", "/v1/problems", accept=(404,))
-        if answer.status == 404:
+        response = client.ask("GET", "/v1/problems", accept=(404,))
+        if response.status == 404:
             node = printable(client.cluster().json()["node"])
             raise Failure(f"{no_problems_route_message(node)} Leave out --json.", NOT_THERE)
-        session.print_answer(answer)
-        click.get_current_context().exit(exit_status(answer.json()["problems"]))
+        session.print_answer(response)
+        click.get_current_context().exit(exit_status(response.json()["problems"]))
     findings = []
     status = 0
     try:
-        answer = client.cluster()
-        cluster = answer.json()
-        there = parsedate_to_datetime(answer.headers["Date"]).timestamp()
-        findings.append(check_clock(cluster["node"], session.timing.wall() - there))
+        response = client.cluster()
+        cluster = response.json()
+        node_time = parsedate_to_datetime(response.headers["Date"]).timestamp()
+        findings.append(check_clock(cluster["node"], session.timing.wall() - node_time))
         diagnosis = diagnose(session, client, cluster)
         problems = diagnosis.messages
         ring_commands: set[str] = set()
@@ -102,5 +102,5 @@ def _print_finding(finding: Finding) -> None:
         print_text(finding.advice, start="      - ")
 
 
-def _print_line(severity: str, says: str) -> None:
-    print_text(says, start=f"{severity:4}  ", colour=STYLES.get(severity))
+def _print_line(severity: str, message: str) -> None:
+    print_text(message, start=f"{severity:4}  ", colour=STYLES.get(severity))

@@ -42,30 +42,37 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     input.
     """
     session = ctx.ensure_object(Session)
-    stored = read_login()
+    stored_login = read_login()
     if forget:
         store_login(None)
         return
-    node = node_url(url or session.node or stored.node or session.login.node)
-    before = stored
-    if node != stored.node:
-        stored = Login(node)
-    authority = read_ca(ca) if ca else stored.ca
-    given = Login(
+    node = node_url(url or session.node or stored_login.node or session.login.node)
+    previous_login = stored_login
+    if node != stored_login.node:
+        stored_login = Login(node)
+    authority = read_ca(ca) if ca else stored_login.ca
+    new_login = Login(
         node,
         read_variable("DYNAMO_KEY"),
         read_variable("DYNAMO_ADMIN_TOKEN"),
         authority,
     )
-    if not given.has_credentials:
-        text = check_credential(_ask(), "The input")
-        is_key = "." in text and _is_key(session, given._replace(key=text))
-        given = given._replace(**{"key" if is_key else "admin_token": text})
-    _check(session, given)
-    given = given._replace(key=_mark_dots(session, given))
-    login = Login(node, given.key or stored.key, given.admin_token or stored.admin_token, authority)
-    if {before.key, before.admin_token} - {"", login.key, login.admin_token}:
-        click.echo(f"The previous login for {before.node} is now in {set_login_aside()}.", err=True)
+    if not new_login.has_credentials:
+        secret = check_credential(_ask(), "The input")
+        is_key = "." in secret and _is_key(session, new_login._replace(key=secret))
+        new_login = new_login._replace(**{"key" if is_key else "admin_token": secret})
+    _check(session, new_login)
+    new_login = new_login._replace(key=_mark_dots(session, new_login))
+    login = Login(
+        node,
+        new_login.key or stored_login.key,
+        new_login.admin_token or stored_login.admin_token,
+        authority,
+    )
+    if {previous_login.key, previous_login.admin_token} - {"", login.key, login.admin_token}:
+        click.echo(
+            f"The previous login for {previous_login.node} is now in {set_login_aside()}.", err=True
+        )
     store_login(login)
     click.echo(f"Stored in {login_file()}. Commands now connect to {node}.", err=True)
 
@@ -73,44 +80,44 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
 def _ask() -> str:
     """Prompt for a key or token, or read it from a pipe."""
     if sys.stdin.isatty():
-        typed: str = click.prompt(
+        secret: str = click.prompt(
             "Access key (ID.SECRET) or admin token", hide_input=True, err=True
         )
-        return typed
+        return secret
     line = read_piped()
     if not line:
         raise Failure("The standard input has no key. Pipe one in, or set DYNAMO_KEY.", WRONG_USE)
     return line
 
 
-def _is_key(session: Session, given: Login) -> bool:
-    """Return False if `given.key` is really the admin token, which may also contain a dot."""
-    if given.key.startswith("DK"):
+def _is_key(session: Session, login: Login) -> bool:
+    """Return False if `login.key` is really the admin token, which may also contain a dot."""
+    if login.key.startswith("DK"):
         return True
-    client = NodeClient(NodeList(given.node, None), session.timing, given)
-    answer = client.ask("GET", "/v1/access", accept=(404,))
-    return answer.status == 404 or answer.json()["client"] != "admin"
+    client = NodeClient(NodeList(login.node, None), session.timing, login)
+    response = client.ask("GET", "/v1/access", accept=(404,))
+    return response.status == 404 or response.json()["client"] != "admin"
 
 
-def _mark_dots(session: Session, given: Login) -> str:
+def _mark_dots(session: Session, login: Login) -> str:
     """Escape dots in the key id as %2E. Only the node knows where the id ends."""
-    if given.key.count(".") < 2:
-        return given.key
-    client = NodeClient(NodeList(given.node, None), session.timing, given._replace(admin_token=""))
+    if login.key.count(".") < 2:
+        return login.key
+    client = NodeClient(NodeList(login.node, None), session.timing, login._replace(admin_token=""))
     key = client.ask("GET", "/v1/access").json()["key"]
-    if key is None or not given.key.startswith(f"{key['id']}."):
-        return given.key
-    return join_key(key["id"], given.key[len(key["id"]) + 1 :])
+    if key is None or not login.key.startswith(f"{key['id']}."):
+        return login.key
+    return join_key(key["id"], login.key[len(key["id"]) + 1 :])
 
 
-def _check(session: Session, given: Login) -> None:
+def _check(session: Session, login: Login) -> None:
     """Raise `Failure` if the node does not accept one of the credentials."""
-    for path, only in (
-        ("/v1/buckets", given._replace(admin_token="")),
-        ("/v1/cluster", given._replace(key="")),
+    for path, single_login in (
+        ("/v1/buckets", login._replace(admin_token="")),
+        ("/v1/cluster", login._replace(key="")),
     ):
-        if not only.has_credentials:
+        if not single_login.has_credentials:
             continue
-        if not only.credentials(given.node, path):
-            raise Failure(f"The secret would be sent unencrypted to {given.node}. Use https.")
-        NodeClient(NodeList(given.node, None), session.timing, only).ask("GET", path)
+        if not single_login.credentials(login.node, path):
+            raise Failure(f"The secret would be sent unencrypted to {login.node}. Use https.")
+        NodeClient(NodeList(login.node, None), session.timing, single_login).ask("GET", path)

@@ -32,42 +32,46 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     if place is None or place == SCHEME:
         print_buckets(session)
         return
-    wanted = read_path(place)
+    path = read_path(place)
     client = session.client()
-    found = False
-    if not wanted.is_folder:
-        file = find_file(client, wanted)
-        if file is not None:
-            found = True
-            _print_page(session, file, wanted)
-    folder = wanted.as_folder()
-    for answer in pages(client, folder, deep=deep):
-        content = answer.json()
-        has_any = bool(content["objects"] or content["prefixes"])
-        if has_any or (session.as_json and not found and not content.get("next")):
-            found = found or has_any
-            _print_page(session, answer, folder)
-    if not found and folder.key:
-        raise not_there(wanted)
+    has_matches = False
+    if not path.is_folder:
+        file_listing = find_file(client, path)
+        if file_listing is not None:
+            has_matches = True
+            _print_page(session, file_listing, path)
+    folder = path.as_folder()
+    for response in pages(client, folder, deep=deep):
+        page = response.json()
+        has_entries = bool(page["objects"] or page["prefixes"])
+        if has_entries or (session.as_json and not has_matches and not page.get("next")):
+            has_matches = has_matches or has_entries
+            _print_page(session, response, folder)
+    if not has_matches and folder.key:
+        raise not_there(path)
 
 
-def _print_page(session: Session, answer: Any, folder: StoredPath) -> None:
+def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
     now = session.timing.wall()
-    content = answer.json()
-    start = len(folder.key) if folder.is_folder else folder.key.rfind("/") + 1
-    rows = [(entry["key"], entry) for entry in content["objects"]]
-    rows += [(prefix, None) for prefix in content["prefixes"]]
+    page = response.json()
+    prefix_length = len(folder.key) if folder.is_folder else folder.key.rfind("/") + 1
+    rows = [(entry["key"], entry) for entry in page["objects"]]
+    rows += [(prefix, None) for prefix in page["prefixes"]]
     for key, entry in sorted(rows, key=lambda row: row[0]):
-        about = (
+        details = (
             ""
             if entry is None
             else "  cannot be read now"
             if entry.get("unreadable")
             else f"{size(entry['size']):>8}  {moment(entry['modified'], now, with_seconds=True):19}"
         )
-        versions = entry and entry.get("versions")
-        note = f"  ({format_count(versions, 'sibling')})" if versions and versions > 1 else ""
-        click.echo(f"{about:29}  {printable(key[start:])}{note}")
+        sibling_count = entry and entry.get("versions")
+        note = (
+            f"  ({format_count(sibling_count, 'sibling')})"
+            if sibling_count and sibling_count > 1
+            else ""
+        )
+        click.echo(f"{details:29}  {printable(key[prefix_length:])}{note}")

@@ -62,29 +62,29 @@ def plan(session: Session, **change: str | None) -> None:
 
     This is a dry run. Specify one change. With --join, --zone and --weight describe the new node.
     """
-    given = {name: value for name, value in change.items() if value is not None}
-    if not given:
+    query = {name: value for name, value in change.items() if value is not None}
+    if not query:
         raise click.UsageError("Specify which change to plan, such as --join n4.")
     for option in ("weight", "zone"):
-        if "join" not in given and ":" not in given.get(option, ":"):
+        if "join" not in query and ":" not in query.get(option, ":"):
             raise click.UsageError(
-                f"Specify which node gets that {option}, as in --{option} n2:{given[option]}. The "
+                f"Specify which node gets that {option}, as in --{option} n2:{query[option]}. The "
                 "name can be omitted only with --join."
             )
-    if "weight" in given:
-        name, colon, weight = given["weight"].rpartition(":")
+    if "weight" in query:
+        name, colon, weight = query["weight"].rpartition(":")
         try:
-            given["weight"] = f"{name}{colon}{read_number(weight):.6f}".rstrip("0").rstrip(".")
+            query["weight"] = f"{name}{colon}{read_number(weight):.6f}".rstrip("0").rstrip(".")
         except ValueError as error:
             raise click.BadParameter(f"{weight!r} {error}.", param_hint="'--weight'") from None
-    answer = session.client().ask("GET", "/v1/ring/plan", given)
+    response = session.client().ask("GET", "/v1/ring/plan", query)
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
-    kind = next(name for name in ("join", "leave", "remove", "weight", "zone") if name in given)
-    hosts = given[kind].split(",") if kind == "remove" else [given[kind]]
-    click.echo(_plan_text(kind, hosts, answer.json()))
-    if refusal := answer.json().get("missing_votes") or answer.json()["why_not"]:
+    action = next(name for name in ("join", "leave", "remove", "weight", "zone") if name in query)
+    hosts = query[action].split(",") if action == "remove" else [query[action]]
+    click.echo(_plan_text(action, hosts, response.json()))
+    if refusal := response.json().get("missing_votes") or response.json()["why_not"]:
         click.echo(f"This change would currently be rejected: {_with_cli_flags(refusal)}")
 
 
@@ -98,10 +98,10 @@ def leave(session: Session, name: str, force: bool, yes: bool) -> None:
     client = session.client()
     member = find_member(client, name)
     _confirm_plan(client, "leave", [name], force, yes)
-    pinned = session.client_of(member["api"])
-    answer = pinned.ask("POST", "/v1/cluster/leave", body={"force": force}, repeat=False)
+    member_client = session.client_of(member["api"])
+    response = member_client.ask("POST", "/v1/cluster/leave", body={"force": force}, repeat=False)
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
     _follow(session, [name], f"`dynamo ring cancel {printable(name)}` stops it.")
 
@@ -126,16 +126,19 @@ def remove(
     for host in hosts:
         if host not in evicted:
             find_member(client, host)
-    if final := [host for host in hosts if host in evicted]:
-        warn(f"{names(final)} cannot rejoin afterwards, even with a write that no other node has.")
-    made = _confirm_plan(client, "remove", hosts, force, yes, accept_loss=accept_loss)
+    if evicted_hosts := [host for host in hosts if host in evicted]:
+        warn(
+            f"{names(evicted_hosts)} cannot rejoin afterwards, even with a write that no other "
+            "node has."
+        )
+    plan = _confirm_plan(client, "remove", hosts, force, yes, accept_loss=accept_loss)
     body: dict[str, object] = {"name": hosts[0]} if len(hosts) == 1 else {"names": hosts}
     body["force"] = force
-    if accept_loss and "loss" in made:  # Older releases reject the field.
+    if accept_loss and "loss" in plan:  # Older releases reject the field.
         body["accept_loss"] = True
-    answer = client.ask("POST", "/v1/cluster/remove", body=body, repeat=False)
+    response = client.ask("POST", "/v1/cluster/remove", body=body, repeat=False)
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
     _follow(session, hosts, "`dynamo wait` shows when it is done.")
 
@@ -146,9 +149,9 @@ def remove(
 def cancel(session: Session, name: str) -> None:
     """Cancel the decommissioning of a node."""
     member = find_member(session.client(), name)
-    pinned = session.client_of(member["api"])
-    answer = pinned.ask("POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False)
-    session.print_or_say(answer, f"{printable(name)} stays in the ring.")
+    member_client = session.client_of(member["api"])
+    response = member_client.ask("POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False)
+    session.print_or_say(response, f"{printable(name)} stays in the ring.")
 
 
 def find_member(client: NodeClient, name: str) -> Json:
@@ -164,13 +167,13 @@ def find_member(client: NodeClient, name: str) -> Json:
                 "fewer disks, use `dynamo disk remove`.",
                 WRONG_USE,
             )
-    known = names([member["name"] for member in members])
-    raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
+    member_names = names([member["name"] for member in members])
+    raise Failure(f"There is no node {printable(name)}. The members are {member_names}.", NOT_THERE)
 
 
 def _confirm_plan(
     client: NodeClient,
-    kind: str,
+    action: str,
     hosts: Sequence[str],
     force: bool,
     yes: bool,
@@ -178,32 +181,34 @@ def _confirm_plan(
     accept_loss: bool = False,
 ) -> Json:
     """Print the plan of a ring change, ask for confirmation, and return the plan."""
-    made = _fetch_plan(client, kind, hosts)
-    if made.get("missing_votes"):
-        raise Failure(printable(made["missing_votes"]), TRY_LATER)
-    if made["why_not"] and not force:
-        raise Failure(_with_cli_flags(made["why_not"]))
-    click.echo(_plan_text(kind, hosts, made), err=True)
-    if kind == "leave" and not (force or made.get("fragments_fit", True)):
+    plan = _fetch_plan(client, action, hosts)
+    if plan.get("missing_votes"):
+        raise Failure(printable(plan["missing_votes"]), TRY_LATER)
+    if plan["why_not"] and not force:
+        raise Failure(_with_cli_flags(plan["why_not"]))
+    click.echo(_plan_text(action, hosts, plan), err=True)
+    if action == "leave" and not (force or plan.get("fragments_fit", True)):
         raise Failure(
             "The erasure-coded files would not fit. Add a node or a disk first, or use --force."
         )
-    if made.get("loss") and not accept_loss:
-        was, it, its = ("was", "it", "its") if len(hosts) == 1 else ("were", "them", "their")
-        raise Failure(
-            f"{names(hosts)} {was} not removed. Try to start {it} again first. Only if {its} disks "
-            "are permanently lost, use --accept-loss."
+    if plan.get("loss") and not accept_loss:
+        verb, pronoun, possessive = (
+            ("was", "it", "its") if len(hosts) == 1 else ("were", "them", "their")
         )
-    confirm(f"{kind.capitalize()} {names(hosts)}?", yes)
-    return made
+        raise Failure(
+            f"{names(hosts)} {verb} not removed. Try to start {pronoun} again first. Only if "
+            f"{possessive} disks are permanently lost, use --accept-loss."
+        )
+    confirm(f"{action.capitalize()} {names(hosts)}?", yes)
+    return plan
 
 
-def _fetch_plan(client: NodeClient, kind: str, hosts: Sequence[str]) -> Json:
-    joined = ",".join(hosts)
+def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
+    host_list = ",".join(hosts)
     try:
-        plan: Json = client.ask("GET", "/v1/ring/plan", {kind: joined}).json()
+        plan: Json = client.ask("GET", "/v1/ring/plan", {action: host_list}).json()
     except Failure as failure:
-        if len(hosts) > 1 and failure.code == "no_such_member" and joined in failure.message:
+        if len(hosts) > 1 and failure.code == "no_such_member" and host_list in failure.message:
             raise Failure(
                 "This node runs an older release, which removes only one node at a time. Name one "
                 "node, or choose an upgraded member with --node."
@@ -212,80 +217,85 @@ def _fetch_plan(client: NodeClient, kind: str, hosts: Sequence[str]) -> Json:
     return plan
 
 
-def _plan_text(kind: str, hosts: Sequence[str], made: Json) -> str:
+def _plan_text(action: str, hosts: Sequence[str], plan: Json) -> str:
     name = names(hosts)
-    coded = map(printable, [*made.get("notes", ()), *plan_warnings(made, len(hosts))])
-    return "\n".join([f"{_moves_text(kind, name, made)} {_copies_text(kind, name, made)}", *coded])
+    notes = map(printable, [*plan.get("notes", ()), *plan_warnings(plan, len(hosts))])
+    return "\n".join(
+        [f"{_moves_text(action, name, plan)} {_copies_text(action, name, plan)}", *notes]
+    )
 
 
-def plan_warnings(made: Json, host_count: int = 1) -> list[str]:
-    start = (
+def plan_warnings(plan: Json, host_count: int = 1) -> list[str]:
+    subject = (
         "The node cannot hand over its" if host_count == 1 else "The nodes cannot hand over their"
     )
-    loss = [f"{start} data. {made['loss']}"] if made.get("loss") else []
-    return [*made.get("warnings", ()), *loss]
+    loss = [f"{subject} data. {plan['loss']}"] if plan.get("loss") else []
+    return [*plan.get("warnings", ()), *loss]
 
 
-def _moves_text(kind: str, name: str, made: Json) -> str:
-    moved = size(made["bytes"])
-    seconds = span(max(made["seconds"], 1))
-    sources = {move["from"] for move in made["moves"]} - {None}
-    targets = sorted({move["to"] for move in made["moves"]})
-    if made.get("fragment_bytes"):
-        fragments = size(made["fragment_bytes"])
-        return f"{moved} will move in about {seconds}, {fragments} of them as fragments."
+def _moves_text(action: str, name: str, plan: Json) -> str:
+    moved_size = size(plan["bytes"])
+    duration = span(max(plan["seconds"], 1))
+    sources = {move["from"] for move in plan["moves"]} - {None}
+    targets = sorted({move["to"] for move in plan["moves"]})
+    if plan.get("fragment_bytes"):
+        fragment_size = size(plan["fragment_bytes"])
+        return f"{moved_size} will move in about {duration}, {fragment_size} of them as fragments."
     if not targets:
         return "No data has to move."
-    if kind == "join":
+    if action == "join":
         nodes = format_count(len(sources), "node")
-        return f"{printable(name)} receives {moved} from {nodes} in about {seconds}."
-    if kind in ("leave", "remove"):
+        return f"{printable(name)} receives {moved_size} from {nodes} in about {duration}."
+    if action in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
-        return f"{names(targets)} {verb} over {moved} in about {seconds}."
-    return f"{moved} will move in about {seconds}."
+        return f"{names(targets)} {verb} over {moved_size} in about {duration}."
+    return f"{moved_size} will move in about {duration}."
 
 
-def _copies_text(kind: str, name: str, made: Json) -> str:
-    if not made["lowest_copies"]:
-        lost = f" Data stored only on {printable(name)} will be lost." if kind == "remove" else ""
-        return f"Some files have no complete replica on the nodes that are up now.{lost}"
-    copies = format_count(made["lowest_copies"], "replica")
-    if made.get("notes") or made.get("warnings"):
+def _copies_text(action: str, name: str, plan: Json) -> str:
+    if not plan["lowest_copies"]:
+        loss_warning = (
+            f" Data stored only on {printable(name)} will be lost." if action == "remove" else ""
+        )
+        return f"Some files have no complete replica on the nodes that are up now.{loss_warning}"
+    copies = format_count(plan["lowest_copies"], "replica")
+    if plan.get("notes") or plan.get("warnings"):
         return f"Replicated files never have fewer than {copies}."
     return f"Files never have fewer than {copies}. Clients are not affected."
 
 
-def _with_cli_flags(why: str) -> str:
+def _with_cli_flags(message: str) -> str:
     """Rewrite an API error message to mention --force instead of the JSON field."""
-    return printable(why.replace('send {"force": true}', "use --force"))
+    return printable(message.replace('send {"force": true}', "use --force"))
 
 
 def _follow(session: Session, hosts: Sequence[str], advice: str) -> None:
     """Show progress until these nodes have left the ring. Raise `Failure` if that is blocked."""
     subject = f"{names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
     client = session.client()
-    most = 0
-    stuck = 0
+    partitions_total = 0
+    stuck_polls = 0
     try:
         with Bar(session.timing) as bar:
             while True:
                 change = client.cluster().json().get("change")
                 if change is None or set(hosts).isdisjoint(change["leaving"]):
                     break
-                stuck = stuck + 1 if change.get("missing") else 0
-                if stuck >= STUCK_POLLS:
-                    why = "\n".join(map(printable, change["waits_for"]))
+                stuck_polls = stuck_polls + 1 if change.get("missing") else 0
+                if stuck_polls >= STUCK_POLLS:
+                    reasons = "\n".join(map(printable, change["waits_for"]))
                     raise Failure(
                         f"{subject} not left the ring yet. The change is blocked and "
-                        f"will resume automatically.\n{why}",
+                        f"will resume automatically.\n{reasons}",
                         WARN,
                     )
-                left = change["partitions_left"]
-                most = max(most, left)
-                done = most - left
-                if not left and change.get("records_left"):
-                    done, left = change["records_verified"], change["records_left"]
-                bar.show(change_text(change), done=done, total=done + left or None)
+                remaining = change["partitions_left"]
+                partitions_total = max(partitions_total, remaining)
+                completed = partitions_total - remaining
+                if not remaining and change.get("records_left"):
+                    completed = change["records_verified"]
+                    remaining = change["records_left"]
+                bar.show(change_text(change), done=completed, total=completed + remaining or None)
                 session.timing.sleep(POLL_S)
     except KeyboardInterrupt:
         click.echo(f"The change continues in the background. {advice}", err=True)

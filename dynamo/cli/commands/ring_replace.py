@@ -26,16 +26,18 @@ LINE_CHARS = 98
 def replace(session: Session, name: str) -> None:
     """Print the steps to replace a permanently failed node."""
     client = session.client()
-    answer = client.cluster()
+    response = client.cluster()
     member = find_member(client, name)
-    cluster = answer.json()
+    cluster = response.json()
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
     if member["liveness"] in ("alive", "suspect"):
         raise Failure(f"{printable(name)} is up. Stop it first if you want to replace it.")
-    made = client.ask("GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503))
-    for warning in plan_warnings(made.json()) if made.status == 200 else ():
+    plan_response = client.ask(
+        "GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503)
+    )
+    for warning in plan_warnings(plan_response.json()) if plan_response.status == 200 else ():
         click.echo(f"{printable(warning)}\n")
     _print_replacement(member, cluster, _fetch_shared_settings(client, cluster))
 
@@ -62,24 +64,24 @@ def _describe_node(member: Json) -> dict[str, Any]:
 
 def _format_options(node: Json) -> str:
     """Return the options of `dynamo init` for this section `node`."""
-    words = ["--name", node["name"]]
+    arguments = ["--name", node["name"]]
     for key, value in node.items():
         if key != "name" and (key, value) != ("weight", 1):
-            words += ["--set", f"node.{key}={','.join(value) if key == 'disks' else value}"]
-    return join(words)
+            arguments += ["--set", f"node.{key}={','.join(value) if key == 'disks' else value}"]
+    return join(arguments)
 
 
-def _format_file(member: Json, cluster: Json, shared: Json) -> str:
+def _format_file(member: Json, cluster: Json, shared_settings: Json) -> str:
     """Return the indented configuration file of a member's replacement."""
     from dynamo.config.yaml_text import format_value  # Imported lazily to keep startup fast.
 
-    ports = (key for key in ("api", "cluster", "s3") if member.get(key))
-    seeds = [other["cluster"] for other in cluster["members"] if other["liveness"] == "alive"]
+    listeners = (key for key in ("api", "cluster", "s3") if member.get(key))
+    seeds = [peer["cluster"] for peer in cluster["members"] if peer["liveness"] == "alive"]
     settings = {
         **{f"node.{key}": value for key, value in _describe_node(member).items()},
-        **{f"listen.{key}": f"ADDRESS:{member[key].rpartition(':')[2]}" for key in ports},
+        **{f"listen.{key}": f"ADDRESS:{member[key].rpartition(':')[2]}" for key in listeners},
         "cluster.name": cluster["cluster"],
-        **shared,
+        **shared_settings,
         "cluster.seeds": seeds[:SEEDS_MAX],
     }
     lines = []
@@ -95,17 +97,17 @@ def _format_file(member: Json, cluster: Json, shared: Json) -> str:
     return "\n".join(lines)
 
 
-def _describe_additions(withheld: list[str] | None) -> str:
-    if withheld is None:
+def _describe_additions(withheld_keys: list[str] | None) -> str:
+    if withheld_keys is None:
         return (
             "The queried node runs an older release, which does not report its settings. Copy all "
             "others from its configuration, except those that describe its machine. `dynamo "
             "invite` prints the secret there. "
         )
-    if not withheld:
+    if not withheld_keys:
         return ""
-    advice = f"Add {names(withheld)}, as on the other nodes. "
-    if "cluster.secret" in withheld:
+    advice = f"Add {names(withheld_keys)}, as on the other nodes. "
+    if "cluster.secret" in withheld_keys:
         advice += "`dynamo invite` prints the secret on one of them. "
     return advice
 

@@ -46,34 +46,34 @@ def command(
     The command asks before it deletes a folder, or a file that has siblings.
     """
     client = session.client()
-    wanted = [read_path(text) for text in places]
-    folders = []
-    for place in wanted:
-        if place.is_folder and not deep:
-            raise _folder_refused(place)
-        found = not place.is_folder and _exists(client, place)
-        if deep and (not found or has_files(client, place.as_folder())):
+    paths = [read_path(argument) for argument in places]
+    targets = []
+    for path in paths:
+        if path.is_folder and not deep:
+            raise _folder_refused(path)
+        has_file = not path.is_folder and _exists(client, path)
+        if deep and (not has_file or has_files(client, path.as_folder())):
             # A file and a folder may share a name. The folder is handled first.
-            folders.append(place.as_folder())
-        if found:
-            folders.append(place)
+            targets.append(path.as_folder())
+        if has_file:
+            targets.append(path)
         elif not deep:
-            if has_files(client, place.as_folder()):
-                raise _folder_refused(place)
-            raise not_there(place)
+            if has_files(client, path.as_folder()):
+                raise _folder_refused(path)
+            raise not_there(path)
     if dry_run:
-        _print_files(session, client, folders)
+        _print_files(session, client, targets)
         return
     # Confirm everything before deleting anything, so that "no" changes nothing.
-    for place in folders:
-        if not place.is_folder:
-            _confirm_siblings(client, place, yes)
-    agreed = {place: _agree_on(client, place, yes) for place in folders if place.is_folder}
-    for place in folders:
-        if place.is_folder:
-            _remove_folder(session, client, place, agreed[place])
+    for path in targets:
+        if not path.is_folder:
+            _confirm_siblings(client, path, yes)
+    confirmed_files = {path: _agree_on(client, path, yes) for path in targets if path.is_folder}
+    for path in targets:
+        if path.is_folder:
+            _remove_folder(session, client, path, confirmed_files[path])
         else:
-            _remove(client, place)
+            _remove(client, path)
 
 
 def _exists(client: NodeClient, file: StoredPath) -> bool:
@@ -96,28 +96,32 @@ def _confirm_siblings(client: NodeClient, file: StoredPath, yes: bool) -> None:
         warn(f"{file} cannot be checked for siblings. {failure.message}")
 
 
-def _print_files(session: Session, client: NodeClient, places: list[StoredPath]) -> None:
+def _print_files(session: Session, client: NodeClient, paths: list[StoredPath]) -> None:
     """Print each file that would be deleted, once."""
     count = 0
-    for place in dict.fromkeys(places):
-        if place.is_folder and place.key and not has_files(client, place):
-            raise not_there(place)
-        outer = (p for p in places if p.is_folder and p != place and p.bucket == place.bucket)
-        if any(place.key.startswith(folder.key) for folder in outer):
+    for path in dict.fromkeys(paths):
+        if path.is_folder and path.key and not has_files(client, path):
+            raise not_there(path)
+        outer_folders = (
+            other_path
+            for other_path in paths
+            if other_path.is_folder and other_path != path and other_path.bucket == path.bucket
+        )
+        if any(path.key.startswith(folder.key) for folder in outer_folders):
             continue
-        for entry in files_in(client, place) if place.is_folder else [{"key": place.key}]:
-            file = StoredPath(place.bucket, entry["key"])
+        for entry in files_in(client, path) if path.is_folder else [{"key": path.key}]:
+            file = StoredPath(path.bucket, entry["key"])
             click.echo(json.dumps(file._asdict()) if session.as_json else str(file))
             count += 1
     click.echo(f"Would delete {format_count(count, 'file')}. Nothing was changed.", err=True)
 
 
-def _folder_refused(place: StoredPath) -> Failure:
+def _folder_refused(path: StoredPath) -> Failure:
     """Return the error for a folder or bucket that is deleted without `--recursive`."""
     advice = "Add -r to delete it recursively."
-    if not place.key:
+    if not path.key:
         advice = f"{advice} `dynamo bucket rm` deletes the bucket itself."
-    return Failure(f"{place} is a folder. {advice}", WRONG_USE)
+    return Failure(f"{path} is a folder. {advice}", WRONG_USE)
 
 
 def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[str, Any]] | None:
@@ -128,25 +132,25 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
     files = list(islice(files_in(client, folder), COUNTED_MAX))
     if not files and folder.key:
         raise not_there(folder)
-    more = "more than " if len(files) == COUNTED_MAX else ""
+    qualifier = "more than " if len(files) == COUNTED_MAX else ""
     if files:
-        copies = _name_copies(client, folder)
-        what = f"{more}{format_count(len(files), 'file')} in {folder}{copies}"
-        if conflicts := sum(entry.get("versions", 1) > 1 for entry in files):
-            what += f", including {format_count(conflicts, 'file')} with siblings"
-        confirm(f"Delete {what}?", yes, is_warning=bool(copies or conflicts))
-    return None if more else files
+        mirror_note = _name_copies(client, folder)
+        description = f"{qualifier}{format_count(len(files), 'file')} in {folder}{mirror_note}"
+        if conflict_count := sum(entry.get("versions", 1) > 1 for entry in files):
+            description += f", including {format_count(conflict_count, 'file')} with siblings"
+        confirm(f"Delete {description}?", yes, is_warning=bool(mirror_note or conflict_count))
+    return None if qualifier else files
 
 
 def _name_copies(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
-    answer = client.ask("GET", "/v1/mirrors", accept=(401, 403, 404))
+    response = client.ask("GET", "/v1/mirrors", accept=(401, 403, 404))
     urls = {
-        each["url"]
-        for each in (answer.json()["mirrors"] if answer.status == 200 else ())
-        if each["bucket"] == folder.bucket and each["enabled"] and each["url"]
-        if each["deletes"] or each.get("markers")
-        if each["prefix"].startswith(folder.key) or folder.key.startswith(each["prefix"])
+        mirror["url"]
+        for mirror in (response.json()["mirrors"] if response.status == 200 else ())
+        if mirror["bucket"] == folder.bucket and mirror["enabled"] and mirror["url"]
+        if mirror["deletes"] or mirror.get("markers")
+        if mirror["prefix"].startswith(folder.key) or folder.key.startswith(mirror["prefix"])
     }
     return printable(f", and their copies in {names(sorted(urls))}") if urls else ""
 
@@ -155,25 +159,25 @@ def _remove_folder(
     session: Session, client: NodeClient, folder: StoredPath, files: list[dict[str, Any]] | None
 ) -> None:
     lock = Lock()
-    done = 0
+    deleted_count = 0
 
-    def begin() -> Callable[[dict[str, Any]], None]:
-        own = session.client()
+    def make_worker() -> Callable[[dict[str, Any]], None]:
+        worker_client = session.client()
 
-        def remove(entry: dict[str, Any]) -> None:
-            nonlocal done
-            _remove(own, StoredPath(folder.bucket, entry["key"]))
+        def remove_entry(entry: dict[str, Any]) -> None:
+            nonlocal deleted_count
+            _remove(worker_client, StoredPath(folder.bucket, entry["key"]))
             with lock:
-                done += 1
-                bar.show(f"{folder}", done=done)
+                deleted_count += 1
+                bar.show(f"{folder}", done=deleted_count)
 
-        return remove
+        return remove_entry
 
     with Bar(session.timing) as bar:
         bar.show(total=None if files is None else len(files))
-        work_on(files_in(client, folder) if files is None else files, begin, FILES_AT_ONCE)
-    click.echo(f"Deleted: {format_count(done, 'file')}.", err=True)
+        work_on(files_in(client, folder) if files is None else files, make_worker, FILES_AT_ONCE)
+    click.echo(f"Deleted: {format_count(deleted_count, 'file')}.", err=True)
 
 
-def _remove(client: NodeClient, place: StoredPath) -> None:
-    client.ask("DELETE", place.url)
+def _remove(client: NodeClient, path: StoredPath) -> None:
+    client.ask("DELETE", path.url)

@@ -59,118 +59,138 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     or may be lost.
     """
     client = session.client()
-    answer = client.cluster()
-    cluster = answer.json()
+    response = client.cluster()
+    cluster = response.json()
     diagnosis = diagnose(session, client, cluster)
     problems = diagnosis.problems
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         click.get_current_context().exit(exit_status(problems))
     members = [member for member in cluster["members"] if belongs(member)]
     messages = diagnosis.messages
-    worst = next((problem for problem in messages if problem["severity"] in STYLES), None)
-    _print_headline(cluster["cluster"], worst, problems)
+    worst_problem = next((problem for problem in messages if problem["severity"] in STYLES), None)
+    _print_headline(cluster["cluster"], worst_problem, problems)
     if diagnosis.tolerance:
         print_text(diagnosis.tolerance)
-    now = parsedate_to_datetime(answer.headers["Date"]).timestamp()
-    down = {name: now - since for name, since in down_since(problems).items()}
-    slow = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
-    whole = {member["name"] for member in members if not member.get("disks")}
-    failing = (p for p in problems if p["code"] in DISK_STATES and p["about"] in whole)
-    slow |= {p["about"]: DISK_STATES[p["code"]] for p in failing}
-    _print_nodes(members, down, slow, everybody or processes, processes)
+    now = parsedate_to_datetime(response.headers["Date"]).timestamp()
+    downtimes = {name: now - since for name, since in down_since(problems).items()}
+    degraded_states = {
+        p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES
+    }
+    single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
+    disk_problems = (
+        p for p in problems if p["code"] in DISK_STATES and p["about"] in single_disk_nodes
+    )
+    degraded_states |= {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
+    _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
     _print_disks(members, everybody)
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
-    sent = client.ask("GET", "/v1/deliveries", accept=(404,))
-    if sent.status == 200:
-        print_deliveries(sent.json()["deliveries"], now, everything=everybody)
+    delivery_response = client.ask("GET", "/v1/deliveries", accept=(404,))
+    if delivery_response.status == 200:
+        print_deliveries(delivery_response.json()["deliveries"], now, everything=everybody)
     print_codes(ask_codes(client, with_savings=True), everything=everybody)
     print_deleted(ask_deleted(client), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
-    room = client.ask("GET", "/v1/room", accept=(404,))  # Older releases lack the route.
-    for line in capacity_lines(room.json()) if room.status == 200 else ():
+    # Older releases lack the route.
+    capacity_response = client.ask("GET", "/v1/room", accept=(404,))
+    for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
     for problem in messages:
-        if problem["code"].startswith(("setting_differs", REBUILD_PREFIX)) and problem is not worst:
+        if (
+            problem["code"].startswith(("setting_differs", REBUILD_PREFIX))
+            and problem is not worst_problem
+        ):
             print_text(problem["says"])
-    if worst is not None:
-        _advise(session, worst)
-    more = len(messages) - (worst is not None)
-    if more:
-        click.echo(
-            f"`dynamo doctor` shows {f'{more} more' if worst else format_count(more, 'notice')}."
-        )
+    if worst_problem is not None:
+        _advise(session, worst_problem)
+    extra_count = len(messages) - (worst_problem is not None)
+    if extra_count:
+        amount = f"{extra_count} more" if worst_problem else format_count(extra_count, "notice")
+        click.echo(f"`dynamo doctor` shows {amount}.")
     click.get_current_context().exit(exit_status(problems))
 
 
 def _print_headline(
-    cluster: str, worst: Mapping[str, Any] | None, problems: Sequence[Mapping[str, Any]]
+    cluster: str, worst_problem: Mapping[str, Any] | None, problems: Sequence[Mapping[str, Any]]
 ) -> None:
     caveats = (printable(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
-    news = next(caveats, "Healthy.")
-    if worst is not None:
-        news = click.style(printable(worst["says"]), fg=STYLES[worst["severity"]])
-    click.echo(f"{printable(cluster)}: {news}")
-    if worst is not None and worst["code"] == "quorum_lost":
-        print_text(worst["means"])  # It names the buckets.
+    headline = next(caveats, "Healthy.")
+    if worst_problem is not None:
+        headline = click.style(
+            printable(worst_problem["says"]), fg=STYLES[worst_problem["severity"]]
+        )
+    click.echo(f"{printable(cluster)}: {headline}")
+    if worst_problem is not None and worst_problem["code"] == "quorum_lost":
+        print_text(worst_problem["means"])  # It names the buckets.
 
 
 def _print_nodes(
     members: Sequence[Mapping[str, Any]],
-    down: Mapping[str, float],
-    slow: Mapping[str, str],
-    everybody: bool,
-    in_parts: bool,
+    downtimes: Mapping[str, float],
+    degraded_states: Mapping[str, str],
+    show_all: bool,
+    with_processes: bool,
 ) -> None:
-    """Print the node table. `down` maps nodes to their downtime in seconds, and `slow` maps slow or
-    failing nodes to their state labels."""
-    states = {m["name"]: state_of(m, down.get(m["name"])) for m in members}
-    states |= {name: state for name, state in slow.items() if name not in down}
-    healthy = [member for member in members if states[member["name"]] == "healthy"]
+    """Print the node table. `downtimes` are in seconds, and `degraded_states` are the labels of
+    slow or failing nodes."""
+    states = {m["name"]: state_of(m, downtimes.get(m["name"])) for m in members}
+    states |= {name: state for name, state in degraded_states.items() if name not in downtimes}
+    healthy_members = [member for member in members if states[member["name"]] == "healthy"]
     # Healthy nodes are listed next to a slow one, so that latencies can be compared.
-    hidden = not everybody and (
-        len(healthy) > ROWS_MAX or (len(healthy) < len(members) and not slow)
+    hides_healthy = not show_all and (
+        len(healthy_members) > ROWS_MAX
+        or (len(healthy_members) < len(members) and not degraded_states)
     )
     has_processes = any("processes" in member for member in members)
     rows = []
-    times = TIMES if any("round_trip" in member for member in members) else {}
+    latency_columns = TIMES if any("round_trip" in member for member in members) else {}
     for member in members:
-        if not hidden or states[member["name"]] != "healthy":
-            count = (str(len(processes_of(member))),) * has_processes
-            rows.append(_row(member, states[member["name"]]) + count + _times(member, times))
-        for process in processes_of(member) if in_parts and "processes" in member else ():
+        if not hides_healthy or states[member["name"]] != "healthy":
+            process_count = (str(len(processes_of(member))),) * has_processes
+            rows.append(
+                _row(member, states[member["name"]])
+                + process_count
+                + _times(member, latency_columns)
+            )
+        for process in processes_of(member) if with_processes and "processes" in member else ():
             # The zone and the disk are those of the node.
-            part = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
-            rows.append((*_row(part, state_of(process)), "", *_times(process, times)))
+            process_row = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
+            rows.append(
+                (*_row(process_row, state_of(process)), "", *_times(process, latency_columns))
+            )
     if rows:
-        head = HEAD + ("PROCESSES",) * has_processes + tuple(times)
-        print_table(head, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
-    if hidden and healthy:
-        verb = "is" if len(healthy) == 1 else "are"
-        print_text(f"{names([m['name'] for m in healthy])} {verb} healthy (--all lists all nodes)")
+        header = HEAD + ("PROCESSES",) * has_processes + tuple(latency_columns)
+        print_table(header, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
+    if hides_healthy and healthy_members:
+        verb = "is" if len(healthy_members) == 1 else "are"
+        print_text(
+            f"{names([m['name'] for m in healthy_members])} {verb} healthy (--all lists all nodes)"
+        )
 
 
-def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
+def _print_disks(members: Sequence[Mapping[str, Any]], show_all: bool) -> None:
     """Print the disk table. If there are many disks, healthy ones are omitted."""
     disks = list_disks(members)
-    shown = [d for d in disks if everybody or len(disks) <= ROWS_MAX or d[1]["state"] != "well"]
-    print_disks(shown)
-    if hidden := len(disks) - len(shown):
+    visible_disks = [
+        disk for disk in disks if show_all or len(disks) <= ROWS_MAX or disk[1]["state"] != "well"
+    ]
+    print_disks(visible_disks)
+    if hidden_count := len(disks) - len(visible_disks):
         print_text(
-            f"{format_count(hidden, 'disk is', 'disks are')} healthy (--all lists all disks)"
+            f"{format_count(hidden_count, 'disk is', 'disks are')} healthy (--all lists all disks)"
         )
 
 
 def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
     disk = member.get("disk")
-    used = f"{100 - 100 * disk['free'] / disk['size']:.0f} %" if disk and disk["size"] else MISSING
+    usage = f"{100 - 100 * disk['free'] / disk['size']:.0f} %" if disk and disk["size"] else MISSING
     return (
         member["name"],
         member["zone"],
         state,
-        used,
+        usage,
         number(member.get("objects")),
         number(member["hints"]) if member.get("hints") else MISSING,
         member.get("version") or MISSING,

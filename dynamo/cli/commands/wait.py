@@ -35,27 +35,29 @@ def command(session: Session, timeout: float) -> None:
     """
     timing = session.timing
     session.nodes.is_quiet = True
-    began = timing.now()
-    shown = ""
-    told_at = began - NEWS_S
-    delivered = set[str]()
+    started_at = timing.now()
+    reported_reason = ""
+    reported_at = started_at - NEWS_S
+    drained_processes = set[str]()
     with Bar(timing) as bar:
         while True:
-            answer, waits_for = check_cluster(session, delivered)
+            response, wait_reason = check_cluster(session, drained_processes)
             now = timing.now()
-            if answer is not None and not waits_for:
+            if response is not None and not wait_reason:
                 break
-            if now - began >= timeout:
-                raise Failure(f"The cluster is not healthy after {span(now - began)}. {waits_for}")
-            bar.show(waits_for)
-            if not bar.visible and waits_for != shown and now - told_at >= NEWS_S:
-                shown = waits_for
-                told_at = now
-                click.echo(waits_for, err=True)
+            if now - started_at >= timeout:
+                raise Failure(
+                    f"The cluster is not healthy after {span(now - started_at)}. {wait_reason}"
+                )
+            bar.show(wait_reason)
+            if not bar.visible and wait_reason != reported_reason and now - reported_at >= NEWS_S:
+                reported_reason = wait_reason
+                reported_at = now
+                click.echo(wait_reason, err=True)
             timing.sleep(min(POLL_S, timeout))
     if session.as_json:
-        session.print_answer(answer)
-    if (found := ask_redundancy(session.client())) and found["state"] != "healthy":
-        click.echo(printable(" ".join(["All nodes are up.", *found["reasons"]])), err=True)
+        session.print_answer(response)
+    if (redundancy := ask_redundancy(session.client())) and redundancy["state"] != "healthy":
+        click.echo(printable(" ".join(["All nodes are up.", *redundancy["reasons"]])), err=True)
     elif not session.as_json:
         click.echo("All nodes are healthy.", err=True)

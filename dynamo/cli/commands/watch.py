@@ -33,64 +33,63 @@ def command(session: Session) -> None:
     The output starts with the most recent events. With --json, each event is one line of JSON.
     """
     client = session.client(SILENCE_S)
-    known = deque[bytes](maxlen=KNOWN_MAX)
-    past = PAST
+    printed_events = deque[bytes](maxlen=KNOWN_MAX)
+    event_count = PAST
     while True:
         stream = client.exchange("GET", "/v1/events", {}, lambda response: response)
         if stream.status != 200:
             raise _failure(client, stream)
         # A new stream has no history, so fetch earlier or missed events separately.
-        _catch_up(session, past, known)
-        past = KNOWN_MAX
+        _catch_up(session, event_count, printed_events)
+        event_count = KNOWN_MAX
         with suppress(OSError):
-            for kind, event in _events(stream):
-                if kind == b"happened":
-                    _print(session, event, known)
-                elif (
-                    kind == b"reset"
-                ):  # The node dropped events, for example after a member was removed.
-                    _catch_up(session, past, known)
+            for event_type, event in _events(stream):
+                if event_type == b"happened":
+                    _print(session, event, printed_events)
+                elif event_type == b"reset":
+                    # The node dropped events, for example after a member was removed.
+                    _catch_up(session, event_count, printed_events)
         stream.close()
         client.fail_over(stream.node)
         session.timing.sleep(0.5)
 
 
-def _catch_up(session: Session, past: int, known: deque[bytes]) -> None:
-    answer = session.client().ask("GET", "/v1/events", {"past": past})
+def _catch_up(session: Session, event_count: int, printed_events: deque[bytes]) -> None:
+    response = session.client().ask("GET", "/v1/events", {"past": event_count})
     # After a failover, the same events may have slightly different timestamps.
-    latest = max((json.loads(event)["at"] for event in known), default="")
-    for event in reversed(answer.json()["events"]):
-        if event["at"] > latest:
-            text = json.dumps(event, ensure_ascii=False, separators=(",", ":"))
-            _print(session, text.encode(), known)
+    latest_at = max((json.loads(event)["at"] for event in printed_events), default="")
+    for event in reversed(response.json()["events"]):
+        if event["at"] > latest_at:
+            payload = json.dumps(event, ensure_ascii=False, separators=(",", ":"))
+            _print(session, payload.encode(), printed_events)
 
 
 def _events(stream: StreamedResponse) -> Iterator[tuple[bytes, bytes]]:
     """Yield the kind and the data of each event in a stream of server-sent events."""
-    kind = b""
+    event_type = b""
     for line in stream.lines():
         name, _, value = line.rstrip(b"\r\n").partition(b": ")
         if name == b"event":
-            kind = value
+            event_type = value
         elif name == b"data":
-            yield kind, value
+            yield event_type, value
 
 
-def _print(session: Session, event: bytes, known: deque[bytes]) -> None:
+def _print(session: Session, event: bytes, printed_events: deque[bytes]) -> None:
     """Print an event, unless it was printed before."""
-    if event in known:
+    if event in printed_events:
         return
-    known.append(event)
+    printed_events.append(event)
     if session.as_json:
         click.echo(event)
         return
     notice = json.loads(event)
-    at = moment(notice["at"], session.timing.wall(), with_seconds=True)
-    click.echo(f"{at}  {printable(notice['text'])}")
+    event_time = moment(notice["at"], session.timing.wall(), with_seconds=True)
+    click.echo(f"{event_time}  {printable(notice['text'])}")
 
 
 def _failure(client: NodeClient, stream: StreamedResponse) -> Failure:
-    answer = read_all(stream)
-    if answer.status == 404:
+    response = read_all(stream)
+    if response.status == 404:
         return Failure("This node runs an older release, which has no events.", NOT_THERE)
-    return client.failure(answer)
+    return client.failure(response)

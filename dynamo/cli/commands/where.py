@@ -23,80 +23,83 @@ Json = Mapping[str, Any]
 @with_cluster
 def command(session: Session, file: str) -> None:
     """Show which nodes hold the replicas or fragments of a file."""
-    place = read_file_path(file)
+    path = read_file_path(file)
     client = session.client()
-    answer = client.ask("GET", f"/v1/ring/{quoted(place.bucket)}/{quoted(place.key)}")
-    found = answer.json()
-    replicas = found["replicas"]
+    response = client.ask("GET", f"/v1/ring/{quoted(path.bucket)}/{quoted(path.key)}")
+    placement = response.json()
+    replicas = placement["replicas"]
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
     if not any(replica["versions"] for replica in replicas):
-        deleted = any(replica["context"] for replica in replicas)
-        silent = [replica["name"] for replica in replicas if replica.get("error")]
-        if silent and not deleted:
+        is_deleted = any(replica["context"] for replica in replicas)
+        unreachable_nodes = [replica["name"] for replica in replicas if replica.get("error")]
+        if unreachable_nodes and not is_deleted:
             raise Failure(
-                f"No reachable node has {place}. It may be on {names(silent)}, which "
-                f"{'does' if len(silent) == 1 else 'do'} not respond.",
+                f"No reachable node has {path}. It may be on {names(unreachable_nodes)}, which "
+                f"{'does' if len(unreachable_nodes) == 1 else 'do'} not respond.",
                 TRY_LATER,
             )
-        raise Failure(f"{place} was deleted." if deleted else f"There is no {place}.", NOT_THERE)
+        raise Failure(f"{path} was deleted." if is_deleted else f"There is no {path}.", NOT_THERE)
     if not session.as_json:
-        _print_placement(session, place.bucket, place.key, found)
-    if found.get("state") == "lost":
+        _print_placement(session, path.bucket, path.key, placement)
+    if placement.get("state") == "lost":
         raise Failure(
-            f"{place} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
+            f"{path} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
             "for recovery steps.",
             BAD,
         )
 
 
-def _print_placement(session: Session, bucket: str, key: str, found: Json) -> None:
+def _print_placement(session: Session, bucket: str, key: str, placement: Json) -> None:
     path = f"/v1/buckets/{quoted(bucket)}/fragments/{quoted(key)}"
     # 404: an older release without the route. 503: no owner is reachable.
-    coded = session.client().ask("GET", path, accept=(404, 503))
-    large = coded.json()["versions"] if coded.status == 200 else []
-    _print_copies(found, large, session.timing.wall())
-    print_fragments(large)
-    if found.get("state") in ("degraded", "unavailable"):
-        click.echo(f"The file is {found['state']}.")
+    response = session.client().ask("GET", path, accept=(404, 503))
+    large_versions = response.json()["versions"] if response.status == 200 else []
+    _print_copies(placement, large_versions, session.timing.wall())
+    print_fragments(large_versions)
+    if placement.get("state") in ("degraded", "unavailable"):
+        click.echo(f"The file is {placement['state']}.")
 
 
-def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
-    """Print the replica table. `large` lists the siblings eligible for erasure coding."""
-    owners = found["preference"]
-    replicas = found["replicas"]
-    is_coded = any(version["coded"] for version in large)
-    with_copy = {name.partition("/")[0] for version in large for name in version["copies"]}
-    by_name = {replica["name"]: replica for replica in replicas}
-    newest = max(_newest(replica) for replica in replicas if replica["versions"])
+def _print_copies(placement: Json, large_versions: Sequence[Json], now: float) -> None:
+    """Print the replica table. `large_versions` are those eligible for erasure coding."""
+    owners = placement["preference"]
+    replicas = placement["replicas"]
+    is_coded = any(version["coded"] for version in large_versions)
+    copy_holders = {
+        name.partition("/")[0] for version in large_versions for name in version["copies"]
+    }
+    replicas_by_name = {replica["name"]: replica for replica in replicas}
+    newest_at = max(_newest(replica) for replica in replicas if replica["versions"])
     rows = []
-    for number, name in enumerate([*owners, *(set(by_name) - set(owners))], 1):
-        replica = by_name.get(name, {"liveness": "dead", "versions": [], "hint_for": []})
-        state, about = _describe(replica, newest, now)
-        if state == "has it" and is_coded and name not in with_copy:
+    for position, name in enumerate([*owners, *(set(replicas_by_name) - set(owners))], 1):
+        replica = replicas_by_name.get(name, {"liveness": "dead", "versions": [], "hint_for": []})
+        state, details = _describe(replica, newest_at, now)
+        if state == "has it" and is_coded and name not in copy_holders:
             state = "metadata only"
-        elif name in found.get("damaged", ()):
+        elif name in placement.get("damaged", ()):
             state = "damaged"
-        kept = [other["name"] for other in replicas if name in other["hint_for"]]
-        if kept:
-            about = f"{names(kept)} {'keeps' if len(kept) == 1 else 'keep'} a hint for it"
-        rows.append((str(number) if name in owners else "+", name, state, about))
+        hint_holders = [holder["name"] for holder in replicas if name in holder["hint_for"]]
+        if hint_holders:
+            verb = "keeps" if len(hint_holders) == 1 else "keep"
+            details = f"{names(hint_holders)} {verb} a hint for it"
+        rows.append((str(position) if name in owners else "+", name, state, details))
     print_table(("REPLICA", "NODE", "STATE", "FILE"), rows)
 
 
-def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
+def _describe(replica: Json, newest_at: str, now: float) -> tuple[str, str]:
     """Return the STATE and FILE columns for a replica."""
     versions: Sequence[Json] = replica["versions"]
     if not versions:
         if replica["liveness"] in ("dead", "left"):
             return "down", ""
-        why = replica.get("error")
-        return ("unknown", why) if why else ("missing", "")
-    written = moment(versions[0]["modified"], now, with_seconds=True)
-    about = f"{size(versions[0]['size'])}  {written}"
+        error = replica.get("error")
+        return ("unknown", error) if error else ("missing", "")
+    modified_at = moment(versions[0]["modified"], now, with_seconds=True)
+    details = f"{size(versions[0]['size'])}  {modified_at}"
     if len(versions) > 1:
-        return f"has {format_count(len(versions), 'sibling')}", about
-    return "has it" if versions[0]["modified"] >= newest else "stale", about
+        return f"has {format_count(len(versions), 'sibling')}", details
+    return "has it" if versions[0]["modified"] >= newest_at else "stale", details
 
 
 def _newest(replica: Json) -> str:

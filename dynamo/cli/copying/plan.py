@@ -50,7 +50,7 @@ def read_copy_path(text: str) -> Place:
 
 
 class CopyPlan:
-    """The files that one `dynamo cp` copies. `deep` enables recursion."""
+    """The files that one `dynamo cp` copies."""
 
     def __init__(
         self, client: NodeClient, sources: Sequence[Place], target: Place, *, deep: bool
@@ -88,10 +88,11 @@ class CopyPlan:
     def _require_own_names(self) -> None:
         """Raise `Failure` if two sources would overwrite each other."""
         names = [_own_name(source) for source in self._sources]
-        twice = next((name for name in names if name and names.count(name) > 1), None)
-        if twice is not None:
+        duplicate_name = next((name for name in names if name and names.count(name) > 1), None)
+        if duplicate_name is not None:
             raise Failure(
-                f"Several sources are called {printable(twice)}. Copy them to different folders.",
+                f"Several sources are called {printable(duplicate_name)}. Copy them to different "
+                "folders.",
                 WRONG_USE,
             )
 
@@ -118,19 +119,21 @@ class CopyPlan:
 
     def targets_with_siblings(self) -> list[StoredPath]:
         """Return the stored files with several siblings that the copy would overwrite."""
-        found: list[StoredPath] = []
-        nearby: set[StoredPath] = set()
+        conflicted_paths: list[StoredPath] = []
+        candidates: set[StoredPath] = set()
         for source, is_folder in zip(self._sources, self._folders, strict=True):
             target = self._named(_own_name(source) if self._into else "")
             if isinstance(target, str):
                 return []
             if is_folder:
-                nearby.update(self._siblings_in(target.as_folder()))
+                candidates.update(self._siblings_in(target.as_folder()))
             elif has_siblings(self._client, target):
-                found.append(target)
-        if nearby:
-            found += sorted(nearby.intersection(item.target for item in self.items()))
-        return found
+                conflicted_paths.append(target)
+        if candidates:
+            conflicted_paths += sorted(
+                candidates.intersection(item.target for item in self.items())
+            )
+        return conflicted_paths
 
     def _siblings_in(self, folder: StoredPath) -> Iterator[StoredPath]:
         try:
@@ -145,25 +148,25 @@ class CopyPlan:
         if not is_folder:
             yield CopyItem(source, self._named(name), None)
             return
-        start = f"{name}/" if name else ""
+        prefix = f"{name}/" if name else ""
         for path, size, fault in _walk(source):
-            relative = os.path.relpath(path, source).replace(os.sep, "/")
-            yield CopyItem(path, self._within(start + relative), size, fault)
+            relative_path = os.path.relpath(path, source).replace(os.sep, "/")
+            yield CopyItem(path, self._within(prefix + relative_path), size, fault)
 
     def _stored_items(
         self, client: NodeClient, source: StoredPath, name: str
     ) -> Iterator[CopyItem]:
-        start = f"{name}/" if name else ""
-        target = self._within(start)
+        prefix = f"{name}/" if name else ""
+        target = self._within(prefix)
         if isinstance(target, StoredPath) and _contains(source, target):
             raise Failure(f"{target} is in {source}, so the copy would never end.", WRONG_USE)
         for entry in files_in(client, source):
-            rest = entry["key"][len(source.key) :]
+            relative_key = entry["key"][len(source.key) :]
             size = None if entry.get("unreadable") else entry["size"]
-            if isinstance(target, str) and rest[-1:] in ("", "/") and size == 0:
+            if isinstance(target, str) and relative_key[-1:] in ("", "/") and size == 0:
                 continue  # Some programs store an empty file to show an empty folder.
             file = StoredPath(source.bucket, entry["key"])
-            yield CopyItem(file, self._within(start + rest), size)
+            yield CopyItem(file, self._within(prefix + relative_key), size)
 
     def _named(self, name: str) -> Place:
         """Return the target of a single file."""
@@ -183,17 +186,17 @@ class CopyPlan:
 
     def _is_folder(self, source: Place) -> bool:
         if isinstance(source, str):
-            found = is_dir(source, if_unknown=False)
+            is_folder = is_dir(source, if_unknown=False)
             if len(self._sources) == 1 and source != "-" and not lexists(source):
                 raise Failure(f"There is no {printable(source)} on this machine.", NOT_THERE)
         else:
-            has_any = self._deep and has_files(self._client, source.as_folder())
-            if self._deep and source.is_folder and source.key and not has_any:
+            has_contents = self._deep and has_files(self._client, source.as_folder())
+            if self._deep and source.is_folder and source.key and not has_contents:
                 raise not_there(source)
-            found = source.is_folder or has_any
-        if found and not self._deep:
+            is_folder = source.is_folder or has_contents
+        if is_folder and not self._deep:
             raise folder_refused(source)
-        return found
+        return is_folder
 
     def _is_container(self, target: Place) -> bool:
         """Return True if the target is a folder in which the sources keep their names."""
@@ -206,16 +209,16 @@ class CopyPlan:
 
 def folder_refused(source: Place) -> Failure:
     """Return the error for a folder that is copied without `--recursive`."""
-    text = f"{printable(str(source))} is a folder. Add -r to copy it recursively."
-    return Failure(text, WRONG_USE)
+    message = f"{printable(str(source))} is a folder. Add -r to copy it recursively."
+    return Failure(message, WRONG_USE)
 
 
-def _own_name(place: Place) -> str:
+def _own_name(path: Place) -> str:
     """Return the base name of a path, or "" for `.` and `..`, whose contents are copied."""
-    if isinstance(place, str):
-        name = os.path.basename(place.rstrip("/"))
+    if isinstance(path, str):
+        name = os.path.basename(path.rstrip("/"))
         return "" if name in (".", "..") else name
-    return place.key.removesuffix("/").rpartition("/")[2] if place.key else place.bucket
+    return path.key.removesuffix("/").rpartition("/")[2] if path.key else path.bucket
 
 
 def _contains(outer: StoredPath, inner: StoredPath) -> bool:
@@ -224,19 +227,19 @@ def _contains(outer: StoredPath, inner: StoredPath) -> bool:
 
 def _walk(folder: str) -> Iterator[tuple[str, int | None, str]]:
     """Yield (path, size, error message) for each file under a local directory."""
-    waiting = [folder]
-    while waiting:
-        path = waiting.pop()
+    pending_folders = [folder]
+    while pending_folders:
+        path = pending_folders.pop()
         try:
             with os.scandir(path) as entries:
-                found = list(entries)
+                children = list(entries)
         except OSError as error:
             yield path, None, f"It cannot be read: {error.strerror}."
             continue
-        for entry in found:
+        for entry in children:
             try:
                 if entry.is_dir(follow_symlinks=False):
-                    waiting.append(entry.path)
+                    pending_folders.append(entry.path)
                 elif entry.is_dir():
                     yield entry.path, None, "Symbolic links to directories are not followed."
                 elif entry.is_file():

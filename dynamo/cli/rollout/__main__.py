@@ -38,14 +38,14 @@ def command(phase: str, conf: str, name: str, domain: str, nodes: int) -> None:
     cluster = config.cluster
     authorities = read_authorities(config, os.environ)
 
-    def session_of(pod: str) -> Session:
+    def open_session(pod: str) -> Session:
         session = Session()
         url = f"https://{pod}.{domain}:{config.listen.api.port}"
         session.login = Login(url, admin_token=cluster.admin_token or "", ca=authorities)
         session.nodes.is_quiet = True
         return session
 
-    rollout = Rollout(_find_set(name), session_of, Session().timing)
+    rollout = Rollout(_find_set(name), open_session, Session().timing)
     if phase == "pre":
         rollout.prepare(nodes)
     else:

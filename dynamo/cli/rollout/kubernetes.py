@@ -37,13 +37,16 @@ class StatefulSet(NamedTuple):
 
     def pods(self) -> list[Pod]:
         """Return the desired pods by ordinal, or none if the StatefulSet does not exist."""
-        found = self._ask("GET", self._path)
-        if found is None:
+        stateful_set = self._ask("GET", self._path)
+        if stateful_set is None:
             return []
-        if found["status"].get("observedGeneration", 0) < found["metadata"]["generation"]:
+        if (
+            stateful_set["status"].get("observedGeneration", 0)
+            < stateful_set["metadata"]["generation"]
+        ):
             raise Failure("Kubernetes has not yet observed the new settings.", TRY_LATER)
-        names = (f"{self.name}-{number}" for number in range(found["spec"]["replicas"]))
-        return [self._pod(name, found["status"]["updateRevision"]) for name in names]
+        names = (f"{self.name}-{ordinal}" for ordinal in range(stateful_set["spec"]["replicas"]))
+        return [self._pod(name, stateful_set["status"]["updateRevision"]) for name in names]
 
     def drop_rolling_update(self) -> None:
         """Clear the `rollingUpdate` defaults, which conflict with the OnDelete strategy.
@@ -61,8 +64,12 @@ class StatefulSet(NamedTuple):
         path = self._path_of(pod.name)
         options = {"preconditions": {"uid": pod.uid}}
         if pod.is_ready:
-            kind = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
-            self._ask("POST", f"{path}/eviction", {**kind, "deleteOptions": options})
+            eviction = {
+                "apiVersion": "policy/v1",
+                "kind": "Eviction",
+                "metadata": {"name": pod.name},
+            }
+            self._ask("POST", f"{path}/eviction", {**eviction, "deleteOptions": options})
         else:
             self._ask("DELETE", path, options)
 
@@ -74,43 +81,51 @@ class StatefulSet(NamedTuple):
         return f"/api/v1/namespaces/{self.namespace}/pods/{pod}"
 
     def _pod(self, name: str, revision: str) -> Pod:
-        found = self._ask("GET", self._path_of(name))
-        if found is None or found["metadata"].get("deletionTimestamp"):
+        pod = self._ask("GET", self._path_of(name))
+        if pod is None or pod["metadata"].get("deletionTimestamp"):
             return Pod(name)
-        about = found["metadata"]
-        status = found["status"]
-        states = {each["name"]: each["state"] for each in status.get("containerStatuses", ())}
-        conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
+        metadata = pod["metadata"]
+        status = pod["status"]
+        states = {
+            container["name"]: container["state"]
+            for container in status.get("containerStatuses", ())
+        }
+        conditions = {
+            condition["type"]: condition["status"] for condition in status.get("conditions", ())
+        }
         return Pod(
             name,
-            about["uid"],
-            is_outdated=about["labels"].get("controller-revision-hash") != revision,
+            metadata["uid"],
+            is_outdated=metadata["labels"].get("controller-revision-hash") != revision,
             is_running="running" in states.get("node", ()),
             is_ready=conditions.get("Ready") == "True",
         )
 
     def _ask(self, method: str, path: str, body: object = None) -> Any:
         """Return the JSON response, or None if the object does not exist."""
-        kind = "merge-patch+json" if method == "PATCH" else "json"
+        media_subtype = "merge-patch+json" if method == "PATCH" else "json"
         connection = self.connect()
         try:
             token = self.read_token()
-            headers = {"Authorization": f"Bearer {token}", "Content-Type": f"application/{kind}"}
+            headers = {
+                "Authorization": f"Bearer {token}",
+                "Content-Type": f"application/{media_subtype}",
+            }
             connection.request(method, path, None if body is None else json.dumps(body), headers)
-            answer = connection.getresponse()
-            told = json.loads(answer.read(BODY_BYTES_MAX))
+            response = connection.getresponse()
+            document = json.loads(response.read(BODY_BYTES_MAX))
         except (OSError, HTTPException, ValueError) as error:
             raise Failure(f"The Kubernetes API is not responding ({error}).", TRY_LATER) from None
         finally:
             connection.close()
-        if answer.status < 300 or answer.status == 404:
-            return told if answer.status < 300 else None
-        why = printable(str(told.get("message", answer.status))).removesuffix(".")
-        if answer.status in (401, 403):
+        if response.status < 300 or response.status == 404:
+            return document if response.status < 300 else None
+        reason = printable(str(document.get("message", response.status))).removesuffix(".")
+        if response.status in (401, 403):
             raise Failure(
-                f"Kubernetes denied this job's request ({why}). Helm revokes the job's "
+                f"Kubernetes denied this job's request ({reason}). Helm revokes the job's "
                 "permissions when it times out. To continue, run `helm upgrade` again, with a "
                 "longer --timeout.",
                 NOT_ALLOWED,
             )
-        raise Failure(f"Kubernetes reports: {why}.", TRY_LATER)
+        raise Failure(f"Kubernetes reports: {reason}.", TRY_LATER)

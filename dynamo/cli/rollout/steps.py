@@ -34,80 +34,82 @@ class ClusterHealthCheck(NamedTuple):
     """None if no node responded."""
 
     waits_for: str
-    """Why the cluster is not healthy, or ""."""
+    """Empty if the cluster is healthy."""
 
 
-def choose_pod(pods: Sequence[Pod], view: ClusterHealthCheck) -> Pod | None:
+def choose_pod(pods: Sequence[Pod], health: ClusterHealthCheck) -> Pod | None:
     """Return an outdated pod that is safe to stop now, if any.
 
     A node that is already down can always be replaced, which may even fix it. An unready pod may
     still serve its peers, so they must confirm that it is down.
     """
-    outdated = [pod for pod in reversed(pods) if pod.is_outdated]
-    there = {member["name"] for member in view.members or () if member["liveness"] not in AWAY}
-    for pod in outdated:
-        is_missed = view.members is not None and pod.name not in there
-        if not pod.is_running or (is_missed and not pod.is_ready):
+    outdated_pods = [pod for pod in reversed(pods) if pod.is_outdated]
+    live_nodes = {
+        member["name"] for member in health.members or () if member["liveness"] not in AWAY
+    }
+    for pod in outdated_pods:
+        is_reported_down = health.members is not None and pod.name not in live_nodes
+        if not pod.is_running or (is_reported_down and not pod.is_ready):
             return pod
-    return outdated[0] if outdated and not why_not_healthy(pods, view) else None
+    return outdated_pods[0] if outdated_pods and not why_not_healthy(pods, health) else None
 
 
-def why_not_healthy(pods: Sequence[Pod], view: ClusterHealthCheck) -> str:
+def why_not_healthy(pods: Sequence[Pod], health: ClusterHealthCheck) -> str:
     """Return why it is unsafe to stop another node, or ""."""
-    absent = [pod.name for pod in pods if not pod.is_ready]
-    if absent and not view.waits_for:
-        return f"{names(absent)} {'is' if len(absent) == 1 else 'are'} not ready."
-    return view.waits_for
+    unready_pods = [pod.name for pod in pods if not pod.is_ready]
+    if unready_pods and not health.waits_for:
+        return f"{names(unready_pods)} {'is' if len(unready_pods) == 1 else 'are'} not ready."
+    return health.waits_for
 
 
 class Rollout:
-    """A rolling upgrade. `session_of(pod)` returns a session with the node in that pod."""
+    """A rolling upgrade. `open_session(pod)` returns a session with the node in that pod."""
 
     def __init__(
-        self, pods: StatefulSet, session_of: Callable[[str], Session], timing: Timing
+        self, stateful_set: StatefulSet, open_session: Callable[[str], Session], timing: Timing
     ) -> None:
-        self._set = pods
-        self._session_of = session_of
+        self._set = stateful_set
+        self._session_of = open_session
         self._timing = timing
         self._delivered: set[str] = set()
         self._has_replaced = False
 
-    def prepare(self, nodes: int) -> None:
-        """Raise `Failure` if scaling down to `nodes` would stop a ring member."""
+    def prepare(self, node_count: int) -> None:
+        """Raise `Failure` if scaling down to `node_count` would stop a ring member."""
 
-        def check() -> None:
+        def check_upgrade() -> None:
             pods = self._set.pods()
-            if pods[nodes:]:
-                self._refuse_to_stop_members(pods, nodes)
+            if pods[node_count:]:
+                self._refuse_to_stop_members(pods, node_count)
             self._set.drop_rolling_update()
 
-        self._retry(check, CHECK_S, "The upgrade was not started, and nothing was changed.")
+        self._retry(check_upgrade, CHECK_S, "The upgrade was not started, and nothing was changed.")
 
     def replace_pods(self) -> None:
         """Replace all outdated pods, and wait until the cluster is healthy."""
-        gives_up = (
+        timeout_message = (
             f"The upgrade timed out after {span(PATIENCE_S)}, and will stop no more nodes. Old "
             "and new nodes work together. When `dynamo wait` succeeds, run `helm upgrade` again."
         )
-        while self._retry(self._replace_next, PATIENCE_S, gives_up):
+        while self._retry(self._replace_next, PATIENCE_S, timeout_message):
             self._has_replaced = True
             self._delivered.clear()
         click.echo("All nodes are healthy." if self._has_replaced else "No pod has to be replaced.")
 
-    def _refuse_to_stop_members(self, pods: Sequence[Pod], nodes: int) -> None:
-        view = self._look(pods)
-        if view.members is None:
+    def _refuse_to_stop_members(self, pods: Sequence[Pod], node_count: int) -> None:
+        health = self._look(pods)
+        if health.members is None:
             raise Failure(
-                f"Scaling from {len(pods)} nodes to {nodes} needs a reachable node to confirm "
-                f"which nodes have left the ring. {view.waits_for}",
+                f"Scaling from {len(pods)} nodes to {node_count} needs a reachable node to confirm "
+                f"which nodes have left the ring. {health.waits_for}",
                 TRY_LATER,
             )
-        members = {member["name"] for member in view.members if belongs(member)}
-        if needed := [pod.name for pod in pods[nodes:] if pod.name in members]:
+        members = {member["name"] for member in health.members if belongs(member)}
+        if member_pods := [pod.name for pod in pods[node_count:] if pod.name in members]:
             raise Failure(
-                f"With nodes={nodes} this upgrade would stop {names(needed)} permanently, "
-                "although the ring still stores files there. Nothing was changed. Pass --set "
-                f"nodes={len(pods)}, or first run `dynamo ring leave {needed[-1]}`."
+                f"With nodes={node_count} this upgrade would stop {names(member_pods)} "
+                "permanently, although the ring still stores files there. Nothing was changed. "
+                f"Pass --set nodes={len(pods)}, or first run `dynamo ring leave {member_pods[-1]}`."
             )
 
     def _replace_next(self) -> bool:
@@ -116,47 +118,50 @@ class Rollout:
         is_done = not any(pod.is_outdated for pod in pods)
         if is_done and not self._has_replaced:
             return False
-        view = self._look(pods)
-        if (pod := choose_pod(pods, view)) is not None:
+        health = self._look(pods)
+        if (pod := choose_pod(pods, health)) is not None:
             self._set.remove(pod)
             click.echo(f"Replacing {pod.name}.")
             return True
-        if why := why_not_healthy(pods, view):
-            raise Failure(why, TRY_LATER)
+        if reason := why_not_healthy(pods, health):
+            raise Failure(reason, TRY_LATER)
         return False
 
     def _look(self, pods: Sequence[Pod]) -> ClusterHealthCheck:
-        why = "No pod is ready."
+        reason = "No pod is ready."
         for pod in (pod for pod in pods if pod.is_ready):
             try:
-                answer, why = check_cluster(self._session_of(pod.name), self._delivered)
+                response, reason = check_cluster(self._session_of(pod.name), self._delivered)
             except Failure as failure:
                 if failure.exit_code != NOT_ALLOWED:
                     raise
-                why = (
+                reason = (
                     "No node accepts the admin-token of the Secret. If the token is new, run "
                     "`dynamo wait` in a pod, and then delete that pod. The upgrade then "
                     "continues."
                 )
                 continue
-            if answer is not None:
-                return ClusterHealthCheck(answer.json()["members"], why)
-        return ClusterHealthCheck(None, why)
+            if response is not None:
+                return ClusterHealthCheck(response.json()["members"], reason)
+        return ClusterHealthCheck(None, reason)
 
-    def _retry(self, step: Callable[[], bool | None], seconds: float, gives_up: str) -> bool | None:
+    def _retry(
+        self, step: Callable[[], bool | None], timeout_s: float, timeout_message: str
+    ) -> bool | None:
         """Run a step again while it raises `TRY_LATER`, and print the reasons."""
-        until = self._timing.now() + seconds
-        told = ""
-        tell_at = self._timing.now()
+        deadline = self._timing.now() + timeout_s
+        reported_reason = ""
+        next_report_at = self._timing.now()
         while True:
             try:
                 return step()
             except Failure as failure:
                 if failure.exit_code != TRY_LATER:
                     raise
-                if self._timing.now() >= until:
-                    raise Failure(f"{failure.message} {gives_up}") from None
-                if failure.message != told and self._timing.now() >= tell_at:
-                    told, tell_at = failure.message, self._timing.now() + NEWS_S
-                    click.echo(f"Waiting. {told}")
+                if self._timing.now() >= deadline:
+                    raise Failure(f"{failure.message} {timeout_message}") from None
+                if failure.message != reported_reason and self._timing.now() >= next_report_at:
+                    reported_reason = failure.message
+                    next_report_at = self._timing.now() + NEWS_S
+                    click.echo(f"Waiting. {reported_reason}")
             self._timing.sleep(POLL_S)

@@ -18,7 +18,9 @@ ELSEWHERE = (("192.0.2.1", 9), ("2001:db8::1", 9))
 
 LOOPBACK = "127.0.0.1"
 
-_GET_FLAGS, _GET_ADDRESS, _IS_UP = 0x8913, 0x8915, 1
+_GET_FLAGS = 0x8913
+_GET_ADDRESS = 0x8915
+_IS_UP = 1
 """SIOCGIFFLAGS, SIOCGIFADDR and IFF_UP of Linux."""
 
 
@@ -40,37 +42,42 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
     """
     host, _, port = seeds[0].rpartition(":") if seeds else ("", "", "")
     seed = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
-    routed = next(filter(None, map(_source_address, (*seed, *ELSEWHERE))), "")
-    own = [routed] if routed else list(_interface_addresses())
-    if not own:
+    routed_address = next(filter(None, map(_source_address, (*seed, *ELSEWHERE))), "")
+    addresses = [routed_address] if routed_address else list(_interface_addresses())
+    if not addresses:
         click.echo(
             f"This machine has no network address, so the node uses {LOOPBACK}, which only local "
             "programs can reach.",
             err=True,
         )
         return LOOPBACK
-    if not routed:
+    if not routed_address:
         click.echo(
-            f"This machine has no default route. Its addresses are {', '.join(own)}.", err=True
+            f"This machine has no default route. Its addresses are {', '.join(addresses)}.",
+            err=True,
         )
-    if len(own) > 1 and sys.stdin.isatty():
-        asked = "At which address do other machines reach it?"
-        return check_address(click.prompt(asked, own[0], prompt_suffix=" ", err=True))
-    click.echo(f"The node uses the address {own[0]}. Override it with --address.", err=True)
-    return own[0]
+    if len(addresses) > 1 and sys.stdin.isatty():
+        prompt = "At which address do other machines reach it?"
+        return check_address(click.prompt(prompt, addresses[0], prompt_suffix=" ", err=True))
+    click.echo(f"The node uses the address {addresses[0]}. Override it with --address.", err=True)
+    return addresses[0]
 
 
-def _source_address(there: tuple[str, int]) -> str:
-    """Return the local source address for reaching `there`, or "" if there is no route."""
+def _source_address(destination: tuple[str, int]) -> str:
+    """Return the local source address for reaching `destination`, or "" if there is no route."""
     try:
-        family = socket.getaddrinfo(*there, type=socket.SOCK_DGRAM)[0][0]
+        family = socket.getaddrinfo(*destination, type=socket.SOCK_DGRAM)[0][0]
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(there)  # For UDP this sends nothing.
-            own = str(probe.getsockname()[0])
+            probe.connect(destination)  # For UDP this sends nothing.
+            source_address = str(probe.getsockname()[0])
     except (OSError, OverflowError, UnicodeError):
         return ""
     # A link-local IPv6 address is unusable without an interface name.
-    return "" if ":" in own and ipaddress.ip_address(own).is_link_local else own
+    return (
+        ""
+        if ":" in source_address and ipaddress.ip_address(source_address).is_link_local
+        else source_address
+    )
 
 
 def _interface_addresses() -> Iterator[str]:

@@ -60,47 +60,49 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
     paths = confs or (find_conf(),)
     environ = {name: value for name, value in os.environ.items() if name != SECRET}
     configs = [load_conf(path, environ) for path in paths]
-    given = os.environ.get(SECRET, "").strip()
-    secret = _choose_secret(configs, given)
+    env_secret = os.environ.get(SECRET, "").strip()
+    secret = _choose_secret(configs, env_secret)
     host = _choose_host(configs[0], address)
-    others = _other_members(session, configs) if configs[0].cluster.accepts_open else []
-    if others and not given:
+    other_members = _other_members(session, configs) if configs[0].cluster.accepts_open else []
+    if other_members and not env_secret:
         confirm(
-            f"The cluster also has {names(others)}. You must run the command printed next on each "
-            "of them. Until then, nodes with the secret cannot communicate with those without, "
-            "and some requests fail. Continue?",
+            f"The cluster also has {names(other_members)}. You must run the command printed next "
+            "on each of them. Until then, nodes with the secret cannot communicate with those "
+            "without, and some requests fail. Continue?",
             yes,
         )
-    changed = _change(configs, host, secret)
+    change_flags = _change(configs, host, secret)
     configs = [load_conf(path, environ) for path in paths]
-    restarted = [_restart(session, config) for config in compress(configs, changed)]
-    if others and not given:
-        click.echo(f"Now run this command on the machine of {names(others)}:", err=True)
+    restart_flags = [_restart(session, config) for config in compress(configs, change_flags)]
+    if other_members and not env_secret:
+        click.echo(f"Now run this command on the machine of {names(other_members)}:", err=True)
         click.echo(f"{SECRET}={quote(secret)} dynamo expand")
         return
-    if restarted and all(restarted):
-        _wait(session, lambda: len(_credentials(configs)) == 2, KEYS_S if not given else NOTICE_S)
+    if restart_flags and all(restart_flags):
+        _wait(
+            session, lambda: len(_credentials(configs)) == 2, KEYS_S if not env_secret else NOTICE_S
+        )
     _tell(configs)
 
 
-def _choose_secret(configs: Sequence[Config], given: str) -> str:
-    """Return the existing or `given` cluster secret, or generate one."""
+def _choose_secret(configs: Sequence[Config], env_secret: str) -> str:
+    """Return the existing cluster secret or `env_secret`, or generate one."""
     from dynamo.config.secret_folder import new_secret
     from dynamo.config.secret_strength import is_weak
 
-    found = {config.cluster.secrets[0] for config in configs if config.cluster.secrets}
-    found |= {given} - {""}
+    candidates = {config.cluster.secrets[0] for config in configs if config.cluster.secrets}
+    candidates |= {env_secret} - {""}
     is_mixed = len({config.cluster.name for config in configs}) > 1
-    if is_mixed or len(found) > 1:
-        what = "belong to several clusters" if is_mixed else "would have different secrets"
-        raise Failure(f"These nodes {what}. Nothing was changed.", WRONG_USE)
-    accepted = [secret for config in configs for secret in config.cluster.secrets]
-    if any(map(is_weak, (*found, *accepted))):
+    if is_mixed or len(candidates) > 1:
+        problem = "belong to several clusters" if is_mixed else "would have different secrets"
+        raise Failure(f"These nodes {problem}. Nothing was changed.", WRONG_USE)
+    accepted_secrets = [secret for config in configs for secret in config.cluster.secrets]
+    if any(map(is_weak, (*candidates, *accepted_secrets))):
         raise Failure(
             "An attacker could guess the secret of this cluster, so nothing was changed. Replace "
             'it first. "Changing secrets" in docs/guides/security.md explains how.'
         )
-    return found.pop() if found else new_secret(os.urandom)
+    return candidates.pop() if candidates else new_secret(os.urandom)
 
 
 def _choose_host(config: Config, address: str | None) -> str:
@@ -120,14 +122,20 @@ def _choose_host(config: Config, address: str | None) -> str:
 
 def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
     """Return the members not covered by `configs`, or the other seeds if no node responds."""
-    own = {config.node.name for config in configs}
+    local_names = {config.node.name for config in configs}
     for config in configs:
         with suppress(OSError, Failure, KeyError):
-            answer = session.client_of(str(config.advertise.api), NOTICE_S).look("/v1/cluster")
-            members = answer.json()["members"]
-            return [m["name"] for m in members if m["name"] not in own and m["partitions"]]
-    addresses = {each for c in configs for each in (c.listen.cluster, c.advertise.cluster)}
-    return sorted({str(seed) for c in configs for seed in c.cluster.seeds if seed not in addresses})
+            response = session.client_of(str(config.advertise.api), NOTICE_S).look("/v1/cluster")
+            members = response.json()["members"]
+            return [m["name"] for m in members if m["name"] not in local_names and m["partitions"]]
+    addresses = {
+        address
+        for config in configs
+        for address in (config.listen.cluster, config.advertise.cluster)
+    }
+    return sorted(
+        {str(seed) for config in configs for seed in config.cluster.seeds if seed not in addresses}
+    )
 
 
 def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
@@ -135,19 +143,21 @@ def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
     from dynamo.config import ConfigError
     from dynamo.config.expansion import expanded_values, store_expansion
 
-    changed = []
+    change_flags = []
     try:
-        planned = [expanded_values(config, host, os.environ) for config in configs]
-        for config, values in zip(configs, planned, strict=True):
-            kept = store_expansion(config, values, secret)
-            if kept is not None:
-                click.echo(f"{config.file} was updated. The previous version is {kept}.", err=True)
-            changed.append(kept is not None or config.cluster.accepts_open)
+        new_values = [expanded_values(config, host, os.environ) for config in configs]
+        for config, values in zip(configs, new_values, strict=True):
+            backup_path = store_expansion(config, values, secret)
+            if backup_path is not None:
+                click.echo(
+                    f"{config.file} was updated. The previous version is {backup_path}.", err=True
+                )
+            change_flags.append(backup_path is not None or config.cluster.accepts_open)
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem)))) from None
     except OSError as error:
         raise Failure(f"{error.filename} cannot be written: {error.strerror}.") from None
-    return changed
+    return change_flags
 
 
 def _restart(session: Session, config: Config) -> bool:
@@ -159,35 +169,39 @@ def _restart(session: Session, config: Config) -> bool:
     name = config.node.name
     folder = config.node.data_dir
     cluster = config.cluster
-    start = start_command(str(config.file))
+    command_line = start_command(str(config.file))
     host = config.listen.cluster.host
-    here = [
+    local_addresses = [
         config.listen.cluster._replace(host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))
     ]
-    if not ask_seeds([*here, config.advertise.cluster], cluster.name).is_running:
-        click.echo(f"{name} is not running. Start it as usual, or with:\n    {start}", err=True)
+    if not ask_seeds([*local_addresses, config.advertise.cluster], cluster.name).is_running:
+        click.echo(
+            f"{name} is not running. Start it as usual, or with:\n    {command_line}", err=True
+        )
         return False
     with suppress(OSError):
         restart_request.request_restart(folder)
         if _wait(session, lambda: not restart_request.is_restart_requested(folder), NOTICE_S):
             click.echo(f"{name} is restarting.", err=True)
-            trusted = authority(cluster.secrets[0], cluster.name)
-            if cluster.tls.cert or _wait(session, lambda: is_certified_by(here, trusted), START_S):
+            trusted_ca = authority(cluster.secrets[0], cluster.name)
+            if cluster.tls.cert or _wait(
+                session, lambda: is_certified_by(local_addresses, trusted_ca), START_S
+            ):
                 return True
             raise Failure(
                 f"{name} is not responding with the cluster secret. Check its log. Its DYNAMO_ "
-                f"variables override the file. If it has exited, start it with:\n    {start}"
+                f"variables override the file. If it has exited, start it with:\n    {command_line}"
             )
     restart_request.take_restart_request(folder)
     click.echo(f"{name} still uses its previous settings. Restart it.", err=True)
     return False
 
 
-def _wait(session: Session, is_done: Callable[[], bool], seconds: float) -> bool:
+def _wait(session: Session, is_done: Callable[[], bool], timeout_s: float) -> bool:
     """Poll until `is_done()`. Return False on timeout."""
-    end = session.timing.now() + seconds
+    deadline = session.timing.now() + timeout_s
     while not is_done():
-        if session.timing.now() >= end:
+        if session.timing.now() >= deadline:
             return False
         session.timing.sleep(0.2)
     return True
@@ -198,12 +212,12 @@ def _credentials(configs: Sequence[Config]) -> dict[str, str]:
     from dynamo.config.secret_folder import SecretFolder
     from dynamo.config.suggested_commands import credential
 
-    found = {}
+    expressions = {}
     for config in configs:
         for variable, name in (("DYNAMO_KEY", "first_key"), ("DYNAMO_ADMIN_TOKEN", "admin")):
             if exists(file := SecretFolder(config.node.data_dir).where / name):
-                found[variable] = credential("", file)
-    return found
+                expressions[variable] = credential("", file)
+    return expressions
 
 
 def _tell(configs: Sequence[Config]) -> None:
@@ -212,13 +226,14 @@ def _tell(configs: Sequence[Config]) -> None:
     from dynamo.config.suggested_commands import login
 
     config = configs[0]
-    prepared = Preparation(config, () if config.tls.cert else config.cluster.secrets)
-    if found := _credentials(configs):
+    preparation = Preparation(config, () if config.tls.cert else config.cluster.secrets)
+    if credentials := _credentials(configs):
         click.echo("Clients need a key. Log in with:", err=True)
-        *first, last = found
-        words = [f"{variable}={found[variable]}" for variable in first]
-        click.echo(f"    {' '.join([*words, login(prepared, last, found[last])])}", err=True)
-    if len(found) < 2:
+        *leading_names, last_name = credentials
+        assignments = [f"{variable}={credentials[variable]}" for variable in leading_names]
+        login_command = login(preparation, last_name, credentials[last_name])
+        click.echo(f"    {' '.join([*assignments, login_command])}", err=True)
+    if len(credentials) < 2:
         click.echo(
             "The first access key and the admin token are created once a majority of the members "
             "run with the secret. They are in secrets/first_key and secrets/admin of the node "

@@ -85,22 +85,23 @@ def command(
     The first node of a cluster prints the join command for further nodes. `dynamo invite` prints it
     again. A node that other machines can reach requires access keys and uses TLS.
     """
-    start = start_command(conf)
+    command_line = start_command(conf)
     if exists(conf):
         raise Failure(
-            f"{conf} already exists. This command starts its node:\n    {start}\n`dynamo expand` "
-            "opens it to other machines. To reconfigure it, such as with another secret, rename "
-            f"{conf} first. Use the same name and data_dir, or the node will not find its files."
+            f"{conf} already exists. This command starts its node:\n    {command_line}\n"
+            "`dynamo expand` opens it to other machines. To reconfigure it, such as with another "
+            f"secret, rename {conf} first. Use the same name and data_dir, or the node will not "
+            "find its files."
         )
     # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError
 
     is_detected = not address
     address = check_address(address) if address else choose_address(seeds)
-    named = () if cluster is None else (f"cluster.name={cluster}",)
-    counted = () if processes is None else (f"node.processes={processes}",)
+    name_setting = () if cluster is None else (f"cluster.name={cluster}",)
+    process_setting = () if processes is None else (f"node.processes={processes}",)
     try:
-        values = _values(seeds, name, address, (*named, *counted, *settings))
+        values = _values(seeds, name, address, (*name_setting, *process_setting, *settings))
         if not is_loopback(address):
             _add_advertised(conf, values, address, is_detected)
         if name is None:
@@ -116,7 +117,7 @@ def command(
         click.echo("`dynamo expand` can open the store to other machines later.", err=True)
     click.echo(
         f"Wrote {conf} for the node {config.node.name} of the cluster {config.cluster.name}. This "
-        f"command starts the node:\n    {start}",
+        f"command starts the node:\n    {command_line}",
         err=True,
     )
     if not no_start:
@@ -132,16 +133,20 @@ def _add_advertised(conf: str, values: dict[str, Any], address: str, is_detected
     """
     from dynamo.config.yaml_file import resolve
 
-    chosen = values.get("advertise", {})
-    usual = {key: with_port(address, port) for key, port in PORTS.items() if values["listen"][key]}
-    draft = {**values, "advertise": usual | chosen}
+    user_addresses = values.get("advertise", {})
+    default_addresses = {
+        key: with_port(address, port) for key, port in PORTS.items() if values["listen"][key]
+    }
+    draft = {**values, "advertise": default_addresses | user_addresses}
     config = resolve(draft, os.environ, Path(conf).absolute().parent, socket.gethostname())
-    derived = {}
+    derived_addresses = {}
     for key in PORTS:
-        if bound := getattr(config.listen, key):
-            is_better = is_detected and not (bound.is_wildcard or bound.is_loopback)
-            derived[key] = with_port(bound.host if is_better else address, bound.port)
-    values["advertise"] = derived | chosen
+        if listener := getattr(config.listen, key):
+            prefers_listener = is_detected and not (listener.is_wildcard or listener.is_loopback)
+            derived_addresses[key] = with_port(
+                listener.host if prefers_listener else address, listener.port
+            )
+    values["advertise"] = derived_addresses | user_addresses
 
 
 def _avoid_name_clash(conf: str, values: dict[str, Any], address: str) -> None:
@@ -211,25 +216,35 @@ def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     name = config.cluster.name
     seeds = other_seeds(config)
     folder = config.node.data_dir
-    is_given = bool(config.cluster.secret or config.cluster.secret_file)
-    secret = "" if is_given else os.environ.get(SECRET, "").strip()
+    has_config_secret = bool(config.cluster.secret or config.cluster.secret_file)
+    secret = "" if has_config_secret else os.environ.get(SECRET, "").strip()
     is_local = config.listen.cluster.is_loopback
-    is_used = exists(folder / "store")
-    told = ask_name(seeds, "") if not (is_given or secret) else None
+    has_store = exists(folder / "store")
+    seed_cluster_name = ask_name(seeds, "") if not (has_config_secret or secret) else None
     # A cluster on one machine needs no secret.
-    if seeds and not (is_given or secret or is_local) and (not told or (is_named and told != name)):
+    if (
+        seeds
+        and not (has_config_secret or secret or is_local)
+        and (not seed_cluster_name or (is_named and seed_cluster_name != name))
+    ):
         secret = _ask_for_secret()
     if is_named or any(os.environ.get(variable) for variable in SET_ELSEWHERE):
         return name, secret
-    if is_used:
+    if has_store:
         return str(SecretFolder(folder).read("name") or name), secret
-    if is_given or secret:
-        known = secret or next(iter(read_secrets(config).cluster.secrets), "")
-        return ask_name(seeds, known) or name, secret
-    if told or is_local:
-        return told or derive_name(socket.gethostname()), ""
-    made = (exists(folder) and SecretFolder(folder).read("cluster")) or new_secret(os.urandom)
-    return (derive_name(made), made) if isinstance(made, str) else (name, "")
+    if has_config_secret or secret:
+        effective_secret = secret or next(iter(read_secrets(config).cluster.secrets), "")
+        return ask_name(seeds, effective_secret) or name, secret
+    if seed_cluster_name or is_local:
+        return seed_cluster_name or derive_name(socket.gethostname()), ""
+    cluster_secret = (exists(folder) and SecretFolder(folder).read("cluster")) or new_secret(
+        os.urandom
+    )
+    return (
+        (derive_name(cluster_secret), cluster_secret)
+        if isinstance(cluster_secret, str)
+        else (name, "")
+    )
 
 
 def _store_secret(config: Config, secret: str) -> None:
@@ -238,9 +253,9 @@ def _store_secret(config: Config, secret: str) -> None:
 
     folder = SecretFolder(config.node.data_dir)
     if folder.read("cluster") not in (None, secret):
-        names = (folder.where / f"cluster.{number}" for number in count(1))
-        kept = (folder.where / "cluster").rename(next(filterfalse(exists, names)))
-        click.echo(f"This node had another secret. It is now in {kept}.", err=True)
+        backup_paths = (folder.where / f"cluster.{number}" for number in count(1))
+        backup_path = (folder.where / "cluster").rename(next(filterfalse(exists, backup_paths)))
+        click.echo(f"This node had another secret. It is now in {backup_path}.", err=True)
     folder.write("cluster", f"{secret}\n")
 
 
@@ -252,10 +267,10 @@ def _values(
     from dynamo.config.variables import as_template
     from dynamo.config.yaml_text import read_value
 
-    listen = address if is_loopback(address) else anywhere(address)
+    listen_host = address if is_loopback(address) else anywhere(address)
     values: dict[str, Any] = {
         "node": {"name": as_template(name or "") or socket.gethostname()},
-        "listen": {key: with_port(listen, port) for key, port in PORTS.items()},
+        "listen": {key: with_port(listen_host, port) for key, port in PORTS.items()},
     }
     if seeds:
         values["cluster"] = {"seeds": [as_template(seed) for seed in seeds]}
@@ -264,22 +279,22 @@ def _values(
         *sections, field = key.split(".")
         if not equals or not (sections or field == "access"):
             raise click.UsageError(f"{setting!r} is not a setting. Write it like node.zone=rack2.")
-        place = values
+        mapping = values
         for section in sections:
-            place = place.setdefault(section, {})
-            if not isinstance(place, dict):
+            mapping = mapping.setdefault(section, {})
+            if not isinstance(mapping, dict):
                 raise click.UsageError(f"{key} is not a setting, because {section} has no keys.")
         # A name such as 007 or no stays as it is typed.
         is_plain = is_text(key) and not text.startswith(("[", '"', "'")) and text != "null"
-        place[field] = as_template(text) if is_plain else read_value(text)
+        mapping[field] = as_template(text) if is_plain else read_value(text)
     return values
 
 
 def _ask_for_secret() -> str:
     """Return the secret of the cluster that the node joins."""
     if sys.stdin.isatty():
-        asked = "Secret of the cluster (`dynamo invite` on one of its nodes prints it)"
-        return str(click.prompt(asked, hide_input=True, err=True))
+        prompt = "Secret of the cluster (`dynamo invite` on one of its nodes prints it)"
+        return str(click.prompt(prompt, hide_input=True, err=True))
     line = read_piped()
     if not line:
         raise Failure(

@@ -26,12 +26,13 @@ def command(conf: str | None) -> None:
 
     path = conf or find_conf()
     config = load_conf(path, os.environ)
-    expand = f"dynamo expand --conf {quote(os.path.abspath(path))}"
+    expand_command = f"dynamo expand --conf {quote(os.path.abspath(path))}"
     for address in (config.listen.cluster, config.advertise.cluster):
         if address.is_loopback:
             raise Failure(
                 f"Other machines cannot reach {address}. This command opens the store to them, "
-                f"with TLS and keys, keeps all files, and prints how to add a node:\n    {expand}"
+                "with TLS and keys, keeps all files, and prints how to add a node:\n"
+                f"    {expand_command}"
             )
     if not config.cluster.secret:
         # The node may have got its secret from a variable that this shell does not have.
@@ -43,7 +44,7 @@ def command(conf: str | None) -> None:
             )
         click.echo(
             "This cluster has no secret, so anybody who reaches its nodes can read and change all "
-            f"files. This command gives it a secret, TLS and keys:\n    {expand}",
+            f"files. This command gives it a secret, TLS and keys:\n    {expand_command}",
             err=True,
         )
     if (

@@ -33,24 +33,24 @@ CONF_HELP = (
 
 def _last_conf_file() -> Path | None:
     """Return the state file that records the last configuration written by `dynamo init`."""
-    memory = member_cache_file()
-    return Path(memory).with_name("last_conf") if memory else None
+    cache_file = member_cache_file()
+    return Path(cache_file).with_name("last_conf") if cache_file else None
 
 
 def remember_conf(path: str) -> None:
     """Record the configuration's path, so that other subcommands find it from any directory."""
     with suppress(OSError):
-        if note := _last_conf_file():
-            note.parent.mkdir(parents=True, exist_ok=True)
-            replace_file(note, os.fsencode(os.path.abspath(path)))
+        if state_file := _last_conf_file():
+            state_file.parent.mkdir(parents=True, exist_ok=True)
+            replace_file(state_file, os.fsencode(os.path.abspath(path)))
 
 
 def find_conf() -> str:
     """Return the configuration of this machine's node. Raise `Failure` if there is none."""
     paths = [CONF, DEFAULT_CONF]
     with suppress(OSError):
-        if note := _last_conf_file():
-            paths.append(os.fsdecode(note.read_bytes()))
+        if state_file := _last_conf_file():
+            paths.append(os.fsdecode(state_file.read_bytes()))
     path = next((path for path in paths if exists(path, if_unknown=False)), None)
     if path is None:
         raise Failure(
@@ -103,10 +103,10 @@ def _install_source() -> str:
     from urllib.parse import unquote
 
     try:
-        told = json.loads(distribution("dynamo-node").read_text("direct_url.json") or "")
-        url = str(told["url"])
-        if "vcs_info" in told:
-            return f"{told['vcs_info']['vcs']}+{url}@{told['vcs_info']['commit_id']}"
+        origin = json.loads(distribution("dynamo-node").read_text("direct_url.json") or "")
+        url = str(origin["url"])
+        if "vcs_info" in origin:
+            return f"{origin['vcs_info']['vcs']}+{url}@{origin['vcs_info']['commit_id']}"
     except (PackageNotFoundError, ValueError, KeyError, TypeError):
         return ""
     if not url.endswith(".whl"):

@@ -16,20 +16,24 @@ def find_program(name: str) -> str | None:
 
     It is next to Python in a virtual environment, or next to `dynamo` after `pip install --user`.
     """
-    for neighbour in (sys.executable, os.path.realpath(sys.argv[0])):
-        if os.access(path := os.path.join(os.path.dirname(neighbour), name), os.X_OK):
+    for executable in (sys.executable, os.path.realpath(sys.argv[0])):
+        if os.access(path := os.path.join(os.path.dirname(executable), name), os.X_OK):
             return path if is_file(path, if_unknown=False) else None
     return None
 
 
 def start_command(conf: str) -> str:
     """Return a shell command that starts the node from any directory."""
-    own = find_program("dynamo")
-    on_path = shutil.which("dynamo")
-    if own is None:
+    installed_path = find_program("dynamo")
+    which_path = shutil.which("dynamo")
+    if installed_path is None:
         program = [sys.executable, "-m", "dynamo.cli"]
     else:
-        program = ["dynamo" if on_path and os.path.samefile(own, on_path) else own]
+        program = [
+            "dynamo"
+            if which_path and os.path.samefile(installed_path, which_path)
+            else installed_path
+        ]
     return join([*program, "start", "--conf", os.path.abspath(conf)])
 
 
@@ -42,5 +46,5 @@ def run_node(conf: str | None) -> NoReturn:
     """Exec a node. Without `conf`, the settings come from the environment."""
     twistd = find_program("twistd")
     code = "from twisted.scripts.twistd import run; run()"
-    words = [twistd] if twistd else [sys.executable, "-P", "-c", code]
-    os.execv(words[0], [*words, *list_twistd_arguments(conf)])
+    argv = [twistd] if twistd else [sys.executable, "-P", "-c", code]
+    os.execv(argv[0], [*argv, *list_twistd_arguments(conf)])

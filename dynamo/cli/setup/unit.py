@@ -70,12 +70,12 @@ WantedBy=multi-user.target
 
 
 def _check_processes(
-    context: click.Context, option: click.Parameter, given: str | None
+    context: click.Context, option: click.Parameter, value: str | None
 ) -> str | None:
-    given = given and unquote(given).lower()
-    if given not in (None, "auto", *map(str, range(1, PROCESSES_MAX + 1))):
+    value = value and unquote(value).lower()
+    if value not in (None, "auto", *map(str, range(1, PROCESSES_MAX + 1))):
         raise click.BadParameter(f"Give a number from 1 to {PROCESSES_MAX}, or auto.")
-    return given
+    return value
 
 
 processes_option = click.option(
@@ -101,20 +101,26 @@ def command(conf: str, processes: str | None) -> None:
     options = list_twistd_arguments(conf)
     if twistd is None:
         raise Failure("This installation lacks twistd. Install dynamo into a virtual environment.")
-    line = " ".join(_quoted(word) for word in (twistd, *options))
-    count = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
+    command_line = " ".join(_quoted(word) for word in (twistd, *options))
+    environment_line = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
     user = STATIC_USER if _needs_static_user() else DYNAMIC_USER
     click.echo(
-        UNIT.format(twistd=twistd, conf=options[-1], command=line, processes=count, user=user),
+        UNIT.format(
+            twistd=twistd,
+            conf=options[-1],
+            command=command_line,
+            processes=environment_line,
+            user=user,
+        ),
         nl=False,
     )
     if user == STATIC_USER and not _has_user():
         click.echo(f"Create the user of the service before you start it: {ADD_USER}", err=True)
-    closed = _closed_folder(twistd) or _closed_folder(os.path.realpath(sys.executable))
-    if closed:
+    private_folder = _closed_folder(twistd) or _closed_folder(os.path.realpath(sys.executable))
+    if private_folder:
         click.echo(
-            f"The service runs as a separate user, which cannot read {closed}. Install dynamo "
-            "into another directory, such as /opt/dynamo.",
+            f"The service runs as a separate user, which cannot read {private_folder}. Install "
+            "dynamo into another directory, such as /opt/dynamo.",
             err=True,
         )
 
@@ -150,9 +156,9 @@ def _quoted(path: str) -> str:
 
 def _closed_folder(path: str) -> str:
     """Return the outermost ancestor of `path` that other users cannot enter, or ""."""
-    found = ""
+    outermost_folder = ""
     while path != "/":
         path = os.path.dirname(path)
         if not os.stat(path).st_mode & 0o001:
-            found = path
-    return found
+            outermost_folder = path
+    return outermost_folder

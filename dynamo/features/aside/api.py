@@ -88,8 +88,8 @@ class AsideApi:
         """Download a set-aside file, verified and decrypted."""
         query = read_query(request, _CONTENT)
         coordinator = self.kernel.coordinator
-        here = self.kernel.cluster.view.name
-        member = query.get("member") or here
+        local_name = self.kernel.cluster.view.name
+        member = query.get("member") or local_name
         file = (await self._call_member(member, AsideRead(_parse_id(file_id)))).file
         if file is None:
             raise BadRequest(*_NO_FILE)
@@ -103,7 +103,7 @@ class AsideApi:
             # Chunks are found by their digests. Only fragments need a bucket that still exists.
             bucket=self.kernel.storage.buckets.by_id.get(file.bucket_id) or Bucket(""),
             key=file.key.decode(),
-            coordinator=here,
+            coordinator=local_name,
             replicas=(member,),
             record=EMPTY,
             clocks={},

@@ -81,26 +81,26 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     if has_entries(folder or ".", if_unknown=True):
         raise Failure(f"{printable(folder)} is not an empty folder. Name a new one.", WRONG_USE)
     node = _Node(session, name)
-    saved = 0
-    failed = 0
+    saved_count = 0
+    failed_count = 0
     with TargetFolder(folder) as target, Bar(session.timing) as bar:
         index = target.begin(INDEX)
         try:
             for file in node.list_files(prefix):
                 _export_file(node.client, target, file)
                 index.write(json.dumps(file, ensure_ascii=False).encode() + b"\n")
-                saved += not file["fault"]
-                failed += bool(file["fault"])
-                bar.show(f"Exported {format_count(saved, 'file')}.")
+                saved_count += not file["fault"]
+                failed_count += bool(file["fault"])
+                bar.show(f"Exported {format_count(saved_count, 'file')}.")
         finally:
             target.end(index, complete=True)
     os.sync()  # The operator may discard the originals next.
     if session.as_json:
-        click.echo(json.dumps({"exported": saved, "failed": failed}))
-    click.echo(f"Exported {format_count(saved, 'file')} to {printable(folder)}.", err=True)
+        click.echo(json.dumps({"exported": saved_count, "failed": failed_count}))
+    click.echo(f"Exported {format_count(saved_count, 'file')} to {printable(folder)}.", err=True)
     node.require_complete()
-    if failed:
-        raise Failure(f"{format_count(failed, 'file')} could not be exported. See {INDEX}.")
+    if failed_count:
+        raise Failure(f"{format_count(failed_count, 'file')} could not be exported. See {INDEX}.")
 
 
 @command.command()
@@ -143,9 +143,9 @@ class _Node:
         ]
         self._unread: list[str] = []
         if not self.members:
-            known = names([node["name"] for node in nodes])
+            member_names = names([node["name"] for node in nodes])
             raise Failure(
-                f"There is no node {printable(name)}. The members are {known}.", NOT_THERE
+                f"There is no node {printable(name)}. The members are {member_names}.", NOT_THERE
             )
 
     def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
@@ -200,9 +200,9 @@ def _export_file(client: NodeClient, target: TargetFolder, file: Json) -> None:
 def _save(client: NodeClient, target: TargetFolder, file: Json) -> str:
     """Download a file to the first of its possible paths that is free and valid, and return it."""
     suffix = blake3(f"{file['member']} {file['id']}".encode()).hexdigest()[:24]
-    usual = f"files/{file['bucket']}/{file['key']}"
+    preferred_path = f"files/{file['bucket']}/{file['key']}"
     draft = None
-    for path in () if file["is_internal"] else (usual, f"{usual}~{suffix}"):
+    for path in () if file["is_internal"] else (preferred_path, f"{preferred_path}~{suffix}"):
         if not exists(os.path.join(target.path, path), if_unknown=True):
             with suppress(Failure, UnicodeError):
                 draft = target.begin(path)
@@ -225,17 +225,17 @@ def _receive(client: NodeClient, file: Json, sink: Sink, response: StreamedRespo
     if response.status != 200:
         raise client.failure(read_all(response))
     digest = blake3()
-    left = file["size"]
+    remaining_bytes = file["size"]
     try:
         # A node aborts the response at a lost chunk. A retry would take the node for dead.
         with suppress(OSError):
-            while left >= 0 and (block := response.read(BLOCK)):
+            while remaining_bytes >= 0 and (block := response.read(BLOCK)):
                 sink.write(block)
                 digest.update(block)
-                left -= len(block)
+                remaining_bytes -= len(block)
     finally:
         response.close()
-    if left:
+    if remaining_bytes:
         raise Failure("The download broke off. If that happens again, a part of the file is lost.")
     has_digest = len(file["etag"]) == 64 and "-" not in file["etag"] and not file["is_internal"]
     if has_digest and file["etag"] != digest.hexdigest():

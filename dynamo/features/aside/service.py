@@ -73,14 +73,14 @@ class AsideService:
     def _list(self, start: bytes) -> messages.AsideListReply:
         view = self.kernel.storage.records.engine.view()
         entries: list[messages.AsideEntry] = []
-        chunks = 0
+        chunk_count = 0
         cursor = None
         for file_id, file in set_aside.walk_files(view, start):
-            if len(entries) >= PAGE_FILES or chunks >= PAGE_CHUNKS:
+            if len(entries) >= PAGE_FILES or chunk_count >= PAGE_CHUNKS:
                 cursor = file_id.hex()
                 break
             entries.append(_describe(view, file_id, file))
-            chunks += len(file.version.chunks)
+            chunk_count += len(file.version.chunks)
         totals = set_aside.read_totals(view)
         stamp = totals.stamp if set_aside.has_rows(view) else None
         page = messages.AsidePage(totals.files, totals.size, stamp, entries, cursor)
@@ -92,17 +92,17 @@ class AsideService:
         return messages.AsideReadReply(file if found_id == file_id else None)
 
     async def _discard(self, stamp: str) -> messages.AsideDiscardReply:
-        def job(txn: Transaction, effects: CommitEffects) -> messages.AsideDiscardReply:
+        def discard_batch(txn: Transaction, effects: CommitEffects) -> messages.AsideDiscardReply:
             if set_aside.has_rows(txn) and set_aside.read_totals(txn).stamp != stamp:
                 return messages.AsideDiscardReply(is_done=False, has_changed=True)
             set_aside.discard_rows(txn, effects)
             return messages.AsideDiscardReply(is_done=not set_aside.has_rows(txn))
 
         clock = self.kernel.env.reactor
-        until = clock.seconds() + DISCARD_S
+        deadline = clock.seconds() + DISCARD_S
         while True:
-            reply = await self.kernel.storage.records.submit(job, frees_space=True)
-            if reply.is_done or reply.has_changed or clock.seconds() >= until:
+            reply = await self.kernel.storage.records.submit(discard_batch, frees_space=True)
+            if reply.is_done or reply.has_changed or clock.seconds() >= deadline:
                 return reply
 
 
@@ -110,10 +110,10 @@ def find_export_fault(file: SetAsideFile) -> str:
     """Return the reason if a file's record shows that it cannot be exported, otherwise ""."""
     if file.is_corrupt:
         return "Its record is corrupt."
-    kind = key_kind(file.version) if file.version.size else None
-    if kind == "customer":
+    key_type = key_kind(file.version) if file.version.size else None
+    if key_type == "customer":
         return "It is encrypted with a customer key (SSE-C), which the cluster does not have."
-    if kind and not version_id_of(file.key.decode(errors="replace")):
+    if key_type and not version_id_of(file.key.decode(errors="replace")):
         return "It is an encrypted part of an upload that was not completed."
     return ""
 

@@ -110,8 +110,8 @@ class Bootstrap:
         record = self.coordinator.buckets.table.get(BOOTSTRAP_PREFIX + key_id)
         if not record.exists:
             return False
-        recorded = self.keys.sealing.unseal(key_id, record.properties.entry)
-        return recorded == self._secret_of(key_id)
+        recorded_secret = self.keys.sealing.unseal(key_id, record.properties.entry)
+        return recorded_secret == self._secret_of(key_id)
 
     def _secret_of(self, key_id: str) -> str | None:
         """Return the secret of a key, even of a disabled one. Raises `NotReady`."""
@@ -141,9 +141,11 @@ class Bootstrap:
         node = host_of(self.coordinator.view.name)
         key_id = self.wanted.key_id
         if not self._is_done:
-            says = f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"
-            means = "The node is not ready until they exist."
-            yield Problem("bootstrap", "warn", node, says.strip(), means, stops=True)
+            message = (
+                f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"
+            )
+            consequence = "The node is not ready until they exist."
+            yield Problem("bootstrap", "warn", node, message.strip(), consequence, stops=True)
             return
         with suppress(DynamoError):
             if key_id and not self._has_wanted_key():
@@ -169,13 +171,15 @@ def _describe_former_key(node: str, key_id: str) -> Problem:
 
 
 def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
-    word = quote(key_id)
+    quoted_id = quote(key_id)
     if is_there:
         state = "has a different secret in the cluster, which remains valid"
-        command = f"dynamo key rotate {word} --secret -"
+        command = f"dynamo key rotate {quoted_id} --secret -"
     else:
         state = "was revoked"
-        command = f"dynamo key make {word} --id {word} --secret - --owner '*' --create-buckets"
+        command = (
+            f"dynamo key make {quoted_id} --id {quoted_id} --secret - --owner '*' --create-buckets"
+        )
     return Problem(
         "bootstrap_key",
         "note",

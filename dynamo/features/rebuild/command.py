@@ -25,9 +25,9 @@ def command() -> None:
 @with_cluster
 def pause(session: Session, duration: int) -> None:
     """Start no rebuild for TIME, such as 2h. The maximum is a week."""
-    answer = _set_pause(session, duration)
-    until = moment(answer.json()["until"], session.timing.wall())
-    session.print_or_say(answer, f"Automatic rebuilds are paused until {until}.")
+    response = _set_pause(session, duration)
+    until = moment(response.json()["until"], session.timing.wall())
+    session.print_or_say(response, f"Automatic rebuilds are paused until {until}.")
 
 
 @command.command()
@@ -39,9 +39,9 @@ def resume(session: Session) -> None:
 
 def _set_pause(session: Session, seconds: int) -> NodeAnswer:
     client = session.client()
-    answer = client.ask("PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400, 404))
-    if answer.status == 404:
+    response = client.ask("PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400, 404))
+    if response.status == 404:
         raise Failure("This node runs a release without automatic rebuilds.", NOT_THERE)
-    if answer.status == 400:
+    if response.status == 400:
         raise Failure("A pause lasts at most a week. Repeat the command to extend it.", WRONG_USE)
-    return answer
+    return response

@@ -34,21 +34,21 @@ def observe_outage(view: Membership) -> Outage:
     identity = view.identity
     names = view.layout.names()
     peers = filter(None, map(view.peers.by_name.get, names))
-    running = {peer.member.name: peer.info for peer in peers if peer.is_running}
-    disks = {name: info.disks for name, info in running.items() if info and info.disks}
+    running_peers = {peer.member.name: peer.info for peer in peers if peer.is_running}
+    disks = {name: info.disks for name, info in running_peers.items() if info and info.disks}
     disks[identity.config.node.host] = identity.disks.listed
-    recovering = {name for name, info in running.items() if info and info.refill}
+    recovering_members = {name for name, info in running_peers.items() if info and info.refill}
     if not identity.node_state.has_all_data:
-        recovering.add(view.name)
+        recovering_members.add(view.name)
     # A primary process stays in the ring as long as it runs, also with a failing data directory.
-    faulty = filterfalse(is_first, list_faulty(disks))
+    faulty_disks = filterfalse(is_first, list_faulty(disks))
     is_mixed = not view.protocol.all_support(EVICTIONS)
     return Outage(
         layout=view.layout,
         ring=view.ring,
         copy_counts=identity.buckets.copy_counts(view.ring.copies),
-        down=frozenset(names).difference(running, [view.name]).union(faulty),
-        recovering=frozenset(recovering),
+        down=frozenset(names).difference(running_peers, [view.name]).union(faulty_disks),
+        recovering=frozenset(recovering_members),
         older=frozenset(view.protocol.members_before(EVICTIONS) if is_mixed else ()),
     )
 
@@ -73,15 +73,19 @@ class EvictionInquiry:
         if votes < majority(len(outage.layout.hosts)):
             return OutageFindings(votes=votes)
         await view.refresh()
-        coded = await self._forecasts.forecast() or CodedFilesForecast()
+        coded_files = await self._forecasts.forecast() or CodedFilesForecast()
         members = [member for member in view.members() if member.name not in outage.down]
-        usage = await self._kernel.env.in_thread(partial(_forecast, outage, units, members, coded))
-        evicted = [m.name for m in outage.ring.members if any(belongs_to(m.name, u) for u in units)]
+        usage = await self._kernel.env.in_thread(
+            partial(_forecast, outage, units, members, coded_files)
+        )
+        evicted_members = [
+            m.name for m in outage.ring.members if any(belongs_to(m.name, u) for u in units)
+        ]
         survey = await self._kernel.redundancy.survey()
         return OutageFindings(
             votes=votes,
             silent=await self._find_silent(outage),
-            loss=survey.describe_loss(evicted) if evicted else "",
+            loss=survey.describe_loss(evicted_members) if evicted_members else "",
             usage=usage,
         )
 
@@ -89,9 +93,9 @@ class EvictionInquiry:
         """Return the hosts that neither announced their stop nor refuse connections."""
         view = self._kernel.cluster.view
         records = filter(None, map(view.record, sorted(filter(is_first, outage.down))))
-        dead = [record for record in records if record.liveness is Liveness.DEAD]
-        outcomes = await all_results(map(view.tcp_fallback.probe, dead))
-        pairs = zip(dead, outcomes, strict=True)
+        dead_records = [record for record in records if record.liveness is Liveness.DEAD]
+        outcomes = await all_results(map(view.tcp_fallback.probe, dead_records))
+        pairs = zip(dead_records, outcomes, strict=True)
         return frozenset(record.name for record, outcome in pairs if outcome != "refused")
 
 
@@ -99,28 +103,32 @@ def _forecast(
     outage: Outage,
     units: Collection[str],
     members: Sequence[MemberStatus],
-    coded: CodedFilesForecast,
+    coded_files: CodedFilesForecast,
 ) -> float | None:
     """Return the share of its capacity that the cluster would use without `units`. This is slow."""
-    before = outage.ring
-    after = Ring(without(outage.layout.next_members, *units), before.partitions, before.copies)
-    fragments = coded.load(before)
-    uses = {
+    old_ring = outage.ring
+    new_ring = Ring(
+        without(outage.layout.next_members, *units), old_ring.partitions, old_ring.copies
+    )
+    fragment_bytes = coded_files.load(old_ring)
+    disk_uses = {
         m.name: plan.estimate_use(
-            m.name, m.disk, m.bytes - coded.coded_bytes(m.name), fragments[m.name]
+            m.name, m.disk, m.bytes - coded_files.coded_bytes(m.name), fragment_bytes[m.name]
         )
         for m in members
         if m.disk is not None
     }
-    replicated = {
-        name: max(use.stored - round(fragments[name]), 0)
-        for name, use in uses.items()
+    replicated_bytes = {
+        name: max(use.stored - round(fragment_bytes[name]), 0)
+        for name, use in disk_uses.items()
         if name not in outage.recovering
     }
-    plain = plan.estimate_files(before, replicated)
+    plain_bytes = plan.estimate_files(old_ring, replicated_bytes)
     for member in members:
         if member.disk is not None:
-            free = member.disk.free - compute_headroom(member.disk.size)
-            uses[member.name] = uses[member.name]._replace(free=free)
-    capacity = plan.find_capacity(after, uses, plan.find_shares(after, plain, coded))
-    return None if capacity is None else (plain + coded.size) / max(capacity.size, 1)
+            free_bytes = member.disk.free - compute_headroom(member.disk.size)
+            disk_uses[member.name] = disk_uses[member.name]._replace(free=free_bytes)
+    capacity = plan.find_capacity(
+        new_ring, disk_uses, plan.find_shares(new_ring, plain_bytes, coded_files)
+    )
+    return None if capacity is None else (plain_bytes + coded_files.size) / max(capacity.size, 1)

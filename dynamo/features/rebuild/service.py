@@ -84,7 +84,7 @@ class AutomaticRebuild:
         outage = observe_outage(view)
         if not (units := outage.list_units()):
             return
-        seconds = min(map(self._downtimes.seconds_left, units))
+        countdown_s = min(map(self._downtimes.seconds_left, units))
         units = self._downtimes.list_due() or units
         reason = why_wait(outage, units) or self._reason
         if not self._is_enabled:
@@ -93,13 +93,13 @@ class AutomaticRebuild:
         elif reason:
             yield reports.describe_wait(units, reason)
         else:
-            yield reports.describe_countdown(units, max(seconds, pause_s))
+            yield reports.describe_countdown(units, max(countdown_s, pause_s))
 
     async def _tick(self) -> float:
         view = self._view
         outage = observe_outage(view)
-        timed = outage.list_timed_units() if view.joined else ()
-        self._downtimes.observe(timed, self._clock.seconds())
+        timed_units = outage.list_timed_units() if view.joined else ()
+        self._downtimes.observe(timed_units, self._clock.seconds())
         self._downtimes.history = read_history(self._kernel.coordinator)
         units = self._list_due()
         if not units or why_wait(outage, units):
@@ -175,16 +175,18 @@ class AutomaticRebuild:
     def _follow_layout(self) -> None:
         """Announce the evictions and returns in a new layout."""
         layout = self._view.layout
-        before = self._evicted
+        previously_evicted = self._evicted
         self._evicted = _list_evicted(layout)
-        if self._evicted == before:
+        if self._evicted == previously_evicted:
             return
-        tell = self._kernel.env.journal.tell
-        for unit in reports.name_units(self._evicted - before):
-            tell(reports.announce_eviction(unit))
-        returned = (before - self._evicted).intersection(m.name for m in layout.next_members)
-        for unit in reports.name_units(returned):
-            tell(reports.announce_return(unit))
+        notify = self._kernel.env.journal.tell
+        for unit in reports.name_units(self._evicted - previously_evicted):
+            notify(reports.announce_eviction(unit))
+        returned_members = (previously_evicted - self._evicted).intersection(
+            m.name for m in layout.next_members
+        )
+        for unit in reports.name_units(returned_members):
+            notify(reports.announce_return(unit))
             if host_of(unit) == self._view.name:
                 self._audit.record_automatic(AUTHOR, "Readmission", unit)
 

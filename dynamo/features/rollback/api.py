@@ -60,12 +60,12 @@ class RollbackApi:
             for name in names
             if UNKNOWN < view.protocol.version_of(name) < ObstaclesRead.since
         }
-        asked = [name for name in names if name not in unchecked]
+        queried_members = [name for name in names if name not in unchecked]
         clock = self.kernel.env.reactor
-        replies, _ = await ask_members(view, clock, asked, ObstaclesRead(), TIMEOUT_S)
-        for name in asked:
-            if why := replies[name].unchecked if name in replies else "did not respond":
-                unchecked[name] = why
+        replies, _ = await ask_members(view, clock, queried_members, ObstaclesRead(), TIMEOUT_S)
+        for name in queried_members:
+            if reason := replies[name].unchecked if name in replies else "did not respond":
+                unchecked[name] = reason
         obstacles = _merge_obstacles(replies)
         return json_answer(
             _Rollback(None if unchecked else obstacles[0].needs, obstacles, unchecked)
@@ -79,5 +79,7 @@ def _merge_obstacles(replies: Mapping[str, ObstaclesReply]) -> list[_ReportedObs
             hosts.setdefault(obstacle, set()).add(host_of(name))
     return [
         _ReportedObstacle(**msgspec.structs.asdict(obstacle), nodes=sorted(hosts[obstacle]))
-        for obstacle in sorted(hosts, key=lambda each: release_order(each.needs), reverse=True)
+        for obstacle in sorted(
+            hosts, key=lambda obstacle: release_order(obstacle.needs), reverse=True
+        )
     ]

@@ -165,31 +165,31 @@ def release_order(release: str) -> tuple[int, ...]:
 
 
 def _named_obstacles(code: str, names: Collection[str]) -> Iterator[RollbackObstacle]:
-    """Yield the obstacle `code`, unless `names` is empty."""
+    """Yield an obstacle that lists the affected buckets, keys or issuers, if there are any."""
     if names:
-        needs, reason, remedy = _NAMED[code]
-        yield RollbackObstacle(code, needs, f"{reason}: {format_names(names)}.", remedy)
+        release, reason, remedy = _NAMED[code]
+        yield RollbackObstacle(code, release, f"{reason}: {format_names(names)}.", remedy)
 
 
 def bucket_obstacles(states: Collection[Bucket]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles in the bucket table, other than access keys."""
-    existing = [state for state in states if state.exists]
+    live_states = [state for state in states if state.exists]
     yield from _named_obstacles("retained_buckets", [b.name for b in states if b.retained])
     yield from _named_obstacles(
-        "undeleted_buckets", [b.name for b in existing if b.data_generation]
+        "undeleted_buckets", [b.name for b in live_states if b.data_generation]
     )
     for code, prefix in (
         ("mirrors", REMOTE_PREFIX),
         ("stored_webhooks", WEBHOOK_PREFIX),
         ("issuers", ISSUER_PREFIX),
     ):
-        names = [b.name.removeprefix(prefix) for b in existing if b.name.startswith(prefix)]
+        names = [b.name.removeprefix(prefix) for b in live_states if b.name.startswith(prefix)]
         yield from _named_obstacles(code, names)
-    grants = [right_of(entry.name) for entry in existing]
+    grants = [right_of(entry.name) for entry in live_states]
     holders = {grant.key_id for grant in grants if grant and grant.bucket_id == ALL_BUCKETS}
     yield from _named_obstacles("global_grants", holders)
-    stored = [bucket for state in states for bucket in state.stored_buckets().values()]
-    policies = [(b.name, policy) for b in stored if (policy := rules_of(b).policy)]
+    stored_buckets = [bucket for state in states for bucket in state.stored_buckets().values()]
+    policies = [(b.name, policy) for b in stored_buckets if (policy := rules_of(b).policy)]
     yield from _policy_obstacles("bucket", policies)
 
 
@@ -207,19 +207,21 @@ def identity_obstacles(states: Collection[Bucket], now_ms: int) -> Iterator[Roll
         yield _LOGOUTS
 
 
-def _policy_obstacles(kind: str, policies: list[tuple[str, Policy]]) -> Iterator[RollbackObstacle]:
+def _policy_obstacles(
+    policy_type: str, policies: list[tuple[str, Policy]]
+) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among policies, which are given with the names of their holders."""
-    with_elements = {name for name, policy in policies if policy.needs_release_0_6}
-    yield from _named_obstacles(f"{kind}_policy_elements", with_elements)
-    with_claims = {name for name, policy in policies if policy.needs_release_0_7}
-    yield from _named_obstacles(f"{kind}_policy_claims", with_claims)
+    element_users = {name for name, policy in policies if policy.needs_release_0_6}
+    yield from _named_obstacles(f"{policy_type}_policy_elements", element_users)
+    claim_users = {name for name, policy in policies if policy.needs_release_0_7}
+    yield from _named_obstacles(f"{policy_type}_policy_claims", claim_users)
 
 
 def key_obstacles(keys: Mapping[str, StoredKey]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among the access keys, which are given by id."""
     policies = {key_id: key.policy for key_id, key in keys.items() if key.policy}
     yield from _named_obstacles("identity_policies", policies)
-    documents = [(key_id, each) for key_id in policies for each in _parse(policies[key_id])]
+    documents = [(key_id, document) for key_id in policies for document in _parse(policies[key_id])]
     yield from _policy_obstacles("identity", documents)
 
 
@@ -230,10 +232,10 @@ def _parse(policy: KeyPolicy) -> list[Policy]:
         return []  # This release denies the key everything too.
 
 
-def setting_obstacles(given: Collection[str]) -> Iterator[RollbackObstacle]:
+def setting_obstacles(setting_names: Collection[str]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among the names of a node's settings and sections."""
-    for release, added in SETTINGS.items():
-        if names := [f"`{name}`" for name in added if name in given]:
+    for release, new_settings in SETTINGS.items():
+        if names := [f"`{name}`" for name in new_settings if name in setting_names]:
             reason = f"The configuration contains {format_names(names)}."
             remedy = "Remove that from the file and the environment, even if it has the default."
             yield RollbackObstacle("settings", release, reason, remedy)

@@ -65,9 +65,9 @@ class LocalObstacles:
         file = self._preparation.config.file
         if file is not None and not is_file(file):  # A pipe cannot be read a second time.
             raise FileNotFoundError(file)
-        written = {} if file is None else parse(read_text(str(file)))[0]
+        file_settings = {} if file is None else parse(read_text(str(file)))[0]
         names = set()
-        for section, settings in override(written, os.environ).items():
+        for section, settings in override(file_settings, os.environ).items():
             names.add(section)
             if isinstance(settings, Mapping):
                 names.update(f"{section}.{name}" for name in settings)

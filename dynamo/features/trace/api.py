@@ -57,20 +57,24 @@ class TraceApi:
 
         For the next 10 seconds the nodes also record fast requests, so poll to see every request.
         """
-        given = read_query(request, _PARAMETERS)
+        params = read_query(request, _PARAMETERS)
         view = self.coordinator.view
-        wanted = TraceFilter(read_file(given), given.get("key", ""), _seconds(given, "slower", 0.0))
-        limit = max(REQUESTS_MAX // count_members(view), 1)
-        question = TraceRead(wanted, _seconds(given, "past", PAST_S), limit)
-        replies, silent = await ask_all_members(
-            view, self.coordinator.clock, question, REPLY_TIMEOUT_S
+        trace_filter = TraceFilter(
+            read_file(params), params.get("key", ""), _seconds(params, "slower", 0.0)
         )
-        found = [each for reply in replies.values() for each in reply.requests]
-        found.sort(key=attrgetter("began", "node", "number"))
-        return json_answer(_Trace(found, any(reply.is_cut for reply in replies.values()), silent))
+        limit = max(REQUESTS_MAX // count_members(view), 1)
+        trace_read = TraceRead(trace_filter, _seconds(params, "past", PAST_S), limit)
+        replies, silent_nodes = await ask_all_members(
+            view, self.coordinator.clock, trace_read, REPLY_TIMEOUT_S
+        )
+        traces = [trace for reply in replies.values() for trace in reply.requests]
+        traces.sort(key=attrgetter("began", "node", "number"))
+        return json_answer(
+            _Trace(traces, any(reply.is_cut for reply in replies.values()), silent_nodes)
+        )
 
 
-def _seconds(given: Mapping[str, str], name: str, default: float) -> float:
-    if name in given and SECONDS.fullmatch(given[name]) is None:
+def _seconds(params: Mapping[str, str], name: str, default: float) -> float:
+    if name in params and SECONDS.fullmatch(params[name]) is None:
         raise BadRequest("bad_parameter", f"{name} must be a number of seconds, such as 0.5.")
-    return float(given.get(name, default))
+    return float(params.get(name, default))

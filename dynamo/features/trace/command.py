@@ -45,23 +45,23 @@ def command(
     client = session.client()
     timing = session.timing
     printer = _Printer(session)
-    place = None if path is None else read_path(path)
-    query = {"file": f"{place.bucket}/{place.key}"} if place else {}
+    stored_path = None if path is None else read_path(path)
+    query = {"file": f"{stored_path.bucket}/{stored_path.key}"} if stored_path else {}
     query |= {"key": key or "", "slower": f"{min(slower or 0, 10**8):.6f}"}
     while True:
-        asked_at = timing.now()
-        answer = client.ask("GET", "/v1/trace", query, accept=(404,))
-        if answer.status == 404:
+        polled_at = timing.now()
+        response = client.ask("GET", "/v1/trace", query, accept=(404,))
+        if response.status == 404:
             raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
-        trace = answer.json()
+        trace = response.json()
         if "past" not in query and not trace["requests"]:
-            waits = "" if once else " Waiting for requests; press Ctrl-C to stop."
-            click.echo(f"No running or recent slow requests match.{waits}", err=True)
+            hint = "" if once else " Waiting for requests; press Ctrl-C to stop."
+            click.echo(f"No running or recent slow requests match.{hint}", err=True)
         printer.show(trace, is_first="past" not in query)
         if once:
             return
         timing.sleep(EVERY_S)
-        query["past"] = f"{timing.now() - asked_at + OVERLAP_S:.3f}"
+        query["past"] = f"{timing.now() - polled_at + OVERLAP_S:.3f}"
 
 
 @attrs.define
@@ -75,18 +75,26 @@ class _Printer:
     _remarks: set[str] = attrs.field(factory=set)
 
     def show(self, trace: Json, *, is_first: bool) -> None:
-        silent = {each["node"] for each in trace["silent"]}
-        before, self._shown = self._shown, {n: s for n, s in self._shown.items() if n[0] in silent}
+        silent_nodes = {node["node"] for node in trace["silent"]}
+        last_durations = self._shown
+        self._shown = {
+            trace_key: duration_s
+            for trace_key, duration_s in last_durations.items()
+            if trace_key[0] in silent_nodes
+        }
         for request in trace["requests"]:
             is_running = request["status"] is None
-            name = (request["node"], request["number"], is_running)
+            request_key = (request["node"], request["number"], is_running)
             seconds = request["seconds"]
-            is_due = seconds >= max(RUNNING_S, 2 * before.get(name, 0.0))
-            if is_first or (is_due if is_running else name not in before):
-                before[name] = seconds
+            is_due = seconds >= max(RUNNING_S, 2 * last_durations.get(request_key, 0.0))
+            if is_first or (is_due if is_running else request_key not in last_durations):
+                last_durations[request_key] = seconds
                 click.echo(json.dumps(request) if self.session.as_json else self._line(request))
-            self._shown[name] = before.get(name, 0.0)
-        remarks = {f"The requests of {s['node']} are missing: {s['why']}." for s in trace["silent"]}
+            self._shown[request_key] = last_durations.get(request_key, 0.0)
+        remarks = {
+            f"The requests of {node['node']} are missing: {node['why']}."
+            for node in trace["silent"]
+        }
         if trace["cut"]:
             remarks.add("There are too many requests, so the fastest are omitted. Try --slower.")
         for remark in sorted(remarks - self._remarks):
@@ -94,14 +102,14 @@ class _Printer:
         self._remarks = remarks
 
     def _line(self, request: Json) -> str:
-        began = moment(request["began"], self.session.timing.wall(), with_seconds=True)
+        started_at = moment(request["began"], self.session.timing.wall(), with_seconds=True)
         status = {None: "runs", 0: "left"}.get(request["status"], request["status"])
-        spent = list(request["spent"].items())[:BREAKDOWN_MAX]
-        places = ", ".join(f"{place} {latency(seconds)}" for place, seconds in spent)
+        timings = list(request["spent"].items())[:BREAKDOWN_MAX]
+        breakdown = ", ".join(f"{label} {latency(seconds)}" for label, seconds in timings)
         if request["waits_for"] not in (None, "work"):
-            places += f"; waits for {request['waits_for']}"
+            breakdown += f"; waits for {request['waits_for']}"
         return printable(
-            f"{began.removeprefix('today ')}  {request['node']}  {status:>4}  "
+            f"{started_at.removeprefix('today ')}  {request['node']}  {status:>4}  "
             f"{latency(request['seconds']):>7}  {request['name'] or request['key']}  "
-            f"{request['operation']} {request['file']}  ({places})"
+            f"{request['operation']} {request['file']}  ({breakdown})"
         )

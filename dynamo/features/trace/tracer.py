@@ -45,45 +45,55 @@ class Tracer:
     def record(self, request: Request) -> None:
         """Retain a completed request if it was slow or matches an active filter."""
         now = self.env.reactor.seconds()
-        took = now - request.started
-        if not (request.foreground and (took >= SLOW_S or self._filters)):
+        duration_s = now - request.started
+        if not (request.foreground and (duration_s >= SLOW_S or self._filters)):
             return
-        for expired in [each for each, until in self._filters.items() if until <= now]:
-            del self._filters[expired]
-        if took < min([SLOW_S, *(each.slower_s for each in self._filters)]):
+        for expired_filter in [
+            trace_filter for trace_filter, expires_at in self._filters.items() if expires_at <= now
+        ]:
+            del self._filters[expired_filter]
+        if duration_s < min([SLOW_S, *(trace_filter.slower_s for trace_filter in self._filters)]):
             return
-        traced = self._describe(request, now, has_ended=True)
-        if took >= SLOW_S:
-            self._slow.append((now, traced))
-        if any(_is_wanted(traced, each) for each in self._filters):
-            self._watched.append((now, traced))
+        trace = self._describe(request, now, has_ended=True)
+        if duration_s >= SLOW_S:
+            self._slow.append((now, trace))
+        if any(_is_wanted(trace, trace_filter) for trace_filter in self._filters):
+            self._watched.append((now, trace))
 
-    def read(self, running: Iterable[Request], asked: TraceRead) -> TraceReply:
+    def read(self, running_requests: Iterable[Request], query: TraceRead) -> TraceReply:
         """Return the matching traces, and activate the filter for `WATCH_S`."""
         now = self.env.reactor.seconds()
-        watched = self._watched
-        self._filters[asked.wanted] = now + WATCH_S
-        since = now - asked.past_s
-        found = list(
-            {id(each): each for at, each in (*self._slow, *watched) if at >= since}.values()
+        watched_traces = self._watched
+        self._filters[query.wanted] = now + WATCH_S
+        since = now - query.past_s
+        traces = list(
+            {
+                id(trace): trace
+                for ended_at, trace in (*self._slow, *watched_traces)
+                if ended_at >= since
+            }.values()
         )
-        found += [self._describe(each, now, has_ended=False) for each in running if each.foreground]
-        found = [each for each in found if _is_wanted(each, asked.wanted)]
-        has_lost = len(watched) == WATCHED_MAX and watched[0][0] > since
-        slowest = nlargest(asked.limit, found, key=attrgetter("seconds"))
-        return TraceReply(slowest, has_lost or len(found) > asked.limit)
+        traces += [
+            self._describe(request, now, has_ended=False)
+            for request in running_requests
+            if request.foreground
+        ]
+        traces = [trace for trace in traces if _is_wanted(trace, query.wanted)]
+        has_overflowed = len(watched_traces) == WATCHED_MAX and watched_traces[0][0] > since
+        slowest_traces = nlargest(query.limit, traces, key=attrgetter("seconds"))
+        return TraceReply(slowest_traces, has_overflowed or len(traces) > query.limit)
 
     def _describe(self, request: Request, now: float, *, has_ended: bool) -> TracedRequest:
         entry = describe_request(request)
         timeline = request.timeline
-        took = now - request.started
+        duration_s = now - request.started
         assert timeline is not None, "a request of a client has one"
         spent = timeline.spent()
         spent[CLIENT] = spent.get(CLIENT, 0.0) + request.begun - request.started
-        ordered = sorted(spent.items(), key=lambda each: -each[1])
+        timings = sorted(spent.items(), key=lambda timing: -timing[1])
         return TracedRequest(
             node=self.name,
-            began=timestamp(int((self.env.wall_clock() - took) * 1000)),
+            began=timestamp(int((self.env.wall_clock() - duration_s) * 1000)),
             number=int(request.started * 1_000_000),
             key=entry.key,
             name=entry.name,
@@ -91,18 +101,24 @@ class Tracer:
             operation=request.operation or request.method.decode("ascii"),
             file=entry.file or entry.target,
             status=entry.status if has_ended else None,
-            seconds=round(took, 6),
-            spent={self._word(place): round(each, 6) for place, each in ordered if each > 0},
+            seconds=round(duration_s, 6),
+            spent={
+                self._word(label): round(seconds, 6) for label, seconds in timings if seconds > 0
+            },
             waits_for=None if has_ended else self._word(timeline.place),
         )
 
-    def _word(self, place: str) -> str:
+    def _word(self, label: str) -> str:
         """Convert a timeline label into a key of `TracedRequest.spent`."""
-        if place.startswith(":"):
-            return place[1:]
-        return "disk" if place == self.name else f"node {place}"
+        if label.startswith(":"):
+            return label[1:]
+        return "disk" if label == self.name else f"node {label}"
 
 
-def _is_wanted(request: TracedRequest, wanted: TraceFilter) -> bool:
-    has_key = wanted.key in ("", request.key, request.name)
-    return has_key and request.seconds >= wanted.slower_s and is_within(request.file, wanted.file)
+def _is_wanted(request: TracedRequest, trace_filter: TraceFilter) -> bool:
+    has_key = trace_filter.key in ("", request.key, request.name)
+    return (
+        has_key
+        and request.seconds >= trace_filter.slower_s
+        and is_within(request.file, trace_filter.file)
+    )

@@ -106,7 +106,7 @@ def compute_headroom(disk_size: int) -> int:
 
 def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
     layout = outage.layout
-    staying = without(layout.next_members, *units)
+    survivors = without(layout.next_members, *units)
     copies = max(outage.copy_counts)
     if not outage.has_majority:
         yield "Fewer than a majority of the nodes are up."
@@ -114,33 +114,38 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
         yield f"It needs release 0.7.0 or later on {format_names(hosts_of(outage.older))}."
     if layout.stage == "going":
         yield "The last ring change must finish first."
-    if (hosts := count_hosts(staying)) < min(copies, count_hosts(layout.next_members)):
-        yield f"Only {format_count(hosts, 'node')} would remain for {copies} replicas. Add a node."
+    if (host_count := count_hosts(survivors)) < min(copies, count_hosts(layout.next_members)):
+        yield (
+            f"Only {format_count(host_count, 'node')} would remain for {copies} replicas. "
+            "Add a node."
+        )
     if 1 in outage.copy_counts:
         yield "Some buckets have only one replica, which would be lost."
     if zone := _find_lost_zone(outage, units):
         yield f"The whole zone {zone} is down, which is more likely an outage than a loss."
     for factor in sorted(outage.copy_counts):
-        if _count_most_in_zone(staying, factor) > _count_most_in_zone(layout.next_members, factor):
+        if _count_most_in_zone(survivors, factor) > _count_most_in_zone(
+            layout.next_members, factor
+        ):
             yield "More replicas would share a zone. Add a node to the zone that has lost one."
     if _measure_evicted(layout, units) > EVICTED_MAX:
         yield (
             "More than a third of the cluster would be evicted. Start the nodes and disks that are "
             "down, or remove those that are permanently lost."
         )
-    if absent := _find_lost_majority(outage, units):
+    if absent_owners := _find_lost_majority(outage, units):
         yield (
-            f"{format_names(absent)} are down or recovering, and have a majority of the replicas "
-            "of some files. The other replicas may lack acknowledged writes."
+            f"{format_names(absent_owners)} are down or recovering, and have a majority of the "
+            "replicas of some files. The other replicas may lack acknowledged writes."
         )
 
 
 def _check_findings(outage: Outage, findings: OutageFindings) -> Iterator[str]:
-    hosts = len(outage.layout.hosts)
-    if findings.votes < majority(hosts):
+    host_count = len(outage.layout.hosts)
+    if findings.votes < majority(host_count):
         yield (
-            f"Only {findings.votes} of {hosts} nodes agree. The others have not seen the failure "
-            "for long enough, or lack repair.rebuild_after."
+            f"Only {findings.votes} of {host_count} nodes agree. The others have not seen the "
+            "failure for long enough, or lack repair.rebuild_after."
         )
     if len(findings.silent) > 1:
         yield (
@@ -161,11 +166,11 @@ def _check_findings(outage: Outage, findings: OutageFindings) -> Iterator[str]:
 def _find_lost_zone(outage: Outage, units: Collection[str]) -> str:
     """Return the zone of one of `units` if it has several hosts, and none is up."""
     layout = outage.layout
-    absent = {*outage.list_units(), *(member.name for member in layout.evicted)}
+    absent_units = {*outage.list_units(), *(member.name for member in layout.evicted)}
     zones = {m.name: m.zone for m in (*layout.evicted, *layout.next_members) if is_first(m.name)}
     for zone in sorted({zones[host_of(unit)] for unit in units}):
         hosts = [host for host in zones if zones[host] == zone]
-        if len(hosts) > 1 and absent.issuperset(hosts):
+        if len(hosts) > 1 and absent_units.issuperset(hosts):
             return zone
     return ""
 
@@ -173,20 +178,24 @@ def _find_lost_zone(outage: Outage, units: Collection[str]) -> str:
 def _count_most_in_zone(members: Iterable[RingMember], copies: int) -> int:
     """Return the largest number of a file's replicas that placement must put into one zone."""
     sizes = Counter(member.zone for member in members if is_first(member.name)).values()
-    placed = min(copies, sum(sizes))
-    return next(most for most in count() if sum(min(size, most) for size in sizes) >= placed)
+    replica_count = min(copies, sum(sizes))
+    return next(
+        zone_max
+        for zone_max in count()
+        if sum(min(size, zone_max) for size in sizes) >= replica_count
+    )
 
 
 def _measure_evicted(layout: Layout, units: Collection[str]) -> Fraction:
     """Return the share of the hosts that would be evicted. A disk counts as part of its host."""
     members = {member.name: member for member in (*layout.evicted, *layout.next_members)}
-    staying = {member.name for member in without(layout.next_members, *units)}
+    survivors = {member.name for member in without(layout.next_members, *units)}
     hosts = by_host(members)
-    evicted = Fraction()
+    evicted_hosts = Fraction()
     for names in hosts.values():
-        storing = [name for name in names if members[name].size] or names
-        evicted += Fraction(len(set(storing) - staying), len(storing))
-    return evicted / len(hosts)
+        storage_members = [name for name in names if members[name].size] or names
+        evicted_hosts += Fraction(len(set(storage_members) - survivors), len(storage_members))
+    return evicted_hosts / len(hosts)
 
 
 def _find_lost_majority(outage: Outage, units: Collection[str]) -> Set[str]:
@@ -195,14 +204,18 @@ def _find_lost_majority(outage: Outage, units: Collection[str]) -> Set[str]:
     They may be the only ones with a write, or go on serving strict requests behind a partition.
     """
     ring = outage.ring
-    absent = outage.down | outage.recovering
-    if len(hosts_of(absent)) < 2:
+    absent_members = outage.down | outage.recovering
+    if len(hosts_of(absent_members)) < 2:
         return frozenset()
-    evicted = {name for name in absent if any(belongs_to(name, unit) for unit in units)}
+    evicted_members = {
+        name for name in absent_members if any(belongs_to(name, unit) for unit in units)
+    }
     for copies in sorted(outage.copy_counts):
         for partition in range(ring.partitions):
             owners = ring.owners(partition, copies)
-            missing = absent.intersection(owners)
-            if len(missing) >= majority(len(owners)) and not evicted.isdisjoint(missing):
-                return missing
+            absent_owners = absent_members.intersection(owners)
+            if len(absent_owners) >= majority(len(owners)) and not evicted_members.isdisjoint(
+                absent_owners
+            ):
+                return absent_owners
     return frozenset()

@@ -14,20 +14,20 @@ ABOUT = "rebuild"
 
 
 def describe_countdown(units: Collection[str], seconds: float) -> Problem:
-    when = f"in {format_time(seconds)}" if seconds >= 1 else "now"
+    start_time = f"in {format_time(seconds)}" if seconds >= 1 else "now"
     return Problem(
         "rebuild_pending",
         "note",
         ABOUT,
-        f"The automatic rebuild of {format_units(units)} starts {when}.",
+        f"The automatic rebuild of {format_units(units)} starts {start_time}.",
         "The other nodes and disks then restore full redundancy.",
         (Remedy("During maintenance, postpone it.", "dynamo rebuild pause 2h"),),
     )
 
 
 def describe_wait(units: Collection[str], reason: str) -> Problem:
-    says = f"The automatic rebuild of {format_units(units)} is on hold. {reason}"
-    return Problem("rebuild_waits", "note", ABOUT, says, "It starts once that has changed.")
+    message = f"The automatic rebuild of {format_units(units)} is on hold. {reason}"
+    return Problem("rebuild_waits", "note", ABOUT, message, "It starts once that has changed.")
 
 
 def describe_pause(seconds: float) -> Problem:
@@ -70,13 +70,13 @@ def describe_evicted(hosts: Collection[str]) -> Problem:
 
 
 def announce_eviction(unit: str) -> Notice:
-    text = f"The automatic rebuild has evicted {format_units([unit])}, which may rejoin later."
-    return Notice("evicted", host_of(unit), text, level="warn")
+    message = f"The automatic rebuild has evicted {format_units([unit])}, which may rejoin later."
+    return Notice("evicted", host_of(unit), message, level="warn")
 
 
 def announce_return(unit: str) -> Notice:
-    text = f"The cluster has readmitted {format_units([unit])}."
-    return Notice("readmitted", host_of(unit), text)
+    message = f"The cluster has readmitted {format_units([unit])}."
+    return Notice("readmitted", host_of(unit), message)
 
 
 def format_units(units: Iterable[str]) -> str:
