@@ -134,7 +134,7 @@ class BucketTable:
                 index.clear(self.engine)
             self._load_unindexed(error)
         rows = self.engine.view().scan("meta", SPREADING, after_prefix(SPREADING))
-        self.spreading = {row[len(SPREADING) :]: int.from_bytes(was) for row, was in rows}
+        self.spreading = {row[len(SPREADING) :]: int.from_bytes(copies) for row, copies in rows}
 
     def _load_indexed(self) -> bool:
         """Load what the index lists. Return False if a row is corrupt or missing."""
@@ -155,59 +155,59 @@ class BucketTable:
                 self._report_damage(name)
         return not self.damaged
 
-    def _load_unindexed(self, why: Exception) -> None:
-        resident = []
+    def _load_unindexed(self, reason: Exception) -> None:
+        resident_states = []
 
-        def read_all() -> Iterator[Bucket]:
+        def read_states() -> Iterator[Bucket]:
             for row, data in self.engine.view().scan("buckets", b""):
                 if state := self._decode(row, data):
                     if index.needs_memory(state):
-                        resident.append(state)
+                        resident_states.append(state)
                     yield state
                 else:
                     self._report_damage(row.decode(errors="replace"))
 
-        self._go_unindexed(summarize(read_all(), self.engine.view()), why)
-        for state in resident:
+        self._go_unindexed(summarize(read_states(), self.engine.view()), reason)
+        for state in resident_states:
             self._take(state)
 
-    def drop_index(self, why: Corrupt) -> None:
+    def drop_index(self, reason: Corrupt) -> None:
         """Derive the digest and the purged ids from the intact rows, and stop using the index."""
-        self._rescan_reason = why
+        self._rescan_reason = reason
         self._rescan_if_due()
 
     def _rescan_if_due(self) -> None:
-        why = self._rescan_reason
-        if why is None or self._is_rescanning:
+        reason = self._rescan_reason
+        if reason is None or self._is_rescanning:
             return
 
         @frees_space
         def job(txn: Transaction) -> TableSummary:
             index.invalidate(txn)
             rows = txn.scan("buckets", b"")
-            return summarize(filter(None, (self._decode(*each) for each in rows)), txn)
+            return summarize(filter(None, (self._decode(*row) for row in rows)), txn)
 
-        def succeeded(_: object) -> None:
+        def on_rescanned(_: object) -> None:
             self._is_rescanning = False
             for watcher in self.damage_watchers:
                 watcher()
             self._rescan_if_due()
 
-        def failed(failure: Failure) -> None:
+        def on_failure(failure: Failure) -> None:
             self._is_rescanning = False
-            self._rescan_reason = why
+            self._rescan_reason = reason
             failure.trap(DynamoError)
 
         self._is_rescanning = True
         self._rescan_reason = None
-        rescanned = self.committer.submit(job, lambda summary: self._go_unindexed(summary, why))
-        rescanned.addCallbacks(succeeded, failed)
+        rescan = self.committer.submit(job, lambda summary: self._go_unindexed(summary, reason))
+        rescan.addCallbacks(on_rescanned, on_failure)
 
-    def _go_unindexed(self, summary: TableSummary, why: Exception) -> None:
+    def _go_unindexed(self, summary: TableSummary, reason: Exception) -> None:
         log.warn(
             "The index of buckets and keys is not used until the next start, which rebuilds it. "
             "Until then, deleted ones cost memory and time: {why}",
-            why=why,
+            why=reason,
         )
         self._digest_sum = summary.digest
         self.gone.unindexed = summary.purged
@@ -242,8 +242,8 @@ class BucketTable:
     def _report_damage(self, name: str) -> None:
         if name not in self.damaged:
             self.damaged.add(name)
-            why = "The state of {thing} is corrupt. It will be restored from peers."
-            log.error(why, thing=describe_name(name))
+            message = "The state of {thing} is corrupt. It will be restored from peers."
+            log.error(message, thing=describe_name(name))
 
     def use_default_copies(self, copies: int) -> None:
         """Set the default replication factor. Call this once, after `load`.
@@ -251,18 +251,22 @@ class BucketTable:
         An increase starts the re-replication of all buckets that use the default.
         """
         self.default_copies = copies
-        held = read_fact(self.engine.view(), COPIES)
-        before = copies if held is None else int.from_bytes(held)
-        grown = [b for b in self.by_id.values() if b.properties.n is None and before < copies]
+        stored_value = read_fact(self.engine.view(), COPIES)
+        previous_copies = copies if stored_value is None else int.from_bytes(stored_value)
+        grown_buckets = [
+            bucket
+            for bucket in self.by_id.values()
+            if bucket.properties.n is None and previous_copies < copies
+        ]
 
         def job(txn: Transaction) -> None:
             write_fact(txn, COPIES, copies.to_bytes(4))
-            for bucket in grown:
-                txn.put("meta", SPREADING + bucket.bucket_id, before.to_bytes(4))
+            for bucket in grown_buckets:
+                txn.put("meta", SPREADING + bucket.bucket_id, previous_copies.to_bytes(4))
 
-        if held is None or before != copies:
+        if stored_value is None or previous_copies != copies:
             sole_outcome(self.engine.commit([frees_space(job)]))
-            self.spreading.update({bucket.bucket_id: before for bucket in grown})
+            self.spreading.update({bucket.bucket_id: previous_copies for bucket in grown_buckets})
 
     async def reload_damaged(self) -> None:
         """Load the states that were found corrupt, if the drive had only misread them."""
@@ -272,16 +276,16 @@ class BucketTable:
                 self._rescan_reason = Corrupt("The disk has misread a state.")
         self._rescan_if_due()
 
-    def watch_entries(self, changed: Callable[[Bucket], object]) -> None:
-        """Call `changed` for each resident entry, such as an access key, now and on updates."""
-        self._entry_watchers.append(changed)
+    def watch_entries(self, watcher: Callable[[Bucket], object]) -> None:
+        """Call `watcher` for each resident entry, such as an access key, now and on updates."""
+        self._entry_watchers.append(watcher)
         for state in (self.states | self.unstored).values():
             if state.is_entry:
-                changed(state)
+                watcher(state)
 
     def _entry_changed(self, state: Bucket) -> None:
-        for changed in self._entry_watchers:
-            changed(state)
+        for watcher in self._entry_watchers:
+            watcher(state)
 
     def digest(self, *, for_older_release: bool = False) -> str:
         """Return a hash of all states. That for a release before 0.7.0 costs a full scan."""
@@ -331,9 +335,9 @@ class BucketTable:
         job = frees_space(lambda txn: index.mark_cleaned(txn, bucket_id))
         return self.committer.submit(job, lambda _: self.gone.mark_cleaned(bucket_id))
 
-    def hold(self, incoming: Iterable[Bucket]) -> None:
+    def hold(self, states: Iterable[Bucket]) -> None:
         """Apply uncommitted bucket states to client requests, without freeing or moving data."""
-        for bucket in incoming:
+        for bucket in states:
             state = self.get(bucket.name).merge(bucket)
             if state != self.stored(bucket.name) and state.generation <= GENERATIONS_MAX:
                 self.unstored[bucket.name] = state
@@ -355,8 +359,10 @@ class BucketTable:
         bucket = self.by_id.get(bucket_id)
         if bucket is None:
             return False
-        retained = self.states.get(bucket.name, bucket).retained
-        is_successor = any(each.generation < bucket.generation for each in retained)
+        predecessors = self.states.get(bucket.name, bucket).retained
+        is_successor = any(
+            predecessor.generation < bucket.generation for predecessor in predecessors
+        )
         return is_successor or self.gone.has_uncleaned(bucket.name)
 
     def copies_wanted(self, default: int) -> int:
@@ -365,8 +371,8 @@ class BucketTable:
 
     def copy_counts(self, default: int) -> frozenset[int]:
         """Return all replication factors in use, including `default`."""
-        asked = [bucket.properties.n or default for bucket in self.by_id.values()]
-        return frozenset([default, *asked])
+        bucket_copies = [bucket.properties.n or default for bucket in self.by_id.values()]
+        return frozenset([default, *bucket_copies])
 
     def merge(self, incoming: Iterable[Bucket]) -> Deferred[list[Bucket]]:
         """Merge and commit bucket states from another node, and return the results.
@@ -378,12 +384,12 @@ class BucketTable:
         for bucket in incoming:
             if bucket.name not in self.states and index.needs_memory(bucket):
                 self._superseded[bucket.name] = self.stored(bucket.name)
-        merge = BucketMergeJob(
+        merge_job = BucketMergeJob(
             incoming, self.states, self.sizes, self.spreading, self.default_copies
         )
 
         def job(txn: Transaction) -> MergeOutcome:
-            return merge.run(txn, is_indexed=self.is_indexed)
+            return merge_job.run(txn, is_indexed=self.is_indexed)
 
         if all(size_of(bucket) <= SMALL_BYTES or self._may_purge(bucket) for bucket in incoming):
             frees_space(job)
@@ -396,20 +402,20 @@ class BucketTable:
             self.gone.add(bucket_id, name, may_have_records=bucket_id in outcome.uncleaned)
             self.by_id.pop(bucket_id, None)
             self.retained.pop(bucket_id, None)
-        merged = {state.name: state for state in outcome.states}
-        for state in merged.values():
+        merged_states = {state.name: state for state in outcome.states}
+        for state in merged_states.values():
             self._superseded.pop(state.name, None)
             self.damaged.discard(state.name)
             self._take(state, outcome.orphaned)
             for watcher in self.watchers:
                 watcher(state)
         for permission in outcome.permissions:
-            if permission.name not in merged:
+            if permission.name not in merged_states:
                 self._take(permission, outcome.orphaned)
-        for bucket_id, before in outcome.spreading.items():
-            self.spreading[bucket_id] = before
-            for changed in self.copies_watchers:
-                changed(bucket_id)
+        for bucket_id, previous_copies in outcome.spreading.items():
+            self.spreading[bucket_id] = previous_copies
+            for copies_watcher in self.copies_watchers:
+                copies_watcher(bucket_id)
         if outcome.corruption is not None:
             self._rescan_reason = outcome.corruption
             for damage_watcher in self.damage_watchers:
@@ -424,54 +430,59 @@ class BucketTable:
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", row)))
 
     def _may_purge(self, bucket: Bucket) -> bool:
-        stored = self.stored(bucket.name)
-        return bool(stored.retained) and size_of(bucket) <= size_of(stored)
+        committed_state = self.stored(bucket.name)
+        return bool(committed_state.retained) and size_of(bucket) <= size_of(committed_state)
 
-    def _take(self, bucket: Bucket, orphaned: Container[str] = ()) -> None:
+    def _take(self, bucket: Bucket, orphaned_names: Container[str] = ()) -> None:
         """Update the memory for a committed state.
 
-        Watchers see a permission of a purged bucket as deleted. With an index, `orphaned` has them.
+        Watchers see a permission of a purged bucket as deleted. With an index, they are in
+        `orphaned_names`.
         """
-        old = self.states.get(bucket.name)
-        if old is not None:
-            bucket = old.merge(bucket)
-            self._count(old, -size_of(old))
-        purged = self.gone.unindexed or ()
-        is_orphaned = bucket.name in orphaned or bucket_id_of_permission(bucket.name) in purged
+        old_state = self.states.get(bucket.name)
+        if old_state is not None:
+            bucket = old_state.merge(bucket)
+            self._count(old_state, -size_of(old_state))
+        purged_ids = self.gone.unindexed or ()
+        is_orphaned = (
+            bucket.name in orphaned_names or bucket_id_of_permission(bucket.name) in purged_ids
+        )
         if index.needs_memory(bucket) and not is_orphaned:
             self._count(bucket, size_of(bucket))
             self.states[bucket.name] = bucket
-        elif old is not None:
+        elif old_state is not None:
             del self.states[bucket.name]
-        if (held := self.unstored.pop(bucket.name, None)) and bucket.merge(held) != bucket:
-            self.unstored[bucket.name] = bucket.merge(held)
+        if (uncommitted := self.unstored.pop(bucket.name, None)) and bucket.merge(
+            uncommitted
+        ) != bucket:
+            self.unstored[bucket.name] = bucket.merge(uncommitted)
         if is_orphaned:
             self._entry_changed(msgspec.structs.replace(bucket, deleted=True))
         elif bucket.is_entry:
             self._entry_changed(self.unstored.get(bucket.name, bucket))
         else:
-            self._index(old or Bucket(bucket.name), bucket)
+            self._index(old_state or Bucket(bucket.name), bucket)
 
-    def _index(self, old: Bucket, bucket: Bucket) -> None:
+    def _index(self, old_state: Bucket, bucket: Bucket) -> None:
         """Update the indexes by bucket id. The commit thread reads them concurrently, so a stored
         bucket must never appear in `gone`."""
-        stored = bucket.stored_buckets()
-        self.by_id.update(stored)
-        self.retained.update({each.bucket.bucket_id: each for each in bucket.retained})
-        self.live.pop(old.bucket_id, None)
-        self.doubtful.discard(old.bucket_id)
+        stored_buckets = bucket.stored_buckets()
+        self.by_id.update(stored_buckets)
+        self.retained.update({retained.bucket.bucket_id: retained for retained in bucket.retained})
+        self.live.pop(old_state.bucket_id, None)
+        self.doubtful.discard(old_state.bucket_id)
         if bucket.exists:
             self.live[bucket.bucket_id] = bucket
             self.retained.pop(bucket.bucket_id, None)
             if bucket.is_in_doubt:
                 self.doubtful.add(bucket.bucket_id)
-        for bucket_id in stored:
+        for bucket_id in stored_buckets:
             self.gone.discard(bucket_id)  # Only a deletion by an older release puts it there.
         (self.retaining.add if bucket.is_retaining else self.retaining.discard)(bucket.name)
 
-    def _count(self, state: Bucket, size: int) -> None:
+    def _count(self, state: Bucket, size_delta: int) -> None:
         bucket_id = bucket_id_of(state)
-        if size and bucket_id is not None:
-            self.sizes[bucket_id] += size
+        if size_delta and bucket_id is not None:
+            self.sizes[bucket_id] += size_delta
             if not self.sizes[bucket_id]:
                 del self.sizes[bucket_id]

@@ -89,9 +89,9 @@ class Codec(Generic[T]):
     `decode` raises `Corrupt` if the bytes have another format or type.
     """
 
-    def __init__(self, kind: type[T]) -> None:
-        self._kind = kind.__name__ if isinstance(kind, type) else str(kind)
-        self._decode = msgspec.msgpack.Decoder(kind).decode
+    def __init__(self, value_type: type[T]) -> None:
+        self._kind = value_type.__name__ if isinstance(value_type, type) else str(value_type)
+        self._decode = msgspec.msgpack.Decoder(value_type).decode
 
     def encode(self, value: T) -> bytes:
         return FORMAT + _encode(value)
@@ -108,31 +108,38 @@ class Codec(Generic[T]):
 class RowSeal:
     """Adds and verifies the format byte and checksum of one table's rows.
 
-    `forms` lists the valid format bytes, the default first.
+    `formats` lists the valid format bytes, the default first.
     """
 
-    def __init__(self, table: str, forms: tuple[bytes, ...] = (ROW_FORMAT,)) -> None:
+    def __init__(self, table: str, formats: tuple[bytes, ...] = (ROW_FORMAT,)) -> None:
         self._table = table
-        self._form = forms[0]
+        self._form = formats[0]
         # Precompute the CRC of the prefix that all rows share.
-        self._begun = {form: zlib.crc32(b"%b%b " % (form, table.encode())) for form in forms}
+        self._begun = {
+            row_format: zlib.crc32(b"%b%b " % (row_format, table.encode()))
+            for row_format in formats
+        }
 
-    def seal(self, row: bytes, said: bytes, form: bytes = b"") -> bytes:
+    def seal(self, row: bytes, payload: bytes, row_format: bytes = b"") -> bytes:
         """Prefix a value with its format byte and checksum, for storage under the key `row`."""
-        form = form or self._form
-        return form + zlib.crc32(said, zlib.crc32(row, self._begun[form])).to_bytes(4) + said
+        row_format = row_format or self._form
+        return (
+            row_format
+            + zlib.crc32(payload, zlib.crc32(row, self._begun[row_format])).to_bytes(4)
+            + payload
+        )
 
     def unseal(self, row: bytes, data: bytes) -> memoryview:
         """Return the content of a stored row. Raises `Corrupt` if it is damaged or misplaced."""
-        begun = self._begun.get(data[:1])
-        if begun is None:
-            form = data[:1].hex() or "none"
-            raise Corrupt(f"A row of {self._table} has the unknown format {form}.")
+        prefix_crc = self._begun.get(data[:1])
+        if prefix_crc is None:
+            row_format = data[:1].hex() or "none"
+            raise Corrupt(f"A row of {self._table} has the unknown format {row_format}.")
         # A memoryview avoids a copy of the content.
-        said = memoryview(data)[SEAL_BYTES:]
-        if data[1:SEAL_BYTES] != zlib.crc32(said, zlib.crc32(row, begun)).to_bytes(4):
+        payload = memoryview(data)[SEAL_BYTES:]
+        if data[1:SEAL_BYTES] != zlib.crc32(payload, zlib.crc32(row, prefix_crc)).to_bytes(4):
             raise Corrupt(f"A row of {self._table} is damaged. Its checksum is wrong.")
-        return said
+        return payload
 
 
 class RowCodec(Generic[T]):
@@ -141,19 +148,21 @@ class RowCodec(Generic[T]):
     `decode` raises `Corrupt` if the row is damaged, misplaced or of another type.
     """
 
-    def __init__(self, kind: type[T], table: str, forms: tuple[bytes, ...] = (ROW_FORMAT,)) -> None:
-        self._kind = kind.__name__
+    def __init__(
+        self, value_type: type[T], table: str, formats: tuple[bytes, ...] = (ROW_FORMAT,)
+    ) -> None:
+        self._kind = value_type.__name__
         self._table = table
-        self._seal = RowSeal(table, forms)
-        self._decode = msgspec.msgpack.Decoder(kind).decode
+        self._seal = RowSeal(table, formats)
+        self._decode = msgspec.msgpack.Decoder(value_type).decode
 
-    def encode(self, row: bytes, value: T, form: bytes = b"") -> bytes:
-        return self._seal.seal(row, _encode(value), form)
+    def encode(self, row: bytes, value: T, row_format: bytes = b"") -> bytes:
+        return self._seal.seal(row, _encode(value), row_format)
 
     def decode(self, row: bytes, data: bytes) -> T:
-        said = self._seal.unseal(row, data)
+        payload = self._seal.unseal(row, data)
         try:
-            return self._decode(said)
+            return self._decode(payload)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise Corrupt(f"A {self._kind} does not decode: {error}.") from error
 
@@ -185,16 +194,16 @@ class RecordCodec(RowCodec[Record]):
     def __init__(self, table: str) -> None:
         super().__init__(Record, table, (ROW_FORMAT, APART_FORMAT, PACKED_FORMAT))
 
-    def encode(self, row: bytes, value: Record, form: bytes = b"") -> bytes:
-        stored = value
-        if form == PACKED_FORMAT:
-            first = next(iter(value.context), "")
-            packed = tuple([_pack(version, first) for version in value.versions])
-            stored = Record(value.context, packed, value.replaced)
-        said = _encode(stored)
-        if len(said) >= row_summaries.ROW_BYTES_MIN and row_summaries.needs_row_summary(value):
-            said = row_summaries.add_outline(row, said, value)
-        return self._seal.seal(row, said, form)
+    def encode(self, row: bytes, value: Record, row_format: bytes = b"") -> bytes:
+        row_record = value
+        if row_format == PACKED_FORMAT:
+            first_actor = next(iter(value.context), "")
+            packed_versions = tuple([_pack(version, first_actor) for version in value.versions])
+            row_record = Record(value.context, packed_versions, value.replaced)
+        payload = _encode(row_record)
+        if len(payload) >= row_summaries.ROW_BYTES_MIN and row_summaries.needs_row_summary(value):
+            payload = row_summaries.add_outline(row, payload, value)
+        return self._seal.seal(row, payload, row_format)
 
     def encode_to_send(self, row: bytes, value: Record) -> bytes:
         """Encode a record for a peer, without a summary, which would duplicate its bodies."""
@@ -202,8 +211,8 @@ class RecordCodec(RowCodec[Record]):
 
     def decode_brief(self, row: bytes, data: bytes) -> Record:
         """Decode only a row's summary, or the whole row if it has none."""
-        if len(data) >= row_summaries.ROW_BYTES_MIN and (outline := self.outline(row, data)):
-            return outline.record
+        if len(data) >= row_summaries.ROW_BYTES_MIN and (summary := self.outline(row, data)):
+            return summary.record
         return self.decode(row, data)
 
     def outline(self, row: bytes, data: bytes) -> row_summaries.Outline | None:
@@ -223,7 +232,7 @@ class RecordCodec(RowCodec[Record]):
         return record
 
 
-def _pack(version: Version, first: str) -> Version:
+def _pack(version: Version, first_actor: str) -> Version:
     try:
         digest = bytes.fromhex(version.etag)
     except ValueError:
@@ -233,7 +242,7 @@ def _pack(version: Version, first: str) -> Version:
         digest = b""
     return replace(
         version,
-        actor="" if version.actor == first else version.actor,
+        actor="" if version.actor == first_actor else version.actor,
         etag="" if digest else version.etag,
         body=b"%c%b%b" % (len(digest), digest, version.body),
     )

@@ -27,7 +27,8 @@ PAGE_CHUNKS = 128
 ROW_BYTES_MIN = 32 * PAGE_CHUNKS
 """Rows shorter than this never have a summary."""
 
-_PLAIN, _OUTLINED = 0x93, 0x94
+_PLAIN = 0x93
+_OUTLINED = 0x94
 """The msgpack array headers of a record without and with a summary."""
 
 _PAGE = struct.Struct(">QIII")
@@ -68,23 +69,27 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
         if index is None:
             return None
 
-        def page(number: int) -> tuple[int, ...]:
+        def page_entry(number: int) -> tuple[int, ...]:
             return _PAGE.unpack_from(index.pages, number * _PAGE.size)
 
-        numbers = range(len(index.pages) // _PAGE.size - 1)
-        first = max(bisect_right(numbers, start, key=lambda number: page(number)[0]) - 1, 0)
-        end_page = bisect_left(numbers, stop, first + 1, key=lambda number: page(number)[0])
-        pages = [page(number) for number in range(first, end_page + 1)]
+        page_numbers = range(len(index.pages) // _PAGE.size - 1)
+        first_page = max(
+            bisect_right(page_numbers, start, key=lambda number: page_entry(number)[0]) - 1, 0
+        )
+        end_page = bisect_left(
+            page_numbers, stop, first_page + 1, key=lambda number: page_entry(number)[0]
+        )
+        pages = [page_entry(number) for number in range(first_page, end_page + 1)]
         for (_, digests, sizes, checksum), (_, digests_end, sizes_end, _) in pairwise(pages):
             if crc32(payload[sizes:sizes_end], crc32(payload[digests:digests_end])) != checksum:
                 return None
         (offset, digests, sizes, _) = pages[0]
         (_, digests_end, sizes_end, _) = pages[-1]
-        wanted = slice(first * PAGE_CHUNKS, end_page * PAGE_CHUNKS)
+        chunk_slice = slice(first_page * PAGE_CHUNKS, end_page * PAGE_CHUNKS)
         return ChunkList(
-            _decode_items(payload[digests:digests_end], len(range(index.chunks)[wanted])),
-            _decode_items(payload[sizes:sizes_end], len(range(index.sizes)[wanted])),
-            wanted.start,
+            _decode_items(payload[digests:digests_end], len(range(index.chunks)[chunk_slice])),
+            _decode_items(payload[sizes:sizes_end], len(range(index.sizes)[chunk_slice])),
+            chunk_slice.start,
             offset,
         )
 
@@ -103,9 +108,9 @@ def add_outline(row: bytes, payload: bytes, record: Record) -> bytes:
     assert payload[0] == _PLAIN, "the outline takes the place of a fourth field of `Record`"
     versions = tuple([v.strip() if v.chunks else v for v in record.versions])
     indexes = {v.id: _index(payload, v) for v in record.versions if v.chunks}
-    outline = _encode(Outline(msgspec.structs.replace(record, versions=versions), indexes))
-    end = _END.pack(len(outline), crc32(outline, crc32(row)))
-    return b"".join([bytes([_OUTLINED]), memoryview(payload)[1:], _encode(outline + end)])
+    summary = _encode(Outline(msgspec.structs.replace(record, versions=versions), indexes))
+    trailer = _END.pack(len(summary), crc32(summary, crc32(row)))
+    return b"".join([bytes([_OUTLINED]), memoryview(payload)[1:], _encode(summary + trailer)])
 
 
 def find_row_summary(row: bytes, payload: memoryview) -> Outline | None:
@@ -113,8 +118,8 @@ def find_row_summary(row: bytes, payload: memoryview) -> Outline | None:
     if len(payload) < ROW_BYTES_MIN or payload[0] != _OUTLINED:
         return None
     length, checksum = _END.unpack(payload[-_END.size :])
-    outline = payload[-_END.size - length : -_END.size]
-    return _decode(outline) if length and crc32(outline, crc32(row)) == checksum else None
+    summary = payload[-_END.size - length : -_END.size]
+    return _decode(summary) if length and crc32(summary, crc32(row)) == checksum else None
 
 
 def _index(payload: bytes, version: Version) -> PageIndex:
@@ -123,17 +128,21 @@ def _index(payload: bytes, version: Version) -> PageIndex:
     pages = []
     # An earlier occurrence of the same bytes works equally well.
     offset = 0
-    digests_at = payload.index(_items(chunks))
-    sizes_at = payload.index(_items(sizes))
-    for at in range(0, len(chunks), PAGE_CHUNKS):
-        some = slice(at, at + PAGE_CHUNKS)
-        digests = _items(chunks[some])
-        lengths = _items(sizes[some])
-        pages.append(_PAGE.pack(offset, digests_at, sizes_at, crc32(lengths, crc32(digests))))
-        offset += sum(sizes[some]) if sizes else PAGE_CHUNKS * version.chunk_size
-        digests_at = digests_at + len(digests)
-        sizes_at = sizes_at + len(lengths)
-    pages.append(_PAGE.pack(offset, digests_at, sizes_at, 0))
+    digests_offset = payload.index(_items(chunks))
+    sizes_offset = payload.index(_items(sizes))
+    for start in range(0, len(chunks), PAGE_CHUNKS):
+        page_slice = slice(start, start + PAGE_CHUNKS)
+        encoded_digests = _items(chunks[page_slice])
+        encoded_sizes = _items(sizes[page_slice])
+        pages.append(
+            _PAGE.pack(
+                offset, digests_offset, sizes_offset, crc32(encoded_sizes, crc32(encoded_digests))
+            )
+        )
+        offset += sum(sizes[page_slice]) if sizes else PAGE_CHUNKS * version.chunk_size
+        digests_offset = digests_offset + len(encoded_digests)
+        sizes_offset = sizes_offset + len(encoded_sizes)
+    pages.append(_PAGE.pack(offset, digests_offset, sizes_offset, 0))
     return PageIndex(len(chunks), len(sizes), b"".join(pages))
 
 

@@ -27,19 +27,19 @@ def digest_state(state: Bucket) -> int:
     return int.from_bytes(blake2b(_encode(state), digest_size=8).digest())
 
 
-def format_sum(total: int) -> str:
+def format_sum(digest_sum: int) -> str:
     """Return the digest of a table from the sum of its states' digests."""
-    return f"{_SUM_MARK}{total >> 4:015x}"
+    return f"{_SUM_MARK}{digest_sum >> 4:015x}"
 
 
 def is_sum(digest: str) -> bool:
     return digest.startswith(_SUM_MARK)
 
 
-def digest_sequentially(view: View, resident: Mapping[str, Bucket]) -> str:
+def digest_sequentially(view: View, resident_states: Mapping[str, Bucket]) -> str:
     """Return the digest of the table as releases before 0.7.0 compute it. This reads all rows."""
     hasher = blake2b(digest_size=8)
-    states = {name.encode(): state for name, state in resident.items()}
+    states = {name.encode(): state for name, state in resident_states.items()}
     for row, data in view.scan("buckets", b""):
         # Decoding and encoding each tombstone would take several times as long.
         is_plain = data.endswith(_DEFAULT_TAIL) and data.startswith(_BLANK[:1], SEAL_BYTES)

@@ -56,19 +56,19 @@ class HashTree:
 
     def cover(self, view: View, items_max: int, prefix: str = "") -> Iterator[tuple[str, RangeSum]]:
         """Divide a range into the largest ranges that are leaves or have at most `items_max`."""
-        for child, total in self.split(view, prefix).items():
-            if total.items <= items_max or len(child) == self.depth:
-                yield child, total
+        for child, range_sum in self.split(view, prefix).items():
+            if range_sum.items <= items_max or len(child) == self.depth:
+                yield child, range_sum
             else:
                 yield from self.cover(view, items_max, child)
 
     def scan(self, view: View, prefix: str, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the item rows of a range, from the position `start` on."""
         width = len(prefix) + len(prefix) % 2
-        first = bytes.fromhex(prefix.ljust(width, "0"))
-        last = bytes.fromhex(prefix.ljust(width, "f"))
-        stop = after_prefix(self.item_tag + last)
-        return view.scan(TABLE, self.item_tag + max(first, start), stop)
+        first_position = bytes.fromhex(prefix.ljust(width, "0"))
+        last_position = bytes.fromhex(prefix.ljust(width, "f"))
+        stop = after_prefix(self.item_tag + last_position)
+        return view.scan(TABLE, self.item_tag + max(first_position, start), stop)
 
     def add_sums(self, txn: Transaction, changes: Mapping[str, RangeSum]) -> None:
         """Apply changes of leaves, given by prefix, to them and to all ranges above."""
@@ -76,9 +76,9 @@ class HashTree:
             parents: dict[str, RangeSum] = {}
             for prefix, change in changes.items():
                 row = self._sum_row(prefix)
-                total = self.read_sum(txn, prefix).plus(change)
-                if total.items:
-                    txn.put(TABLE, row, _SUM.encode(row, (total.items, total.digest)))
+                range_sum = self.read_sum(txn, prefix).plus(change)
+                if range_sum.items:
+                    txn.put(TABLE, row, _SUM.encode(row, (range_sum.items, range_sum.digest)))
                 else:
                     txn.delete(TABLE, row)
                 if prefix:

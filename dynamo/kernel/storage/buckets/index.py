@@ -71,9 +71,9 @@ def is_valid(engine: Engine, incarnation: int) -> bool:
         return False
 
 
-def renew(txn: Transaction, before: int, incarnation: int) -> None:
+def renew(txn: Transaction, old_incarnation: int, incarnation: int) -> None:
     """Keep a valid index valid while the stored incarnation changes."""
-    if _NUMBER.decode_intact(_HEADER, txn.get(TABLE, _HEADER)) == before:
+    if _NUMBER.decode_intact(_HEADER, txn.get(TABLE, _HEADER)) == old_incarnation:
         txn.put(TABLE, _HEADER, _NUMBER.encode(_HEADER, incarnation))
     else:
         invalidate(txn)
@@ -91,8 +91,8 @@ def rebuild(engine: Engine, incarnation: int) -> None:
     """Replace the index, blocking until it is durable. Raises `StorageFault`."""
     clear(engine)
     # Permissions depend on which buckets are purged, and their names sort first.
-    for first, stop in ((_AFTER_ENTRIES, None), (ENTRY_PREFIX.encode(), _AFTER_ENTRIES)):
-        start = first
+    for range_start, stop in ((_AFTER_ENTRIES, None), (ENTRY_PREFIX.encode(), _AFTER_ENTRIES)):
+        start = range_start
         while start:
             start = _index_batch(engine, start, stop)
     header = _NUMBER.encode(_HEADER, incarnation)
@@ -140,10 +140,13 @@ def list_purged_ids(old: Bucket, new: Bucket) -> list[bytes]:
     """Return the ids of the generations that are purged by the change from `old` to `new`."""
     if new.is_entry:
         return []
-    ended = range(old.deleted_generations + 1, new.deleted_generations + 1)
-    bucket_ids = [*old.stored_buckets(), *(Bucket(new.name, each).bucket_id for each in ended)]
-    stored = new.stored_buckets()
-    return [bucket_id for bucket_id in dict.fromkeys(bucket_ids) if bucket_id not in stored]
+    ended_generations = range(old.deleted_generations + 1, new.deleted_generations + 1)
+    bucket_ids = [
+        *old.stored_buckets(),
+        *(Bucket(new.name, generation).bucket_id for generation in ended_generations),
+    ]
+    stored_buckets = new.stored_buckets()
+    return [bucket_id for bucket_id in dict.fromkeys(bucket_ids) if bucket_id not in stored_buckets]
 
 
 def has_records(view: View, bucket_id: bytes) -> bool:
@@ -162,7 +165,7 @@ def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
 
 
 def list_resident(view: View) -> list[str]:
-    return sorted(_NAME.decode(*each) for each in _scan(view, _RESIDENT))
+    return sorted(_NAME.decode(*row) for row in _scan(view, _RESIDENT))
 
 
 def read_uncleaned(view: View) -> dict[bytes, str]:
@@ -250,17 +253,19 @@ class IndexWriter:
             tree.add_sums(self._txn, changes)
             changes.clear()
 
-    def _replace(self, new: IndexedState) -> None:
+    def _replace(self, new_item: IndexedState) -> None:
         txn = self._txn
-        position = blake2b(new.name.encode(), digest_size=16).digest()
+        position = blake2b(new_item.name.encode(), digest_size=16).digest()
         row = BY_NAME.item_tag + position
-        old = _ITEM.read(txn, row)
-        if old == new:
+        old_item = _ITEM.read(txn, row)
+        if old_item == new_item:
             return
-        if old is not None:
-            txn.delete(TABLE, self._count(position, old, -1))
-        txn.put(TABLE, row, _ITEM.encode(row, new))
-        self._put_name(self._count(position, new, 1), new.name if new.day is None else "")
+        if old_item is not None:
+            txn.delete(TABLE, self._count(position, old_item, -1))
+        txn.put(TABLE, row, _ITEM.encode(row, new_item))
+        self._put_name(
+            self._count(position, new_item, 1), new_item.name if new_item.day is None else ""
+        )
 
     def _count(self, position: bytes, state: IndexedState, sign: int) -> bytes:
         """Add an item to the sums, or subtract it. Return the row that marks its residence."""
@@ -268,9 +273,9 @@ class IndexWriter:
         self._add(BY_NAME, position, change)
         if state.day is None:
             return _RESIDENT + position
-        dated = state.day.to_bytes(_DAY_BYTES) + position
-        self._add(BY_DAY, dated, change)
-        return BY_DAY.item_tag + dated
+        day_position = state.day.to_bytes(_DAY_BYTES) + position
+        self._add(BY_DAY, day_position, change)
+        return BY_DAY.item_tag + day_position
 
     def _add(self, tree: HashTree, position: bytes, change: RangeSum) -> None:
         changes = self._changes[tree]

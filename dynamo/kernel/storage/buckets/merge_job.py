@@ -59,11 +59,15 @@ class BucketMergeJob:
 
     def run(self, txn: Transaction, *, is_indexed: bool) -> MergeOutcome:
         outcome = MergeOutcome()
-        changes = [change for each in self.incoming if (change := self._merge(txn, each, outcome))]
+        changes = [
+            change for bucket in self.incoming if (change := self._merge(txn, bucket, outcome))
+        ]
         if not (is_indexed and index.has_header(txn)):
             index.invalidate(txn)
             return outcome
-        outcome.purged = {each: outcome.purged[each] for each in sorted(outcome.uncleaned)}
+        outcome.purged = {
+            bucket_id: outcome.purged[bucket_id] for bucket_id in sorted(outcome.uncleaned)
+        }
         try:
             outcome.digest_change = _update_index(txn, changes)
         except Corrupt as error:
@@ -82,34 +86,36 @@ class BucketMergeJob:
         """Merge one state. Return the old and the new one if its row was written."""
         row = incoming.name.encode()
         data = txn.get("buckets", row)
-        stored = STATE.decode_intact(row, data)
-        known = stored or self.resident.get(incoming.name)
-        if data is not None and known is None:
+        stored_state = STATE.decode_intact(row, data)
+        known_state = stored_state or self.resident.get(incoming.name)
+        if data is not None and known_state is None:
             outcome.corruption = Corrupt("A corrupt state was replaced.")
-        old = known or Bucket(incoming.name)
+        old = known_state or Bucket(incoming.name)
         new = old.merge(incoming)
         outcome.states.append(new)
         if new.is_retaining or old.is_retaining:
             mark_retaining(txn, row, new.is_retaining)
-        if new == old and (data is None or stored is not None):
+        if new == old and (data is None or stored_state is not None):
             return None
         txn.put("buckets", row, STATE.encode(row, new))
-        outcome.digest_change += digest_state(new) - (digest_state(known) if known else 0)
+        outcome.digest_change += digest_state(new) - (
+            digest_state(known_state) if known_state else 0
+        )
         self._begin_spreading(txn, old, new, outcome.spreading)
         self._note_purges(txn, old, new, outcome)
         return old, new
 
     def _begin_spreading(
-        self, txn: Transaction, old: Bucket, new: Bucket, spreading: dict[bytes, int]
+        self, txn: Transaction, old: Bucket, new: Bucket, previous_copies: dict[bytes, int]
     ) -> None:
-        earlier = old.stored_buckets()
+        old_buckets = old.stored_buckets()
         for bucket_id, bucket in new.stored_buckets().items():
-            before = self._copies(earlier.get(bucket_id, bucket))
-            if before != self._copies(bucket):
+            old_copies = self._copies(old_buckets.get(bucket_id, bucket))
+            if old_copies != self._copies(bucket):
                 # After two consecutive increases, only the original owners have the files.
-                before = min(before, self.spreading.get(bucket_id, before))
-                txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
-                spreading[bucket_id] = before
+                old_copies = min(old_copies, self.spreading.get(bucket_id, old_copies))
+                txn.put("meta", SPREADING + bucket_id, old_copies.to_bytes(4))
+                previous_copies[bucket_id] = old_copies
 
     def _copies(self, bucket: Bucket) -> int:
         return bucket.properties.n or self.default_copies
@@ -117,16 +123,16 @@ class BucketMergeJob:
     def _note_purges(
         self, txn: Transaction, old: Bucket, new: Bucket, outcome: MergeOutcome
     ) -> None:
-        earlier = old.stored_buckets()
+        old_buckets = old.stored_buckets()
         for bucket_id in index.list_purged_ids(old, new):
             outcome.purged[bucket_id] = new.name
-            if bucket_id in earlier or index.has_records(txn, bucket_id):
+            if bucket_id in old_buckets or index.has_records(txn, bucket_id):
                 outcome.uncleaned.add(bucket_id)
-            if bucket_id in earlier or bucket_id in self.sizes:
+            if bucket_id in old_buckets or bucket_id in self.sizes:
                 outcome.permissions += index.scan_permissions(txn, bucket_id)
         # A deletion by an older release may have purged a bucket that is retained or undeleted.
         for bucket_id in new.stored_buckets() if new.is_retaining else ():
-            if bucket_id not in earlier:
+            if bucket_id not in old_buckets:
                 outcome.purged.pop(bucket_id, None)
                 outcome.uncleaned.discard(bucket_id)
                 outcome.permissions += index.scan_permissions(txn, bucket_id)
@@ -136,9 +142,9 @@ def _update_index(txn: Transaction, changes: Sequence[tuple[Bucket, Bucket]]) ->
     """Return the change of the digest. Only the index knows that of a corrupt row."""
     if not changes:
         return 0
-    before = index.BY_NAME.read_sum(txn).digest
+    old_digest = index.BY_NAME.read_sum(txn).digest
     writer = index.IndexWriter(txn)
     for old, new in changes:
         writer.update(old, new)
     writer.flush()
-    return index.BY_NAME.read_sum(txn).digest - before
+    return index.BY_NAME.read_sum(txn).digest - old_digest

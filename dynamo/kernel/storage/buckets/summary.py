@@ -25,10 +25,10 @@ class TableSummary(NamedTuple):
 
 def summarize(states: Iterable[Bucket], view: View) -> TableSummary:
     digest = 0
-    purged = {}
+    purged_names = {}
     for state in states:
         digest += digest_state(state)
         for bucket_id in list_purged_ids(Bucket(state.name), state):
-            purged[bucket_id] = state.name
-    uncleaned = [bucket_id for bucket_id in purged if has_records(view, bucket_id)]
-    return TableSummary(digest & MASK, purged, uncleaned)
+            purged_names[bucket_id] = state.name
+    uncleaned_ids = [bucket_id for bucket_id in purged_names if has_records(view, bucket_id)]
+    return TableSummary(digest & MASK, purged_names, uncleaned_ids)

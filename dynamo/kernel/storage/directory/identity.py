@@ -35,8 +35,8 @@ class OutOfRing(DynamoError):
 
     code = "out_of_ring"
 
-    def __init__(self, why: str, layout: Layout, records: RecordReader) -> None:
-        super().__init__(why)
+    def __init__(self, message: str, layout: Layout, records: RecordReader) -> None:
+        super().__init__(message)
         self.layout = layout
         self.records = records
 
@@ -71,54 +71,54 @@ def describe_replacement(config: Settings, successor: str) -> str:
 def check_owner(config: Settings, owner: str, cluster: str) -> None:
     """Raise `DynamoError` if the stored node or cluster name, when set, is not the configured
     one."""
-    where = config.node.data_dir
+    data_dir = config.node.data_dir
     name = config.node.name
     if owner not in ("", name):
         raise DynamoError(
-            f"{where} has the data of node {owner}, but this node is named {name}. If it is the "
+            f"{data_dir} has the data of node {owner}, but this node is named {name}. If it is the "
             f"same node, set node.name to {owner}. Without that setting a node is named after its "
             f"host, whose name may have changed. If {owner} runs elsewhere and this is another "
             "node, set node.data_dir to a new directory."
         )
-    mine = f"{config.cluster.name}/{config.cluster.partitions}"
-    if cluster not in ("", mine):
+    configured_cluster = f"{config.cluster.name}/{config.cluster.partitions}"
+    if cluster not in ("", configured_cluster):
         cluster_name, _, partitions = cluster.rpartition("/")
         raise DynamoError(
-            f"{where} belongs to cluster {cluster_name} with {partitions} partitions, but this "
+            f"{data_dir} belongs to cluster {cluster_name} with {partitions} partitions, but this "
             f"node is configured for {config.cluster.name} with {config.cluster.partitions}. "
             f"Set cluster.name to {cluster_name} and cluster.partitions to {partitions}. These two "
             "cannot be changed later. For another cluster, set node.data_dir to a new directory."
         )
 
 
-def detect_copied_directory(engine: Engine, where: str | os.PathLike[str], rng: Random) -> bool:
+def detect_copied_directory(engine: Engine, data_dir: str | os.PathLike[str], rng: Random) -> bool:
     """Return True, and start a new actor epoch, if the database's inode has changed.
 
     The file may be a copy whose original is still in use; the new epoch keeps their dots distinct.
     If the directory was merely moved, the cost is small.
     """
     try:
-        found = os.stat(os.path.join(where, "store", "data.mdb"))
+        file_stat = os.stat(os.path.join(data_dir, "store", "data.mdb"))
     except ABSENT:
         return False  # The store is in memory.
-    file = b"%d" % found.st_ino
-    known = read_fact(engine.view(), FILE)
-    if known == file:
+    inode = b"%d" % file_stat.st_ino
+    stored_inode = read_fact(engine.view(), FILE)
+    if stored_inode == inode:
         return False
-    moved = known is not None
+    has_moved = stored_inode is not None
     actor_epoch = random_epoch(rng)
 
     def job(txn: Transaction) -> None:
-        write_fact(txn, FILE, file)
-        if moved:
+        write_fact(txn, FILE, inode)
+        if has_moved:
             actor_epochs.start_actor_epoch(txn, actor_epoch)
 
     outcomes = engine.commit([frees_space(job)])
-    if moved:
+    if has_moved:
         sole_outcome(outcomes)  # Without the new epoch, this node must not start.
         log.warn(
             "The data directory {where} was copied or moved. If a node still runs on the original, "
             "stop one of the two. This node now uses a new vector clock actor.",
-            where=where,
+            where=data_dir,
         )
-    return moved
+    return has_moved

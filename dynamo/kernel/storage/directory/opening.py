@@ -40,7 +40,8 @@ from dynamo.kernel.storage.state.store_format import check_format, format_in
 from dynamo.log import make_logger
 from dynamo.runtime.paths import exists, has_entries, lexists
 
-STORE, RUN = b"store", b"run"
+STORE = b"store"
+RUN = b"run"
 """`meta` keys of the random store id and run id, which `dynamo.kernel.storage.disk.label` also
 writes beside the chunks."""
 
@@ -53,19 +54,19 @@ SUSPECT = "suspect"
 log = make_logger()
 
 
-def request_integrity_check(where: Path) -> None:
+def request_integrity_check(data_dir: Path) -> None:
     """Request a full integrity check of the store at the next start. Thread-safe."""
     for _ in range(2):
         with suppress(OSError):
-            (where / "store" / SUSPECT).touch(0o600)
+            (data_dir / "store" / SUSPECT).touch(0o600)
             return
-        SpaceReserve(str(where / "store" / DATA_FILE), HELD_BYTES, 0).release()
+        SpaceReserve(str(data_dir / "store" / DATA_FILE), HELD_BYTES, 0).release()
 
 
 def open_directory(
     config: Settings,
     reactor: Any,
-    on_damage: Callable[[str], object] = lambda why: None,
+    on_damage: Callable[[str], object] = lambda reason: None,
     *,
     is_missed: bool = False,
 ) -> LocalDisk:
@@ -75,27 +76,27 @@ def open_directory(
     repairs the store. `is_missed` means that the directory is known to have held the only replicas
     of some files.
     """
-    opening = _Opening(config, Random(os.urandom(32)), is_missed)
-    opening.prepare()
+    opener = _Opening(config, Random(os.urandom(32)), is_missed)
+    opener.prepare()
 
-    def damaged(why: str) -> None:
+    def handle_damage(reason: str) -> None:
         request_integrity_check(config.node.data_dir)
-        on_damage(why)
+        on_damage(reason)
 
     try:
-        disk = LocalDisk(config.node.data_dir, reactor, damaged)
+        disk = LocalDisk(config.node.data_dir, reactor, handle_damage)
     except Corrupt:
-        opening.prepare("LMDB refuses to open it")
-        disk = LocalDisk(config.node.data_dir, reactor, damaged)
-    opening.begin_run(disk)
+        opener.prepare("LMDB refuses to open it")
+        disk = LocalDisk(config.node.data_dir, reactor, handle_damage)
+    opener.begin_run(disk)
     return disk
 
 
 def check_directory(config: Settings, *, is_missed: bool = False) -> None:
     """Raise as `open_directory` would for a missing or foreign part, but change nothing."""
-    opening = _Opening(config, Random(0), is_missed)
-    if opening.find_store():
-        opening.check_store()
+    opener = _Opening(config, Random(0), is_missed)
+    if opener.find_store():
+        opener.check_store()
 
 
 @attrs.define
@@ -128,18 +129,18 @@ class _Opening:
                 return
             self.store.mkdir(exist_ok=True)
         with closing(DirectoryLock(str(self.store))):
-            suspect = self.store / SUSPECT
-            self.check_store(damage, is_suspect=exists(suspect))
+            suspect_marker = self.store / SUSPECT
+            self.check_store(damage, is_suspect=exists(suspect_marker))
             if not self.found.is_foreign:
                 self._repair()
-            if exists(suspect) and not self.found.damage:
+            if exists(suspect_marker) and not self.found.damage:
                 log.info("This node has read its whole store, and found no damage.")
-            suspect.unlink(missing_ok=True)
+            suspect_marker.unlink(missing_ok=True)
 
     def find_store(self) -> bool:
         """Return whether a store exists. Raise `DynamoError` if one is missing."""
         self.label = read_label(self.config.node.data_dir)
-        if not (has_store := any(lexists(self.store / n) for n in (DATA_FILE, LOCK_FILE))):
+        if not (has_store := any(lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE))):
             self._check_store_is_new()
         return has_store
 
@@ -158,29 +159,34 @@ class _Opening:
         label = self.label
         engine = disk.engine
         chunks = disk.chunks
-        store = self.found.fact(STORE).decode() or (label.store if label else self._random_text())
-        run = self._random_text()
+        store_id = self.found.fact(STORE).decode() or (
+            label.store if label else self._random_text()
+        )
+        run_id = self._random_text()
 
         @frees_space
         def job(txn: Transaction) -> None:
-            write_fact(txn, STORE, store.encode())
-            write_fact(txn, RUN, run.encode())
+            write_fact(txn, STORE, store_id.encode())
+            write_fact(txn, RUN, run_id.encode())
 
-        def present() -> tuple[ChunkLabel, bytes]:
+        def current_label() -> tuple[ChunkLabel, bytes]:
             members = None
             with suppress(DynamoError):  # The store may be closed already.
                 members = read_fact(engine.view(), REMEMBERED_KEY)
-            is_sure = is_marked and not chunks.is_doubted
+            is_verified = is_run_stored and not chunks.is_doubted
             return ChunkLabel(
-                name, store, run if is_sure else "", engine.last_commit
+                name, store_id, run_id if is_verified else "", engine.last_commit
             ), members or b""
 
-        is_marked = engine.commit([job]) == [None]
-        is_same = engine.commit([frees_space(partial(recheck_lost_records, self.store))]) == [0]
-        is_whole = is_same and self.is_same_state and all(map(chunks.has, self.found.chunks))
-        if not is_whole and (self.found.chunks or self._has_chunks()):
+        is_run_stored = engine.commit([job]) == [None]
+        recheck_job = frees_space(partial(recheck_lost_records, self.store))
+        is_unchanged = engine.commit([recheck_job]) == [0]
+        is_complete = (
+            is_unchanged and self.is_same_state and all(map(chunks.has, self.found.chunks))
+        )
+        if not is_complete and (self.found.chunks or self._has_chunks()):
             chunks.doubt()
-        disk.keep_label(present)
+        disk.keep_label(current_label)
         with suppress(OSError):
             (self.config.node.data_dir / CONSENT).unlink()
 
@@ -202,89 +208,102 @@ class _Opening:
 
     def _check_parts(self) -> None:
         """Raise `DynamoError` unless this node may use the store and the chunks together."""
-        found = self.found
+        inspection = self.found
         label = self.label
-        facts = [(row, found.meta[row]) for row in (ACTOR, IDENTITY) if row in found.meta]
-        if format_in(found.meta) or not found.damage:
-            check_format(format_in(found.meta), facts)
-        owner = node_of(found.fact(ACTOR).decode())
-        store = found.fact(STORE).decode()
+        facts = [(row, inspection.meta[row]) for row in (ACTOR, IDENTITY) if row in inspection.meta]
+        if format_in(inspection.meta) or not inspection.damage:
+            check_format(format_in(inspection.meta), facts)
+        owner = node_of(inspection.fact(ACTOR).decode())
+        store_id = inspection.fact(STORE).decode()
         if label is not None and (
-            store not in ("", label.store) or (not store and owner not in ("", label.node))
+            store_id not in ("", label.store) or (not store_id and owner not in ("", label.node))
         ):
-            other = "another store of that node" if owner == label.node else f"node {label.node}"
+            chunks_owner = (
+                "another store of that node" if owner == label.node else f"node {label.node}"
+            )
             self._refuse(
                 f"{self.store} has a store of node {owner or 'without a name'}, but {self.chunks} "
-                f"belongs to {other}. Mount the right disks, or restore the right directories.",
+                f"belongs to {chunks_owner}. Mount the right disks, or restore the right "
+                "directories.",
                 "the right directory is lost",
             )
-        if not owner and label is not None and (found.damage or label.commit > found.commit):
+        if (
+            not owner
+            and label is not None
+            and (inspection.damage or label.commit > inspection.commit)
+        ):
             owner = label.node
-        check_owner(self.config, owner, found.fact(CLUSTER).decode())
-        if found.damage and self.is_missed and (found.missing_bytes or not found.commit):
+        check_owner(self.config, owner, inspection.fact(CLUSTER).decode())
+        if (
+            inspection.damage
+            and self.is_missed
+            and (inspection.missing_bytes or not inspection.commit)
+        ):
             self._refuse(
-                f"{self.store / DATA_FILE} is incomplete ({found.damage}), and no other node has "
-                "replicas of some of its files. If it is being copied, let the copy finish.",
+                f"{self.store / DATA_FILE} is incomplete ({inspection.damage}), and no other node "
+                "has replicas of some of its files. If it is being copied, let the copy finish.",
                 "the rest of it is lost",
             )
-        if not (found.damage or found.meta) and self._has_chunks():
+        if not (inspection.damage or inspection.meta) and self._has_chunks():
             self._check_store_is_new()
         # An empty directory may be the mount point of an unmounted disk.
         is_unmounted = lexists(self.chunks) and not has_entries(self.chunks)
-        is_missed = found.chunks and label is None and not self._has_chunks()
-        if (is_unmounted and store) or (is_missed and (exists(self.chunks) or self._is_alone())):
+        are_chunks_missing = inspection.chunks and label is None and not self._has_chunks()
+        if (is_unmounted and store_id) or (
+            are_chunks_missing and (exists(self.chunks) or self._is_alone())
+        ):
             self._refuse(
                 f"{self.chunks} is empty or missing, but the store keeps the contents of large "
                 "files there. If the chunks are on a separate disk, mount it. If they were "
                 "moved, move them back.",
                 "the chunks are lost",
             )
-        if is_missed:
+        if are_chunks_missing:
             log.warn(
                 "The chunks in {folder} are missing. This node fetches them from other members, "
                 "if there are any.",
                 folder=self.chunks,
             )
 
-    def _refuse(self, why: str, loss: str) -> None:
+    def _refuse(self, reason: str, loss: str) -> None:
         """Raise `DynamoError`, unless the operator has accepted the loss."""
-        consent = self.config.node.data_dir / CONSENT
-        if not exists(consent):
+        consent_marker = self.config.node.data_dir / CONSENT
+        if not exists(consent_marker):
             raise DynamoError(
-                f"{why} Nothing was changed. Only if {loss} permanently, run `touch {consent}` and "
-                "start again. The node then deletes nothing, and recovers missing data from other "
-                "members, if there are any."
+                f"{reason} Nothing was changed. Only if {loss} permanently, run "
+                f"`touch {consent_marker}` and start again. The node then deletes nothing, and "
+                "recovers missing data from other members, if there are any."
             )
 
     def _repair(self) -> None:
-        found = self.found
+        inspection = self.found
         label = self.label
-        data = self.store / DATA_FILE
-        if not found.damage:
-            if found.missing_bytes:
-                log.warn("{file} was too short, but only lacked unused pages.", file=data)
-                os.truncate(data, data.stat().st_size + found.missing_bytes)
-            if label is not None and label.commit > found.commit:
+        data_file = self.store / DATA_FILE
+        if not inspection.damage:
+            if inspection.missing_bytes:
+                log.warn("{file} was too short, but only lacked unused pages.", file=data_file)
+                os.truncate(data_file, data_file.stat().st_size + inspection.missing_bytes)
+            if label is not None and label.commit > inspection.commit:
                 log.warn(
                     "{file} is older than the chunks beside it, as after a restore from a copy. "
                     "Unreferenced chunks are retained. If a newer store exists, stop this "
                     "node and restore that store.",
-                    file=data,
+                    file=data_file,
                 )
             elif label is not None:
-                self.is_same_state = label.run == found.fact(RUN).decode() != ""
+                self.is_same_state = label.run == inspection.fact(RUN).decode() != ""
             return
-        if not (exists(data) and data.stat().st_size) and not self._has_had_store():
-            log.warn("{file} is empty. This node starts with a new store.", file=data)
+        if not (exists(data_file) and data_file.stat().st_size) and not self._has_had_store():
+            log.warn("{file} is empty. This node starts with a new store.", file=data_file)
             return  # Most likely the very first start was interrupted.
         log.error(
             "{file} is damaged: {why}. This node rebuilds it from what can be read, which may take "
             "some minutes.",
-            file=data,
-            why=found.damage,
+            file=data_file,
+            why=inspection.damage,
         )
-        given = RebuildInputs(
-            damage=found.damage,
+        inputs = RebuildInputs(
+            damage=inspection.damage,
             is_alone=self._is_alone(),
             copies=self.config.replication.n,
             actor_epoch=random_epoch(self.rng),
@@ -292,8 +311,8 @@ class _Opening:
             if self._members()
             else {},
         )
-        told, is_loss = replace_store(self.store, given)
-        (log.error if is_loss else log.warn)("{told}", told=told)
+        report, is_loss = replace_store(self.store, inputs)
+        (log.error if is_loss else log.warn)("{told}", told=report)
 
     def _is_alone(self) -> bool:
         """Return True if neither the data directory nor the configuration mentions another host.
@@ -301,11 +320,11 @@ class _Opening:
         Other processes on this host do not count, since they hold no replicas of these files.
         """
         config = self.config
-        own = [self.config.node.host]
+        local_hosts = [self.config.node.host]
         if layout := self.found.fact(LAYOUT_ROW):
-            return hosts_of(LAYOUT.decode(layout).names()) == own
+            return hosts_of(LAYOUT.decode(layout).names()) == local_hosts
         if members := self._members():
-            return hosts_of(members) == own
+            return hosts_of(members) == local_hosts
         seeds = set(config.cluster.seeds) - {config.listen.cluster, config.advertise.cluster}
         return not seeds
 
@@ -315,7 +334,7 @@ class _Opening:
             members = REMEMBERED.decode(read_members(self.config.node.data_dir))
         except Corrupt:
             return set()
-        return {each.name for each in members if not each.has_left} - {self.config.node.name}
+        return {member.name for member in members if not member.has_left} - {self.config.node.name}
 
     def _has_had_store(self) -> bool:
         """Return True if there is a label or a chunk. Raise `OSError` for an unreadable label."""

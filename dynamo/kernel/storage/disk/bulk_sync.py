@@ -39,14 +39,14 @@ class BulkSync:
         self._handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self.close = weakref.finalize(self, os.close, self._handle)
 
-    def sync(self, paths: Collection[str], times: SyncTimes | None = None) -> None:
+    def sync(self, paths: Collection[str], sync_times: SyncTimes | None = None) -> None:
         """Make those of the paths durable that still exist. Raises `OSError`.
 
-        `times` records the latency of each system call.
+        `sync_times` records the latency of each system call.
         """
-        measure = call if times is None else times.measure
-        dirty_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_EACH * len(paths))
-        if self.has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= dirty_max:
+        measure = call if sync_times is None else sync_times.measure
+        dirty_bytes_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_EACH * len(paths))
+        if self.has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= dirty_bytes_max:
             measure(partial(syncfs, self._handle))
             return
         for path in paths:
@@ -72,17 +72,17 @@ def dirty_bytes() -> float:
     return inf
 
 
-def syncfs(handle: int) -> None:
+def syncfs(fd: int) -> None:
     """Sync the file system of an open directory. Raises `OSError`."""
-    if _libc.syncfs(handle):
+    if _libc.syncfs(fd):
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
-    os.utime(handle)  # Fails if an error made the file system read-only, which `syncfs` ignores.
+    os.utime(fd)  # Fails if an error made the file system read-only, which `syncfs` ignores.
 
 
 def _fsync(path: str) -> None:
-    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(handle)
+        os.fsync(fd)
     finally:
-        os.close(handle)
+        os.close(fd)

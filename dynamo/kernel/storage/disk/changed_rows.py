@@ -22,14 +22,14 @@ class ChangedRows:
         self.old_values: dict[tuple[str, bytes], bytes | None] = {}
         self.has_overflowed = False
 
-    def add(self, replaced: Iterable[tuple[str, bytes, bytes | None]]) -> None:
+    def add(self, writes: Iterable[tuple[str, bytes, bytes | None]]) -> None:
         """Note the table, key and previous value of each write."""
         if self.has_overflowed:
             return
-        for table, key, old in replaced:
+        for table, key, old_value in writes:
             if table in self._tables and (table, key) not in self.old_values:
-                self.old_values[table, key] = old
-                self._size += ROW_OVERHEAD_BYTES + len(key) + len(old or b"")
+                self.old_values[table, key] = old_value
+                self._size += ROW_OVERHEAD_BYTES + len(key) + len(old_value or b"")
         if self._size > CHANGED_BYTES_MAX:
             self.has_overflowed = True
             self.old_values.clear()

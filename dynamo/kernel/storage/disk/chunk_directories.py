@@ -47,21 +47,21 @@ class ChunkDirectory:
         """Move a file into this directory, replacing any old one. Raises `OSError`."""
         path = self.path_of(digest)
         with self.lock:
-            replaced = file_size(path) or 0
+            replaced_bytes = file_size(path) or 0
             os.rename(source, path)
-            self._resize(digest, replaced, size)
+            self._resize(digest, replaced_bytes, size)
 
-    def remove(self, digest: bytes, move_to: str | None = None) -> None:
+    def remove(self, digest: bytes, destination: str | None = None) -> None:
         """Delete a file if it exists, or move it to another directory. Raises `OSError`."""
         path = self.path_of(digest)
         with self.lock:
             if (size := file_size(path)) is None:
                 return
-            if move_to is None:
+            if destination is None:
                 os.unlink(path)
             else:
-                os.makedirs(move_to, exist_ok=True)
-                os.rename(path, os.path.join(move_to, digest.hex()))
+                os.makedirs(destination, exist_ok=True)
+                os.rename(path, os.path.join(destination, digest.hex()))
             self._resize(digest, size, 0)
 
     def digests(self) -> list[bytes]:
@@ -75,21 +75,21 @@ class ChunkDirectory:
 
     def count(self) -> None:
         """Recompute `bytes_used` without blocking writers."""
-        changed: dict[bytes, int] = {}
-        self._changed = changed
+        changed_sizes: dict[bytes, int] = {}
+        self._changed = changed_sizes
         try:
             sizes = {digest: file_size(self.path_of(digest)) or 0 for digest in self.digests()}
             with self.lock:
-                self.bytes_used = sum((sizes | changed).values())
+                self.bytes_used = sum((sizes | changed_sizes).values())
         finally:
             with self.lock:
                 self._changed = None
 
-    def _resize(self, digest: bytes, old: int, new: int) -> None:
+    def _resize(self, digest: bytes, old_size: int, new_size: int) -> None:
         if self.bytes_used is not None:
-            self.bytes_used = max(self.bytes_used + new - old, 0)
+            self.bytes_used = max(self.bytes_used + new_size - old_size, 0)
         if self._changed is not None:
-            self._changed[digest] = new
+            self._changed[digest] = new_size
 
 
 class ChunkDirectories:
@@ -115,15 +115,15 @@ class ChunkDirectories:
     def bytes_used(self) -> int:
         return sum(directory.bytes_used or 0 for directory in self.all)
 
-    def count(self, first: int) -> None:
-        self.all[first].count()
+    def count(self, first_byte: int) -> None:
+        self.all[first_byte].count()
         if all(directory.bytes_used is not None for directory in self.all):
-            self.next_count = (first + 1) % len(self.all)
+            self.next_count = (first_byte + 1) % len(self.all)
 
     def save_usage(self) -> None:
         """Save the byte counts without a sync, if the file system has extended attributes."""
         if self.next_count is not None and sys.platform == "linux":
-            usage = _USAGE.pack(self.next_count, *(each.bytes_used for each in self.all))
+            usage = _USAGE.pack(self.next_count, *(directory.bytes_used for directory in self.all))
             if usage != self._saved:
                 with suppress(OSError):
                     os.setxattr(self._root, USAGE_ATTRIBUTE, usage)
@@ -146,8 +146,8 @@ class ChunkDirectories:
 
     def _fingerprint(self) -> bytes:
         """Identify the directories' state, and the boot, because a reboot may run fsck."""
-        found = [os.stat(directory.path) for directory in self.all]
-        state = disk_space(self._root).id, [(each.st_ino, each.st_ctime_ns) for each in found]
+        stats = [os.stat(directory.path) for directory in self.all]
+        state = disk_space(self._root).id, [(stat.st_ino, stat.st_ctime_ns) for stat in stats]
         return blake2b(repr(state).encode()).digest()
 
 

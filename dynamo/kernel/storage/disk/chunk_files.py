@@ -58,51 +58,51 @@ _WINDOW_LOG_MAX = 20
 
 def compress(digest: bytes, data: bytes) -> bytes | None:
     """Return the compressed file of a chunk, or None if that would save too little."""
-    packer = zstd.ZstdCompressor(LEVEL)
-    frames = [packer.compress(block, packer.FLUSH_FRAME) for block in _blocks(data)]
-    head_bytes = _HEAD.size + _ENTRY.size * len(frames)
-    ends = [*accumulate(map(len, frames), initial=head_bytes)]
-    if ends[-1] > len(data) * (1 - SAVING_MIN):
+    compressor = zstd.ZstdCompressor(LEVEL)
+    frames = [compressor.compress(block, compressor.FLUSH_FRAME) for block in _blocks(data)]
+    header_bytes = _HEAD.size + _ENTRY.size * len(frames)
+    frame_ends = [*accumulate(map(len, frames), initial=header_bytes)]
+    if frame_ends[-1] > len(data) * (1 - SAVING_MIN):
         return None
-    entries = map(_ENTRY.pack, ends[1:], _checksums(digest, data))
-    return b"".join([_HEAD.pack(_SKIPPABLE, head_bytes - 8, digest), *entries, *frames])
+    entries = map(_ENTRY.pack, frame_ends[1:], _checksums(digest, data))
+    return b"".join([_HEAD.pack(_SKIPPABLE, header_bytes - 8, digest), *entries, *frames])
 
 
-def content_of(digest: bytes, stored: bytes) -> bytes:
+def content_of(digest: bytes, file_content: bytes) -> bytes:
     """Decompress a chunk file's content if necessary. The caller verifies the digest."""
-    bounds, _ = _table(digest, stored)
-    return _unpack(stored, bounds) if bounds else stored
+    bounds, _ = _table(digest, file_content)
+    return _unpack(file_content, bounds) if bounds else file_content
 
 
-def content_bytes(handle: int, digest: bytes) -> int:
+def content_bytes(fd: int, digest: bytes) -> int:
     """Return the length of the chunk in an open file, before compression. Raises `OSError`."""
-    bounds, _ = _table(digest, os.pread(handle, _HEAD_BYTES_MAX, 0))
+    bounds, _ = _table(digest, os.pread(fd, _HEAD_BYTES_MAX, 0))
     if not bounds:
-        return os.fstat(handle).st_size
-    last = os.pread(handle, bounds[-1] - bounds[-2], bounds[-2])
-    return (len(bounds) - 2) * BLOCK_BYTES + len(_unpack(last, [0, len(last)]))
+        return os.fstat(fd).st_size
+    last_frame = os.pread(fd, bounds[-1] - bounds[-2], bounds[-2])
+    return (len(bounds) - 2) * BLOCK_BYTES + len(_unpack(last_frame, [0, len(last_frame)]))
 
 
 def store_block_checksums(file: int | str, digest: bytes, data: bytes) -> None:
     """Store the block checksums of verified data in an extended attribute, if supported."""
     if len(data) > BLOCK_BYTES and sys.platform == "linux":
-        sums = _checksums(digest, data)
+        checksums = _checksums(digest, data)
         with suppress(OSError):
-            os.setxattr(file, ATTRIBUTE, struct.pack(f"<{len(sums)}I", *sums))
+            os.setxattr(file, ATTRIBUTE, struct.pack(f"<{len(checksums)}I", *checksums))
 
 
-def lacks_checksums(handle: int, *, are_doubted: bool) -> bool:
+def lacks_checksums(fd: int, *, are_doubted: bool) -> bool:
     """Return True if block checksums are supported, and are missing or suspect for this file."""
     try:
         if sys.platform == "linux":
-            os.getxattr(handle, ATTRIBUTE)
+            os.getxattr(fd, ATTRIBUTE)
     except OSError as error:
         return error.errno == errno.ENODATA
     return are_doubted
 
 
 def read_range(
-    handle: int,
+    fd: int,
     digest: bytes,
     start: int,
     stop: int,
@@ -112,29 +112,29 @@ def read_range(
 
     Return None if the checksums are missing or wrong, so that the whole chunk must be verified.
     """
-    first = start // BLOCK_BYTES
+    first_block = start // BLOCK_BYTES
     end_block = -(-stop // BLOCK_BYTES)
     bounds = list[int]()
-    sums = _stored_block_checksums(handle)
-    if not sums:
-        bounds, sums = _table(digest, bytes(pread(handle, _HEAD_BYTES_MAX, 0)))
-    if not first < end_block <= len(sums):
+    checksums = _stored_block_checksums(fd)
+    if not checksums:
+        bounds, checksums = _table(digest, bytes(pread(fd, _HEAD_BYTES_MAX, 0)))
+    if not first_block < end_block <= len(checksums):
         return None
     data: bytes | memoryview
     if bounds:
-        at = bounds[first]
-        frames = pread(handle, bounds[end_block] - at, at)
-        data = _unpack(frames, [bound - at for bound in bounds[first : end_block + 1]])
+        offset = bounds[first_block]
+        frames = pread(fd, bounds[end_block] - offset, offset)
+        data = _unpack(frames, [bound - offset for bound in bounds[first_block : end_block + 1]])
     else:
-        data = pread(handle, (end_block - first) * BLOCK_BYTES, first * BLOCK_BYTES)
-    if not _is_intact(digest, data, sums[first:end_block]):
+        data = pread(fd, (end_block - first_block) * BLOCK_BYTES, first_block * BLOCK_BYTES)
+    if not _is_intact(digest, data, checksums[first_block:end_block]):
         return None
-    return bytes(data[start - first * BLOCK_BYTES : stop - first * BLOCK_BYTES])
+    return bytes(data[start - first_block * BLOCK_BYTES : stop - first_block * BLOCK_BYTES])
 
 
 def _blocks(data: bytes) -> list[memoryview]:
     view = memoryview(data)
-    return [view[at : at + BLOCK_BYTES] for at in range(0, len(data), BLOCK_BYTES)]
+    return [view[offset : offset + BLOCK_BYTES] for offset in range(0, len(data), BLOCK_BYTES)]
 
 
 def _checksums(digest: bytes, data: bytes) -> list[int]:
@@ -143,47 +143,51 @@ def _checksums(digest: bytes, data: bytes) -> list[int]:
     return [crc32c(block, seed) for block in _blocks(data)]
 
 
-def _is_intact(digest: bytes, data: bytes | memoryview, sums: list[int]) -> bool:
-    """Verify consecutive blocks against their checksums `sums`.
+def _is_intact(digest: bytes, data: bytes | memoryview, checksums: list[int]) -> bool:
+    """Verify consecutive blocks against their checksums.
 
     The checksums are combined, because one CRC call per block would reacquire the GIL each time.
     """
-    if -(-len(data) // BLOCK_BYTES) != len(sums):
+    if -(-len(data) // BLOCK_BYTES) != len(checksums):
         return False
-    expected = seed = int.from_bytes(digest[:4])
-    for number, checksum in enumerate(sums):
-        size = min(BLOCK_BYTES, len(data) - number * BLOCK_BYTES)
-        expected = combine_crc32c(expected ^ seed, checksum, size)
-    return bool(crc32c(data, seed) == expected)
+    expected_crc = seed = int.from_bytes(digest[:4])
+    for index, checksum in enumerate(checksums):
+        size = min(BLOCK_BYTES, len(data) - index * BLOCK_BYTES)
+        expected_crc = combine_crc32c(expected_crc ^ seed, checksum, size)
+    return bool(crc32c(data, seed) == expected_crc)
 
 
-def _stored_block_checksums(handle: int) -> list[int]:
+def _stored_block_checksums(fd: int) -> list[int]:
     with suppress(OSError):
         if sys.platform == "linux":
-            attribute = os.getxattr(handle, ATTRIBUTE)
+            attribute = os.getxattr(fd, ATTRIBUTE)
             return [*struct.unpack_from(f"<{len(attribute) // 4}I", attribute)]
     return []
 
 
-def _table(digest: bytes, stored: bytes) -> tuple[list[int], list[int]]:
+def _table(digest: bytes, file_content: bytes) -> tuple[list[int], list[int]]:
     """Parse a compressed file's header into frame offsets and block checksums.
 
     Both lists are empty for a plain or corrupt file.
     """
-    if len(stored) < _HEAD.size:
+    if len(file_content) < _HEAD.size:
         return [], []
-    mark, rest, name = _HEAD.unpack_from(stored)
-    table = stored[_HEAD.size : 8 + rest] if (mark, name) == (_SKIPPABLE, digest) else b""
+    magic, frame_bytes, header_digest = _HEAD.unpack_from(file_content)
+    table = (
+        file_content[_HEAD.size : 8 + frame_bytes]
+        if (magic, header_digest) == (_SKIPPABLE, digest)
+        else b""
+    )
     if not 0 < len(table) < _HEAD_BYTES_MAX or len(table) % _ENTRY.size:
         return [], []
-    ends, sums = zip(*_ENTRY.iter_unpack(table), strict=True)
-    bounds = [8 + rest, *ends]
-    if not all(0 < end - at < 2 * BLOCK_BYTES for at, end in pairwise(bounds)):
+    frame_ends, checksums = zip(*_ENTRY.iter_unpack(table), strict=True)
+    bounds = [8 + frame_bytes, *frame_ends]
+    if not all(0 < end - start < 2 * BLOCK_BYTES for start, end in pairwise(bounds)):
         return [], []
-    return bounds, [*sums]
+    return bounds, [*checksums]
 
 
-def _unpack(stored: bytes | memoryview, bounds: list[int]) -> bytes:
+def _unpack(file_content: bytes | memoryview, bounds: list[int]) -> bytes:
     """Return the blocks in the frames between these bounds, or b"" if one is damaged.
 
     Raises `OSError` without zstd, so that an intact chunk is not discarded as corrupt.
@@ -191,11 +195,11 @@ def _unpack(stored: bytes | memoryview, bounds: list[int]) -> bytes:
     if not HAS_ZSTD:
         raise OSError(errno.ENOTSUP, "it is compressed, and this Python has no zstd module")
     options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
-    view = memoryview(stored)
+    view = memoryview(file_content)
     try:
         return b"".join(
-            zstd.ZstdDecompressor(options=options).decompress(view[at:end], BLOCK_BYTES)
-            for at, end in pairwise(bounds)
+            zstd.ZstdDecompressor(options=options).decompress(view[start:end], BLOCK_BYTES)
+            for start, end in pairwise(bounds)
         )
     except zstd.ZstdError:
         return b""

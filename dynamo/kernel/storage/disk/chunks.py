@@ -137,8 +137,8 @@ class Chunks(Protocol):
         `StorageFault` if the error may be transient.
         """
 
-    def names(self, first: int) -> Deferred[list[bytes]]:
-        """Return the digests with the first byte `first`, or those `IN_QUARANTINE`, in order."""
+    def names(self, first_byte: int) -> Deferred[list[bytes]]:
+        """Return the digests that begin with `first_byte`, or those `IN_QUARANTINE`, in order."""
 
     def has(self, digest: bytes) -> bool:
         """Return True if the chunk exists and is durable. Its content is not verified."""
@@ -149,8 +149,8 @@ class Chunks(Protocol):
     def set_aside(self, digest: bytes) -> None:
         """Move the chunk to `unclaimed/`, if it exists, even in quarantine."""
 
-    def count(self, first: int) -> Deferred[None]:
-        """Recompute the share of the chunk directory `first` (0 to 255) in `bytes_used`."""
+    def count(self, first_byte: int) -> Deferred[None]:
+        """Recompute the share of the chunk directory `first_byte` (0 to 255) in `bytes_used`."""
 
     def next_count(self) -> int | None:
         """Return the chunk directory (0 to 255) to recount next, or None if sizes are unknown."""
@@ -173,9 +173,11 @@ class _LocalFiles:
             self.bulk.sync([chunk.path for chunk in chunks if not chunk.is_synced])
 
     def rename(self, chunk: StagedChunk) -> None:
-        add = partial(self.directories.of(chunk.digest).add, chunk.digest, chunk.path, chunk.size)
+        add_file = partial(
+            self.directories.of(chunk.digest).add, chunk.digest, chunk.path, chunk.size
+        )
         with _translating_write_errors():
-            self.folders.call_restoring(add)
+            self.folders.call_restoring(add_file)
 
     def sync_names(self, digests: Sequence[bytes]) -> None:
         paths = {self.directories.of(digest).path for digest in digests}
@@ -230,8 +232,8 @@ class FileChunks:
                 f"{remedy(error.errno).capitalize()}."
             ) from error
         with suppress(OSError):
-            for unfinished in os.listdir(self._temp):
-                os.unlink(os.path.join(self._temp, unfinished))
+            for temp_name in os.listdir(self._temp):
+                os.unlink(os.path.join(self._temp, temp_name))
         self._files = _LocalFiles(self._directories, self.folders, self._bulk, self.syncs)
         self._staging = StagingArea(self._files)
         # The previous process may have died between a rename and its sync.
@@ -310,19 +312,21 @@ class FileChunks:
         if self._warm is None or stop is None or stop - start > RANGE_BYTES_MAX:
             return self._run(read)
         if self._warm.has(digest):
-            if found := self._warm.read(self._path(digest), digest, start, stop):
-                return succeed(found)
+            if data := self._warm.read(self._path(digest), digest, start, stop):
+                return succeed(data)
             read = partial(self._read_ahead, digest, start, stop)
         return self._run(read).addCallback(_mark_warm, self._warm, digest)
 
-    def names(self, first: int) -> Deferred[list[bytes]]:
-        directory = self._quarantine if first == IN_QUARANTINE else self._directories.all[first]
+    def names(self, first_byte: int) -> Deferred[list[bytes]]:
+        directory = (
+            self._quarantine if first_byte == IN_QUARANTINE else self._directories.all[first_byte]
+        )
         return self._run(directory.digests)
 
     def has(self, digest: bytes) -> bool:
         # The order matters. A name counts as unsynced before the file appears.
-        found = os.access(self._path(digest), os.F_OK)  # Cheaper than `os.path.exists`.
-        return found and not self._staging.has_unsynced_name(digest)
+        is_present = os.access(self._path(digest), os.F_OK)  # Cheaper than `os.path.exists`.
+        return is_present and not self._staging.has_unsynced_name(digest)
 
     def delete(self, digest: bytes) -> None:
         self._staging.discard(digest)
@@ -331,16 +335,16 @@ class FileChunks:
     def set_aside(self, digest: bytes) -> None:
         self._remove(digest, self._unclaimed)
 
-    def _remove(self, digest: bytes, folder: str | None) -> None:
+    def _remove(self, digest: bytes, destination: str | None) -> None:
         try:
             with (directory := self._directories.of(digest)).lock:
-                self._quarantine.remove(digest, folder)
-                directory.remove(digest, folder)
+                self._quarantine.remove(digest, destination)
+                directory.remove(digest, destination)
         except OSError as error:
             raise StorageFault(f"A chunk cannot be removed: {error.strerror}") from error
 
-    def count(self, first: int) -> Deferred[None]:
-        return self._run(partial(self._directories.count, first))
+    def count(self, first_byte: int) -> Deferred[None]:
+        return self._run(partial(self._directories.count, first_byte))
 
     def next_count(self) -> int | None:
         return self._directories.next_count
@@ -349,16 +353,16 @@ class FileChunks:
         return self._directories.bytes_used() + self._staging.bytes_staged
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
-        reserve = self._reserve_bytes // 2 if uses_reserve else self._reserve_bytes
+        reserve_bytes = self._reserve_bytes // 2 if uses_reserve else self._reserve_bytes
         try:
-            return max(bytes_free(self._directory) - reserve, 0)
+            return max(bytes_free(self._directory) - reserve_bytes, 0)
         except OSError:
             return None  # The next write reports the fault.
 
     def measure(self, digest: bytes) -> ChunkSize:
         with suppress(OSError), open(self._path(digest), "rb", buffering=0) as file:
-            handle = file.fileno()
-            return ChunkSize(os.fstat(handle).st_size, chunk_files.content_bytes(handle, digest))
+            fd = file.fileno()
+            return ChunkSize(os.fstat(fd).st_size, chunk_files.content_bytes(fd, digest))
         return ChunkSize()
 
     def _write(
@@ -372,42 +376,44 @@ class FileChunks:
         with self._writing[digest[0]], _translating_write_errors():
             self.folders.check()
             chunk = staging.get(digest)
-            replaced = file_size(path)
-            if replaced is None:
-                replaced = file_size(self._quarantine.path_of(digest))
+            replaced_bytes = file_size(path)
+            if replaced_bytes is None:
+                replaced_bytes = file_size(self._quarantine.path_of(digest))
             elif _is_intact(path, digest):
                 self.sync([digest])
                 return None
-            chunk = chunk or self._stage(digest, data, uses_reserve, replaced or 0)
-        if not defers_sync or replaced is not None or chunk.is_synced or staging.is_failing:
+            chunk = chunk or self._stage(digest, data, uses_reserve, replaced_bytes or 0)
+        if not defers_sync or replaced_bytes is not None or chunk.is_synced or staging.is_failing:
             return chunk
         if staging.is_full:
             self._flush(chunk)
         return None
 
-    def _stage(self, digest: bytes, data: bytes, uses_reserve: bool, replaced: int) -> StagedChunk:
-        """Write a temporary file. It needs no free space for the `replaced` bytes of a bad copy."""
-        compressed = chunk_files.compress(digest, data) if self._compresses else None
-        stored = compressed or data
-        fault_before = self._staging.last_fault
+    def _stage(
+        self, digest: bytes, data: bytes, uses_reserve: bool, replaced_bytes: int
+    ) -> StagedChunk:
+        """Write a temporary file. The `replaced_bytes` of a bad copy count as free space."""
+        compressed_data = chunk_files.compress(digest, data) if self._compresses else None
+        file_content = compressed_data or data
+        previous_fault = self._staging.last_fault
         path = f"{self._temp}/{digest.hex()}.{next(self._numbers)}"
         # If each file needs its own sync, the writers do those in parallel.
-        chunk = StagedChunk(digest, path, len(stored), is_synced=not self._bulk.has_syncfs)
+        chunk = StagedChunk(digest, path, len(file_content), is_synced=not self._bulk.has_syncfs)
 
         def write() -> None:
-            free = self.free_bytes(uses_reserve=uses_reserve) if self._reserve_bytes else None
-            if free is not None and free + replaced < chunk.size:
+            free_bytes = self.free_bytes(uses_reserve=uses_reserve) if self._reserve_bytes else None
+            if free_bytes is not None and free_bytes + replaced_bytes < chunk.size:
                 raise StorageFull
-            write_file(path, stored, sync=chunk.is_synced)
+            write_file(path, file_content, sync=chunk.is_synced)
 
         try:
             self.folders.call_restoring(write)
         except BaseException:
             self._files.unlink(chunk)
             raise
-        if compressed is None:
+        if compressed_data is None:
             chunk_files.store_block_checksums(path, digest, data)
-        return self._staging.add(chunk, fault_before)
+        return self._staging.add(chunk, previous_fault)
 
     def _read(self, digest: bytes, start: int, stop: int | None) -> bytes:
         self.sync([digest])
@@ -425,8 +431,8 @@ class FileChunks:
         except OSError as error:
             if error.errno in BAD_SECTOR:
                 raise Corrupt(f"The disk cannot read {path}.") from error
-            why = error.strerror
-            raise StorageFault(f"The chunk {digest.hex()} cannot be read: {why}") from error
+            reason = error.strerror
+            raise StorageFault(f"The chunk {digest.hex()} cannot be read: {reason}") from error
 
     def _read_ahead(self, digest: bytes, start: int, stop: int) -> bytes:
         read_ahead(self._path(digest))
@@ -472,8 +478,8 @@ class FileChunks:
         return self._directories.of(digest).path_of(digest)
 
 
-def _mark_warm(data: bytes, warm: WarmChunks, digest: bytes) -> bytes:
-    warm.note(digest)
+def _mark_warm(data: bytes, warm_chunks: WarmChunks, digest: bytes) -> bytes:
+    warm_chunks.note(digest)
     return data
 
 
@@ -482,22 +488,22 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
 
     Missing or wrong block checksums are rewritten, which lets the scrub backfill older files.
     """
-    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         if stop is None:
             drop_cache(path)  # Range reads must not keep finding misread pages.
-            stored = read_device(path)
-        elif found := chunk_files.read_range(handle, digest, start, stop):
-            return found
+            file_content = read_device(path)
+        elif range_data := chunk_files.read_range(fd, digest, start, stop):
+            return range_data
         else:
-            stored = os.read(handle, os.fstat(handle).st_size)
-        data = verify(digest, chunk_files.content_of(digest, stored))
-        are_doubted = stop not in (None, CACHED_END)
-        if data is stored and chunk_files.lacks_checksums(handle, are_doubted=are_doubted):
-            chunk_files.store_block_checksums(handle, digest, data)
+            file_content = os.read(fd, os.fstat(fd).st_size)
+        data = verify(digest, chunk_files.content_of(digest, file_content))
+        is_suspect = stop not in (None, CACHED_END)
+        if data is file_content and chunk_files.lacks_checksums(fd, are_doubted=is_suspect):
+            chunk_files.store_block_checksums(fd, digest, data)
         return data[start:stop]
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 @contextmanager

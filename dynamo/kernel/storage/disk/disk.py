@@ -91,24 +91,24 @@ def _probe(txn: Transaction) -> None:
 
 
 class LocalDisk:
-    """The data directory `where`, with LMDB in `store/` and chunk files in `chunks/`.
+    """The data directory `data_dir`, with LMDB in `store/` and chunk files in `chunks/`.
 
     `on_damage` is passed to `LmdbEngine`.
     """
 
     def __init__(
         self,
-        where: str | os.PathLike[str],
+        data_dir: str | os.PathLike[str],
         reactor: Any,
-        on_damage: Callable[[str], object] = lambda why: None,
+        on_damage: Callable[[str], object] = lambda reason: None,
     ) -> None:
-        self._where = os.fspath(where)
+        self._where = os.fspath(data_dir)
         make_private_directory(self._where)
         self._writer = WorkerThreads(reactor)
         self._chunk_threads = WorkerThreads(reactor, "chunks", CHUNK_THREADS)
         self._readers = WorkerThreads(reactor, "reader", READ_THREADS)
         self.engine = LmdbEngine(
-            os.path.join(where, "store"),
+            os.path.join(data_dir, "store"),
             reserve_bytes=RESERVE_BYTES,
             held_bytes=HELD_BYTES,
             on_damage=on_damage,
@@ -122,26 +122,26 @@ class LocalDisk:
         self._present: Callable[[], tuple[ChunkLabel, bytes]] | None = None
         self._restored = 0
         self.chunks = FileChunks(
-            os.path.join(where, "chunks"),
+            os.path.join(data_dir, "chunks"),
             self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS),
             reserve_bytes=RESERVE_BYTES,
             warm=WarmChunks(reactor.seconds),
         )
-        for name, syncs in (("store", self.engine.syncs), ("chunks", self.chunks.syncs)):
-            syncs.seconds = reactor.seconds
-            self.health.syncs[os.path.join(self._where, name)] = syncs
+        for name, sync_times in (("store", self.engine.syncs), ("chunks", self.chunks.syncs)):
+            sync_times.seconds = reactor.seconds
+            self.health.syncs[os.path.join(self._where, name)] = sync_times
 
-    def keep_label(self, present: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
-        """Write the label from `present()` now, at each disk check, and at shutdown."""
-        self._present = present
+    def keep_label(self, current_label: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
+        """Write the label from `current_label()` now, at each disk check, and at shutdown."""
+        self._present = current_label
         self._write_label()
 
     def check(self) -> Deferred[None]:
-        since = self._seconds()
+        started_at = self._seconds()
         # Only the store check runs on the commit thread, so the rest cannot delay commits.
-        checked = self._writer.run(self._check_store)
-        checked.addBoth(lambda fault: self._chunk_threads.run(partial(self._check, fault)))
-        return checked.addCallbacks(self._checked, self._check_failed, (since,))
+        check = self._writer.run(self._check_store)
+        check.addBoth(lambda fault: self._chunk_threads.run(partial(self._check, fault)))
+        return check.addCallbacks(self._checked, self._check_failed, (started_at,))
 
     def _check_store(self) -> None:
         self.engine.check()
@@ -154,9 +154,9 @@ class LocalDisk:
         paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
         spaces = [disk_space(path) for path in paths if is_dir(path, if_unknown=False)]
         spaces = spaces or [disk_space(self._where)]
-        fuller = min(spaces, key=lambda space: space.free)
-        chunks = spaces[-1]
-        return replace(fuller, inodes=chunks.inodes, inodes_free=chunks.inodes_free)
+        fuller_disk = min(spaces, key=lambda space: space.free)
+        chunks_disk = spaces[-1]
+        return replace(fuller_disk, inodes=chunks_disk.inodes, inodes_free=chunks_disk.inodes_free)
 
     def _write_label(self) -> None:
         if self._present is not None:
@@ -181,10 +181,10 @@ class LocalDisk:
             raise StorageFull
         return space, self.chunks.folders.restored
 
-    def _checked(self, found: tuple[DiskSpace, int], since: float) -> None:
+    def _checked(self, check_result: tuple[DiskSpace, int], started_at: float) -> None:
         self.health.limit = ""
-        self.health.clear_faults_before("store", since)
-        self.health.record_passed_check(*found, since)
+        self.health.clear_faults_before("store", started_at)
+        self.health.record_passed_check(*check_result, started_at)
 
     def _check_failed(self, failure: Failure) -> None:
         fault = failure.value

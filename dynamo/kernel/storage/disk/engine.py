@@ -116,10 +116,10 @@ class Engine(Protocol):
     def view_in_place(self) -> View:
         """Return a zero-copy `view`. Large values are memoryviews that must not outlive it."""
 
-    def view_device(self, decayed: list[tuple[str, bytes]]) -> View:
+    def view_device(self, decayed_rows: list[tuple[str, bytes]]) -> View:
         """Return a slow `view` that bypasses the page cache, and evicts misread rows from it.
 
-        The rows that are intact only in the cache are appended to `decayed`, as (table, key).
+        The rows that are intact only in the cache are appended to `decayed_rows`, as (table, key).
         """
 
     def snapshot(self) -> View:
@@ -143,7 +143,7 @@ class Engine(Protocol):
         Return a token for `has_read`, or 0 if the value appears to be cached.
         """
 
-    def has_read(self, number: int) -> bool:
+    def has_read(self, token: int) -> bool:
         """Return True if the prefetch with this `begin_read` token has completed."""
 
     def evict_value(self, table: str, key: bytes) -> None:

@@ -28,7 +28,10 @@ DIRECT_BYTES_MIN = 128 << 10
 """Below this size a write through the page cache is cheaper than a direct one."""
 
 O_DIRECT: int = getattr(os, "O_DIRECT", 0)
-EXT4, XFS, BTRFS, TMPFS = 0xEF53, 0x58465342, 0x9123683E, 0x01021994
+EXT4 = 0xEF53
+XFS = 0x58465342
+BTRFS = 0x9123683E
+TMPFS = 0x01021994
 """File system types, as `statfs` reports them on Linux."""
 
 IN_PLACE = (EXT4, XFS, TMPFS)
@@ -64,8 +67,8 @@ def file_system_type(path: str) -> int | None:
     """Return the Linux type of the file system that holds `path`, or None if it is unknown."""
     if sys.platform != "linux":
         return None
-    found = (ctypes.c_ulong * 32)()  # A `struct statfs`, which begins with the type.
-    return int(found[0]) if _system.statfs(os.fsencode(path), found) == 0 else None
+    statfs_buffer = (ctypes.c_ulong * 32)()  # A `struct statfs`, which begins with the type.
+    return int(statfs_buffer[0]) if _system.statfs(os.fsencode(path), statfs_buffer) == 0 else None
 
 
 def writes_in_place(path: str) -> bool:
@@ -75,28 +78,28 @@ def writes_in_place(path: str) -> bool:
 
 def preallocate_range(path: str, start: int, size: int) -> bool:
     """Preallocate space without changing the file's size. Return False if unsupported."""
-    allocate = getattr(_system, "fallocate64", None) or _system.fallocate
-    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+    fallocate = getattr(_system, "fallocate64", None) or _system.fallocate
+    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
-        failed = allocate(handle, _KEEP_SIZE, ctypes.c_int64(start), ctypes.c_int64(size))
-        return not failed or ctypes.get_errno() != errno.EOPNOTSUPP
+        status = fallocate(fd, _KEEP_SIZE, ctypes.c_int64(start), ctypes.c_int64(size))
+        return not status or ctypes.get_errno() != errno.EOPNOTSUPP
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 def bytes_free(path: str) -> int:
     """Return how many bytes an unprivileged process can still write to this file system."""
-    disk = os.statvfs(path)
-    return disk.f_bavail * disk.f_frsize
+    stats = os.statvfs(path)
+    return stats.f_bavail * stats.f_frsize
 
 
 def disk_space(path: str) -> DiskSpace:
     """Return a file system's capacity, and the free space available to unprivileged users."""
-    disk = os.statvfs(path)
-    size = disk.f_blocks * disk.f_frsize
-    free = disk.f_bavail * disk.f_frsize
-    name = _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}"
-    return DiskSpace(size, free, name, inodes=disk.f_files, inodes_free=disk.f_favail)
+    stats = os.statvfs(path)
+    size = stats.f_blocks * stats.f_frsize
+    free_bytes = stats.f_bavail * stats.f_frsize
+    disk_id = _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}"
+    return DiskSpace(size, free_bytes, disk_id, inodes=stats.f_files, inodes_free=stats.f_favail)
 
 
 @cache
@@ -138,31 +141,31 @@ def write_file(path: str, data: bytes, *, sync: bool) -> None:
 
 
 def _write(path: str, data: bytes, flags: int, sync: bool) -> None:
-    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | flags, 0o600)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | flags, 0o600)
     try:
-        (_fill_direct if flags & O_DIRECT else _fill)(handle, data)
+        (_fill_direct if flags & O_DIRECT else _fill)(fd, data)
         if sync:
-            os.fsync(handle)
+            os.fsync(fd)
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def _fill(handle: int, data: bytes | memoryview) -> None:
-    left = memoryview(data)
-    while left:
-        left = left[os.write(handle, left) :]
+def _fill(fd: int, data: bytes | memoryview) -> None:
+    remainder = memoryview(data)
+    while remainder:
+        remainder = remainder[os.write(fd, remainder) :]
 
 
-def _fill_direct(handle: int, data: bytes) -> None:
+def _fill_direct(fd: int, data: bytes) -> None:
     """Write whole blocks from an aligned buffer, then truncate the padding."""
     scratch = _scratch()
     for start in range(0, len(data), SCRATCH_BYTES):
         size = min(SCRATCH_BYTES, len(data) - start)
         scratch[:size] = data[start : start + size]
         # A full disk causes a short write at a block boundary; the next write raises.
-        _fill(handle, scratch[: -(-size // BLOCK_BYTES) * BLOCK_BYTES])
+        _fill(fd, scratch[: -(-size // BLOCK_BYTES) * BLOCK_BYTES])
     if len(data) % BLOCK_BYTES:
-        os.ftruncate(handle, len(data))
+        os.ftruncate(fd, len(data))
 
 
 def read_device(path: str, start: int = 0, stop: int = sys.maxsize) -> bytes:
@@ -175,13 +178,15 @@ def read_device(path: str, start: int = 0, stop: int = sys.maxsize) -> bytes:
     return _read(path, start, stop, 0)
 
 
-def _read(path: str, at: int, stop: int, flags: int) -> bytes:
+def _read(path: str, offset: int, stop: int, flags: int) -> bytes:
     parts = []
     with open(path, "rb", 0, opener=lambda name, mode: os.open(name, mode | flags)) as file:
         end = min(stop, os.fstat(file.fileno()).st_size)
-        while at < end and (count := os.preadv(file.fileno(), [_scratch()[: stop - at]], at)):
+        while offset < end and (
+            count := os.preadv(file.fileno(), [_scratch()[: stop - offset]], offset)
+        ):
             parts.append(bytes(_scratch()[:count]))
-            at += count
+            offset += count
     return b"".join(parts)
 
 
@@ -209,19 +214,19 @@ class DirectoryLock:
 
     def __init__(self, path: str) -> None:
         self._handles = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
-        file = os.path.join(path, "owner.lock")
+        lock_path = os.path.join(path, "owner.lock")
         try:
             self._lock_directory_itself()
-            self._lock_file(file)
+            self._lock_file(lock_path)
         except OSError as error:
             self.close()
             if not isinstance(error, BlockingIOError):
                 raise
-            owner = "unknown"
-            with suppress(OSError), open(file, "rb") as text:
-                owner = text.read(20).decode("ascii", "replace").strip() or owner
+            owner_pid = "unknown"
+            with suppress(OSError), open(lock_path, "rb") as lock_file:
+                owner_pid = lock_file.read(20).decode("ascii", "replace").strip() or owner_pid
             raise StorageFault(
-                f"The data directory {path} is in use by another process (pid {owner})."
+                f"The data directory {path} is in use by another process (pid {owner_pid})."
             ) from error
 
     def close(self) -> None:
@@ -230,17 +235,17 @@ class DirectoryLock:
 
     def _lock_file(self, path: str) -> None:
         try:
-            handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             if is_full(error.errno) or error.errno == errno.EISDIR:
                 return  # Rely on the directory lock alone.
             raise
-        self._handles.append(handle)
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        self._handles.append(fd)
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         # The pid only serves the error message, so a full disk must not prevent startup.
         with suppress(OSError):
-            os.ftruncate(handle, 0)
-            os.pwrite(handle, str(os.getpid()).encode(), 0)
+            os.ftruncate(fd, 0)
+            os.pwrite(fd, str(os.getpid()).encode(), 0)
 
     def _lock_directory_itself(self) -> None:
         try:

@@ -101,12 +101,12 @@ class GroupCommitter:
             return fail(Overloaded("commit queue"))
         if self._state is CommitState.COMMITTING and self._is_hanging():
             return fail(StorageFault(SILENT))
-        answer: Deferred[Any] = Deferred()
-        self._queue.append((job, answer, settle, writes))
+        deferred: Deferred[Any] = Deferred()
+        self._queue.append((job, deferred, settle, writes))
         if self._state is CommitState.IDLE:
             self._state = CommitState.SCHEDULED
             self._call_soon(self._start)
-        return answer
+        return deferred
 
     def between_commits(self, call: Callable[[], T]) -> Deferred[T]:
         """Run a blocking call on the commit thread, outside any transaction."""
@@ -126,14 +126,14 @@ class GroupCommitter:
             Deferred.fromCoroutine(self._commit_queued())
 
     async def _commit_queued(self) -> None:
-        running = None
-        while running or self._queue:
-            batch, commit = running or self._begin()
+        running_commit = None
+        while running_commit or self._queue:
+            batch, commit = running_commit or self._begin()
             outcomes = await commit
             self.commits += 1
             pause = self._begin_pause(sum([writes for _, _, _, writes in batch]))
             # Start the next commit before delivering results, to keep the disk busy.
-            running = self._begin() if self._queue and pause is None else None
+            running_commit = self._begin() if self._queue and pause is None else None
             _deliver(batch, outcomes)
             self._on_commit(len(batch))
             if pause is not None:
@@ -162,12 +162,12 @@ class GroupCommitter:
 
 
 def _deliver(batch: list[Entry], outcomes: list[Any]) -> None:
-    for (_, answer, settle, _), outcome in zip(batch, outcomes, strict=False):
+    for (_, deferred, settle, _), outcome in zip(batch, outcomes, strict=False):
         if isinstance(outcome, BaseException):
-            answer.errback(Failure(outcome))
+            deferred.errback(Failure(outcome))
             continue
         try:
             result = outcome if settle is None else settle(outcome)
         except Exception:  # A bug in one callback must not stop all later commits.
             result = Failure()
-        answer.callback(result)
+        deferred.callback(result)

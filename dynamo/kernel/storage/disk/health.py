@@ -60,54 +60,57 @@ class DiskHealth:
         self.faults: Counter[str] = Counter()
         """Error counts by component: "store", "chunks" or "check"."""
 
-    def watch(self, part: str, run: Run) -> Run:
-        """Wrap an executor so that its progress and errors are recorded under `part`."""
+    def watch(self, component: str, run: Run) -> Run:
+        """Wrap an executor so that its progress and errors are recorded under `component`."""
 
-        def watched(call: Callable[[], T], /) -> Deferred[T]:
-            if not self._in_flight[part]:
-                self._progress_at[part] = self._seconds()
-            self._in_flight[part] += 1
-            # Cancellation only affects `done`; the call stays queued.
-            done: Deferred[Any] = Deferred()
-            run(call).addBoth(self._record_outcome, part).chainDeferred(done)
-            return done
+        def run_watched(call: Callable[[], T], /) -> Deferred[T]:
+            if not self._in_flight[component]:
+                self._progress_at[component] = self._seconds()
+            self._in_flight[component] += 1
+            # Cancellation only affects `deferred`; the call stays queued.
+            deferred: Deferred[Any] = Deferred()
+            run(call).addBoth(self._record_outcome, component).chainDeferred(deferred)
+            return deferred
 
-        return watched
+        return run_watched
 
-    def guard(self, part: str, run: Run, threads: int) -> Run:
+    def guard(self, component: str, run: Run, threads: int) -> Run:
         """Like `watch`, but fail new calls with `NotReady` while all `threads` hang.
 
         Queued calls would otherwise hold their data in memory indefinitely.
         """
-        watched = self.watch(part, run)
+        run_watched = self.watch(component, run)
 
-        def guarded(call: Callable[[], T], /) -> Deferred[T]:
-            if self._in_flight[part] >= threads and self.is_silent(part, HANGS_S):
+        def run_guarded(call: Callable[[], T], /) -> Deferred[T]:
+            if self._in_flight[component] >= threads and self.is_silent(component, HANGS_S):
                 return fail(NotReady(SILENT))
-            return watched(call)
+            return run_watched(call)
 
-        return guarded
+        return run_guarded
 
-    def is_silent(self, part: str, seconds: float) -> bool:
-        """Return True if a busy component has completed no call for `seconds`."""
-        return self._in_flight[part] > 0 and self._seconds() - self._progress_at[part] >= seconds
+    def is_silent(self, component: str, timeout_s: float) -> bool:
+        """Return True if a busy component has completed no call for `timeout_s`."""
+        return (
+            self._in_flight[component] > 0
+            and self._seconds() - self._progress_at[component] >= timeout_s
+        )
 
-    def note(self, part: str, fault: StorageFault) -> None:
+    def note(self, component: str, fault: StorageFault) -> None:
         """Record a component's storage error."""
-        self.faults[part] += 1
+        self.faults[component] += 1
         if isinstance(fault, StorageFull):
             self._full_at = self._seconds()
         else:
-            self._last[part] = (self._seconds(), str(fault))
+            self._last[component] = (self._seconds(), str(fault))
 
-    def has_fault(self, part: str) -> bool:
+    def has_fault(self, component: str) -> bool:
         """Return True if a component has failed and has not passed a check since."""
-        return part in self._last
+        return component in self._last
 
-    def clear_faults_before(self, part: str, since: float) -> None:
+    def clear_faults_before(self, component: str, since: float) -> None:
         """Clear a component's errors that predate a successful check, which began at `since`."""
-        if part in self._last and self._last[part][0] < since:
-            del self._last[part]
+        if component in self._last and self._last[component][0] < since:
+            del self._last[component]
 
     def space_with_growth_rate(self) -> DiskSpace | None:
         """Return the disk usage together with its growth rate."""
@@ -115,23 +118,28 @@ class DiskHealth:
             return self.space
         return replace(self.space, bytes_per_day=self.bytes_per_day)
 
-    def record_passed_check(self, space: DiskSpace, restored: int, since: float) -> None:
-        """Record a successful disk check that began at `since`.
+    def record_passed_check(self, space: DiskSpace, restore_count: int, started_at: float) -> None:
+        """Record a successful disk check that began at `started_at`.
 
-        `restored` counts how often missing directories have been recreated.
+        `restore_count` counts how often missing directories have been recreated.
         """
         self.space = space
         self._last.pop("check", None)
-        if self._full_at is not None and self._full_at < since:
+        if self._full_at is not None and self._full_at < started_at:
             self._full_at = None  # One file was too large, or space has been freed.
-        if restored > self._restored:
-            self._restored, self._restored_at = restored, self._seconds()
+        if restore_count > self._restored:
+            self._restored = restore_count
+            self._restored_at = self._seconds()
 
     @property
     def failing(self) -> tuple[str, ...]:
         """The messages of recent disk errors."""
-        since = self._seconds() - REMEMBERED_S
-        return tuple(dict.fromkeys(why for at, why in self._last.values() if at >= since))
+        cutoff = self._seconds() - REMEMBERED_S
+        return tuple(
+            dict.fromkeys(
+                message for failed_at, message in self._last.values() if failed_at >= cutoff
+            )
+        )
 
     @property
     def full(self) -> bool:
@@ -141,17 +149,21 @@ class DiskHealth:
     @property
     def restored(self) -> int:
         """How often directories were recreated, or 0 if none was within the last hour."""
-        at = self._restored_at
-        return self._restored if at is not None and self._seconds() - at <= RESTORED_S else 0
+        restored_at = self._restored_at
+        return (
+            self._restored
+            if restored_at is not None and self._seconds() - restored_at <= RESTORED_S
+            else 0
+        )
 
-    def _record_outcome(self, result: T, part: str) -> T:
-        self._in_flight[part] -= 1
-        self._progress_at[part] = self._seconds()
+    def _record_outcome(self, result: T, component: str) -> T:
+        self._in_flight[component] -= 1
+        self._progress_at[component] = self._seconds()
         outcomes: Sequence[object] = result if isinstance(result, list) else ()
         if isinstance(result, Failure):
             outcomes = (result.value,)
         for outcome in outcomes:
             if isinstance(outcome, StorageFault) and not isinstance(outcome, _DAMAGE):
-                self.note(part, outcome)
+                self.note(component, outcome)
                 break  # The jobs of one commit fail together, so they count as one fault.
         return result

@@ -42,45 +42,45 @@ class ChunkLabel(NamedTuple):
     """A lower bound on the store's commit number."""
 
 
-def read_label(where: Path) -> ChunkLabel | None:
+def read_label(data_dir: Path) -> ChunkLabel | None:
     """Return the label of a data directory, or None if it is missing or damaged."""
     try:
         # Restoring over an existing directory leaves several labels, which forces an audit.
-        names = [map(unquote, name.split(",")) for name in os.listdir(where / LABEL)]
+        names = [map(unquote, name.split(",")) for name in os.listdir(data_dir / LABEL)]
         labels = [ChunkLabel(node, store, run, int(commit)) for node, store, run, commit in names]
-        latest = max(labels, key=lambda label: label.commit)
+        latest_label = max(labels, key=lambda label: label.commit)
     except (OSError, ValueError):
         return None
-    return latest if len(labels) == 1 else latest._replace(run="")
+    return latest_label if len(labels) == 1 else latest_label._replace(run="")
 
 
-def read_members(where: Path) -> bytes:
+def read_members(data_dir: Path) -> bytes:
     """Return the content of the file `MEMBERS`, or b"" if it cannot be read."""
-    with suppress(OSError), open(where / MEMBERS, "rb") as file:
+    with suppress(OSError), open(data_dir / MEMBERS, "rb") as file:
         return file.read(MEMBERS_BYTES_MAX)
     return b""
 
 
-def write_label(where: Path, label: ChunkLabel, members: bytes) -> None:
+def write_label(data_dir: Path, label: ChunkLabel, members: bytes) -> None:
     """Rewrite the label and the members file if they changed. Blocks; not thread-safe."""
     with suppress(OSError):
-        _rename(where / LABEL, ",".join(quote(str(part), safe="") for part in label))
-    if members and members != read_members(where):
+        _rename(data_dir / LABEL, ",".join(quote(str(field), safe="") for field in label))
+    if members and members != read_members(data_dir):
         with suppress(OSError):  # The next call tries again.
-            replace_file(where / MEMBERS, members)
+            replace_file(data_dir / MEMBERS, members)
 
 
 def _rename(folder: Path, name: str) -> None:
     folder.mkdir(exist_ok=True)
-    others = os.listdir(folder)
-    if others == [name]:
+    old_names = os.listdir(folder)
+    if old_names == [name]:
         return
-    if name in others:
-        others.remove(name)
-    elif others:
-        (folder / others.pop()).rename(folder / name)
+    if name in old_names:
+        old_names.remove(name)
+    elif old_names:
+        (folder / old_names.pop()).rename(folder / name)
     else:
         (folder / name).mkdir()
-    for other in others:
-        (folder / other).rmdir()
+    for old_name in old_names:
+        (folder / old_name).rmdir()
     sync_directory(str(folder))

@@ -86,7 +86,7 @@ class LmdbEngine:
         map_bytes: int = 0,
         reserve_bytes: int = 64 << 20,
         held_bytes: int = 0,
-        on_damage: Callable[[str], object] = lambda why: None,
+        on_damage: Callable[[str], object] = lambda reason: None,
     ) -> None:
         self._path = os.fspath(path)
         self._reserve_bytes = reserve_bytes
@@ -94,15 +94,15 @@ class LmdbEngine:
         self.syncs = SyncTimes()
         os.makedirs(self._path, exist_ok=True)
         self._lock = DirectoryLock(self._path)
-        file = os.path.join(self._path, DATA_FILE)
-        self._reserve = SpaceReserve(file, held_bytes, reserve_bytes)
+        data_file = os.path.join(self._path, DATA_FILE)
+        self._reserve = SpaceReserve(data_file, held_bytes, reserve_bytes)
         try:
             self._map_bytes = map_bytes or fitting_map_bytes(self._path)
             self._open()
             sync_directory(self._path)
             sync_directory(os.path.dirname(os.path.abspath(self._path)))
-            self._file = WatchedPath(file)
-            self._pages = LmdbPages(file)
+            self._file = WatchedPath(data_file)
+            self._pages = LmdbPages(data_file)
         except (lmdb.Error, OSError) as error:
             self._lock.close()
             raise _open_fault(self._path, error) from error
@@ -127,12 +127,12 @@ class LmdbEngine:
     def view_in_place(self) -> LmdbView:
         return self._watched(self._begin(InPlaceView, buffers=True))
 
-    def view_device(self, decayed: list[tuple[str, bytes]]) -> View:
+    def view_device(self, decayed_rows: list[tuple[str, bytes]]) -> View:
         if not self._mapping:
             return self.view()
         self._file.check()
-        cached = self._watched(self._begin(LmdbView, buffers=True))
-        return DeviceView(cached, self._file.path, self._mapping, self._pages, decayed)
+        cached_view = self._watched(self._begin(LmdbView, buffers=True))
+        return DeviceView(cached_view, self._file.path, self._mapping, self._pages, decayed_rows)
 
     def _watched(self, view: LmdbView) -> LmdbView:
         self._views.append(weakref.ref(view))
@@ -146,9 +146,9 @@ class LmdbEngine:
     def track_changes(self, changes: ChangedRows | None) -> None:
         self._changes = changes
 
-    def _begin(self, kind: type[LmdbView], buffers: bool = False) -> LmdbView:
+    def _begin(self, view_class: type[LmdbView], buffers: bool = False) -> LmdbView:
         try:
-            return kind(
+            return view_class(
                 self._env.begin(buffers=buffers), self._dbs, self.last_commit, self._read_fault
             )
         except lmdb.Error as error:
@@ -167,8 +167,8 @@ class LmdbEngine:
         with self._reading() as txn:
             return self._pages.begin_read(self._tree(txn, table), key)
 
-    def has_read(self, number: int) -> bool:
-        return self._pages.touch(number)
+    def has_read(self, token: int) -> bool:
+        return self._pages.touch(token)
 
     def evict_value(self, table: str, key: bytes) -> None:
         with self._reading() as txn:
@@ -188,27 +188,27 @@ class LmdbEngine:
 
     def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
         pages = 0
-        used = 0
-        last = 0
+        used_bytes = 0
+        last_page = 0
         stop = b""
-        available = self._page_bytes - PAGE_HEAD
+        usable_bytes = self._page_bytes - PAGE_HEAD
         # A longer row has only its key and a page number in the pages of its table.
-        longest = available // 2 - 4
+        row_bytes_max = usable_bytes // 2 - 4
         with self._reading() as txn:
             cursor = txn.cursor(self._dbs[table])
             if not (self._has_usual_pages and cursor.set_range(start)):
                 return PageRun(b"", 1.0)
             for key, value in cursor.iternext():
                 page = page_of(key)
-                if page != last:
+                if page != last_page:
                     if pages == count:
                         stop = bytes(key)
                         break
                     pages = pages + 1
-                    last = page
+                    last_page = page
                 size = ROW_HEAD + len(key) + len(value)
-                used += size if size <= longest else ROW_HEAD + len(key) + 8
-        return PageRun(stop, used / (pages * available))
+                used_bytes += size if size <= row_bytes_max else ROW_HEAD + len(key) + 8
+        return PageRun(stop, used_bytes / (pages * usable_bytes))
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self._closed:
@@ -223,11 +223,11 @@ class LmdbEngine:
 
     def check(self) -> None:
         """Raise `StorageFault` if the data file was moved, replaced or truncated."""
-        longest = self._max_file_bytes
+        max_size = self._max_file_bytes
         self._max_file_bytes = size = self._file.check().st_size
-        if size < longest:
-            self._max_file_bytes = longest
-            raise self._damage(f"it has shrunk from {longest} to {size} bytes")
+        if size < max_size:
+            self._max_file_bytes = max_size
+            raise self._damage(f"it has shrunk from {max_size} to {size} bytes")
 
     def maintain(self) -> None:
         """Reopen the store after an error, and replenish the reserve. Call between commits.
@@ -300,35 +300,37 @@ class LmdbEngine:
 
     def _attempt(self, jobs: Sequence[Job]) -> list[Any]:
         """Commit the jobs. If all of them free space, they may use the reserve."""
-        growing = not all(map(is_freeing, jobs))
+        is_growing = not all(map(is_freeing, jobs))
         while True:
             try:
-                return self._write(jobs, growing)
+                return self._write(jobs, is_growing)
             except StorageFull:
-                may_use_reserve = not (growing or self._needs_reopen or self._is_map_full())
+                may_use_reserve = not (is_growing or self._needs_reopen or self._is_map_full())
                 if not (may_use_reserve and self._reserve.release()):
                     raise
 
-    def _write(self, jobs: Sequence[Job], growing: bool) -> list[Any]:
+    def _write(self, jobs: Sequence[Job], is_growing: bool) -> list[Any]:
         txn: Any = None
         try:
             self.check()
             self._reopen()
             txn = self._env.begin(write=True)
-            available = self._available_bytes(txn) if growing else 0
-            if available < 0:
+            available_bytes = self._available_bytes(txn) if is_growing else 0
+            if available_bytes < 0:
                 raise self._full()
             transaction = LmdbTransaction(txn, self._dbs, self._read_fault)
             outcomes = [transaction.run(job, self._changes) for job in jobs]
             if transaction.changed:
-                if growing and available < _growth(transaction, self._page_bytes):
+                if is_growing and available_bytes < _growth(transaction, self._page_bytes):
                     raise self._full()
                 # Set the number before a view can show the commit. If the commit fails, the number
                 # is too high, which does no harm.
                 self._number = txn.id()
-                ending, txn = txn, None  # A failed commit also ends the transaction.
-                self.syncs.measure(ending.commit)
-                self.last_commit, self._used = self._number, self._file_bytes()
+                ending_txn, txn = txn, None  # A failed commit also ends the transaction.
+                self.syncs.measure(ending_txn.commit)
+                used_bytes = self._file_bytes()
+                self.last_commit = self._number
+                self._used = used_bytes
             return outcomes
         except (lmdb.Error, OSError) as error:
             failure = error
@@ -354,15 +356,17 @@ class LmdbEngine:
         them reads every table's statistics, so it only happens on a nearly full disk.
         """
         self._reserve.follow(self._used)
-        free = min(bytes_free(self._path), self._map_bytes - self._used) - self._reserve_bytes
-        if free >= AMPLE_BYTES:
-            return free
-        return max(free, self._spare_bytes(txn) - self._reserve_bytes)
+        free_bytes = min(bytes_free(self._path), self._map_bytes - self._used) - self._reserve_bytes
+        if free_bytes >= AMPLE_BYTES:
+            return free_bytes
+        return max(free_bytes, self._spare_bytes(txn) - self._reserve_bytes)
 
     def _is_map_full(self) -> bool:
         """Return True if the map size, rather than the disk, limits the store."""
-        left = self._map_bytes - self._max_file_bytes
-        return left < self._reserve_bytes + (8 << 20) and left < bytes_free(self._path)
+        map_free_bytes = self._map_bytes - self._max_file_bytes
+        return map_free_bytes < self._reserve_bytes + (8 << 20) and map_free_bytes < bytes_free(
+            self._path
+        )
 
     def _full(self) -> StorageFull:
         if not self._is_map_full():
@@ -375,13 +379,15 @@ class LmdbEngine:
     def _spare_bytes(self, txn: Any) -> int:
         """Return the size of the free pages inside the file."""
         stats = [txn.stat(db) for db in self._dbs.values()]
-        held: int = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
-        return self._used - held * self._page_bytes
+        used_pages: int = sum(
+            stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
+        )
+        return self._used - used_pages * self._page_bytes
 
     def _file_bytes(self) -> int:
         """Return the high-water mark of the memory map, in bytes."""
-        reached: int = self._env.info()["last_pgno"] + 1
-        return reached * self._page_bytes
+        page_count: int = self._env.info()["last_pgno"] + 1
+        return page_count * self._page_bytes
 
     def _write_fault(self, error: Exception) -> StorageFault:
         """Translate a commit error. LMDB reports a short write on a full disk as EIO."""
@@ -400,21 +406,21 @@ class LmdbEngine:
             return self._damage(str(error))
         return StorageFault(f"The store cannot be read: {error}.")
 
-    def _damage(self, why: str) -> Corrupt:
+    def _damage(self, reason: str) -> Corrupt:
         """Notify `on_damage` of corruption, and return the exception to raise."""
-        self._on_damage(why)
-        return Corrupt(f"{self._file.path} is damaged: {why}")
+        self._on_damage(reason)
+        return Corrupt(f"{self._file.path} is damaged: {reason}")
 
     def _close_forgotten_views(self) -> None:
         """Close this thread's leaked views, and stop tracking garbage-collected ones."""
-        kept = []
-        for view in filter(None, [watched() for watched in self._views]):
-            age = self.last_commit - view.born
-            if age > VIEW_COMMITS_MAX and view.thread == threading.get_ident():
+        open_views = []
+        for view in filter(None, [view_ref() for view_ref in self._views]):
+            age_commits = self.last_commit - view.born
+            if age_commits > VIEW_COMMITS_MAX and view.thread == threading.get_ident():
                 view.close()
             else:
-                kept.append(weakref.ref(view))
-        self._views = kept
+                open_views.append(weakref.ref(view))
+        self._views = open_views
 
 
 def _growth(transaction: LmdbTransaction, page_bytes: int) -> int:
@@ -435,8 +441,8 @@ def _open_fault(path: str, error: Exception) -> StorageFault:
         advice = "Open it with the release and on the architecture that wrote it"
     elif code == errno.ENOMEM:
         advice = "It does not fit into the address space of this process. Raise `ulimit -v`"
-    why = error.strerror if isinstance(error, OSError) else error
-    return StorageFault(f"The store in {path} cannot be opened ({why}). {advice}.")
+    reason = error.strerror if isinstance(error, OSError) else error
+    return StorageFault(f"The store in {path} cannot be opened ({reason}). {advice}.")
 
 
 def _code(error: Exception) -> int | None:

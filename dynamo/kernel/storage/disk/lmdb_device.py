@@ -62,20 +62,20 @@ class DeviceView:
         return map(bytes, self.cached.keys(table, start))
 
     def _compare(self, table: str, key: Any, value: Any) -> tuple[bytes, bytes]:
-        stored = self._read(value) if value else b""
-        if value and (stored != bytes(value) or self._read(key) != key):
+        device_value = self._read(value) if value else b""
+        if value and (device_value != bytes(value) or self._read(key) != key):
             try:
                 RowSeal(table, (bytes(value[:1]),)).unseal(bytes(key), bytes(value))
                 self.decayed.append((table, bytes(key)))
             except Corrupt:
                 self._evict(key)
                 self._evict(value)
-        return bytes(key), stored
+        return bytes(key), device_value
 
     def _read(self, data: memoryview) -> bytes:
-        start, stop, at = self._locate(data, BLOCK_BYTES)
+        start, stop, offset = self._locate(data, BLOCK_BYTES)
         try:
-            return self._read_blocks(start, stop)[at : at + len(data)]
+            return self._read_blocks(start, stop)[offset : offset + len(data)]
         except OSError as error:
             if error.errno in BAD_SECTOR:
                 return bytes(len(data))
@@ -89,5 +89,5 @@ class DeviceView:
 
     def _locate(self, data: memoryview, unit: int) -> tuple[int, int, int]:
         """Return the aligned file range around `data`, and the offset of `data` in that range."""
-        at = address_of(data) - self.mapping.start
-        return at - at % unit, -(-(at + len(data)) // unit) * unit, at % unit
+        offset = address_of(data) - self.mapping.start
+        return offset - offset % unit, -(-(offset + len(data)) // unit) * unit, offset % unit

@@ -24,8 +24,11 @@ from dynamo.kernel.storage.disk.lmdb_pages import IS_LONG, NODE_HEAD, PAGE_HEAD,
 MAGIC = 0xBEEFC0DE
 VERSION = 1
 PAGE_SIZES = (mmap.PAGESIZE, 4096, 8192, 16384, 32768)
-BRANCH, LEAF, OVERFLOW, HEAD = 1, 2, 4, 8
-"""Page types. `HEAD` is a meta page."""
+BRANCH = 1
+LEAF = 2
+OVERFLOW = 4
+HEAD = 8
+"""Page types."""
 
 IS_TABLE = 2
 """The node flag for a named database."""
@@ -85,10 +88,10 @@ class LmdbFile:
         self.size = os.fstat(self._handle).st_size
         self.is_foreign = _NUMBER.size != struct.calcsize("P")
         """True if an incompatible LMDB build wrote the file, so that it cannot be checked."""
-        first = self._head(0, 0)
-        sizes = (first.page_bytes,) if first else PAGE_SIZES
-        second = next(filter(None, (self._head(1, size) for size in sizes)), None)
-        self.heads = sorted(filter(None, (first, second)), reverse=True)
+        first_meta = self._head(0, 0)
+        page_sizes = (first_meta.page_bytes,) if first_meta else PAGE_SIZES
+        second_meta = next(filter(None, (self._head(1, size) for size in page_sizes)), None)
+        self.heads = sorted(filter(None, (first_meta, second_meta)), reverse=True)
         """The valid meta pages, newest first."""
         self.is_foreign = self.is_foreign and not self.heads
         self.page_bytes = self.heads[0].page_bytes if self.heads else self._guess_page_bytes()
@@ -104,11 +107,11 @@ class LmdbFile:
 
         Call this once per tree: a page that is visited twice counts as corrupt.
         """
-        pad, flags, depth, _, _, _, count, root = TREE.unpack(tree)
-        known = len(gaps)
-        found = 0
+        pad, flags, depth, _, _, _, expected_rows, root = TREE.unpack(tree)
+        earlier_gaps = len(gaps)
+        row_count = 0
         # Free list keys are native integers, so they are not in byte order.
-        is_sorted = not any(tree is head.free for head in self.heads)
+        is_sorted = not any(tree is meta_page.free for meta_page in self.heads)
         if (
             depth > DEPTH_MAX
             or (not depth and root != (1 << 64) - 1)
@@ -117,50 +120,55 @@ class LmdbFile:
             gaps.append(Gap(b"", None, "a table header is corrupt"))
         elif depth:
             for row in self._walk(root, depth, Gap(b"", None, ""), gaps, is_sorted=is_sorted):
-                found += 1
+                row_count += 1
                 yield row
-        if found != count and len(gaps) == known:
-            gaps.append(Gap(b"", None, f"a table has {found} rows and should have {count}"))
+        if row_count != expected_rows and len(gaps) == earlier_gaps:
+            gaps.append(
+                Gap(b"", None, f"a table has {row_count} rows and should have {expected_rows}")
+            )
 
     def find(self, tree: bytes, key: bytes) -> bytes:
         """Return one value of a B-tree. Raises `Corrupt` if it is unreadable or absent."""
-        _, _, depth, *_, number = TREE.unpack(tree)
+        _, _, depth, *_, page_number = TREE.unpack(tree)
         for _ in range(min(depth, DEPTH_MAX) - 1):
-            first, *others = self._nodes(number, BRANCH)
-            number = [first, *(node for node in others if node.key <= key)][-1].size
-        for node in self._nodes(number, LEAF):
+            first_node, *other_nodes = self._nodes(page_number, BRANCH)
+            page_number = [first_node, *(node for node in other_nodes if node.key <= key)][-1].size
+        for node in self._nodes(page_number, LEAF):
             if node.key == key:
                 return self._value(node)[0]
         raise Corrupt("a row is missing")
 
-    def check_free_pages(self, head: Head) -> None:
+    def check_free_pages(self, meta_page: Head) -> None:
         """Raise `Corrupt` if the free list is invalid. All other trees must be read first."""
         gaps: list[Gap] = []
-        lists = [value for _, value in self.rows(head.free, gaps)]
+        free_lists = [value for _, value in self.rows(meta_page.free, gaps)]
         if gaps:
             raise Corrupt(gaps[0].why)
-        beyond: set[int] = set()
-        for value in lists:
-            numbers = memoryview(value[: len(value) // 8 * 8]).cast("Q")
-            if not numbers or numbers[0] >= len(numbers):
+        pages_past_end: set[int] = set()
+        for value in free_lists:
+            page_numbers = memoryview(value[: len(value) // 8 * 8]).cast("Q")
+            if not page_numbers or page_numbers[0] >= len(page_numbers):
                 raise Corrupt("the list of free pages is corrupt")
-            for number in numbers[1 : numbers[0] + 1]:
-                if not 2 <= number < head.pages or self._used[number : number + 1] == b"\x01":
-                    raise Corrupt(f"page {number} is wrongly listed as free")
-                if number < len(self._used):
-                    self._used[number] = 1
+            for page_number in page_numbers[1 : page_numbers[0] + 1]:
+                if (
+                    not 2 <= page_number < meta_page.pages
+                    or self._used[page_number : page_number + 1] == b"\x01"
+                ):
+                    raise Corrupt(f"page {page_number} is wrongly listed as free")
+                if page_number < len(self._used):
+                    self._used[page_number] = 1
                 else:
-                    beyond.add(number)
-        if len(beyond) < head.pages - len(self._used):
+                    pages_past_end.add(page_number)
+        if len(pages_past_end) < meta_page.pages - len(self._used):
             raise Corrupt("pages are missing at its end")
 
     def read_orphaned_rows(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of unreachable pages: below a corrupt branch, or freed and stale."""
-        for number in range(2, len(self._used)):
-            if self._used[number]:
+        for page_number in range(2, len(self._used)):
+            if self._used[page_number]:
                 continue
             try:
-                nodes = self._nodes(number, LEAF)
+                nodes = self._nodes(page_number, LEAF)
             except Corrupt:
                 continue
             for node in nodes:
@@ -170,16 +178,16 @@ class LmdbFile:
                     continue
 
     def _walk(
-        self, number: int, depth: int, span: Gap, gaps: list[Gap], *, is_sorted: bool
+        self, page_number: int, depth: int, span: Gap, gaps: list[Gap], *, is_sorted: bool
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a subtree, whose keys must be within `span`."""
         try:
-            nodes = self._nodes(number, BRANCH if depth > 1 else LEAF)
+            nodes = self._nodes(page_number, BRANCH if depth > 1 else LEAF)
             # LMDB ignores the first key of a branch page.
             keys = [node.key for node in nodes[depth > 1 :]]
             if is_sorted and not _is_in_order(keys, span):
-                raise Corrupt(f"page {number} has keys that are out of order")
-            self._use(number, 1)
+                raise Corrupt(f"page {page_number} has keys that are out of order")
+            self._use(page_number, 1)
         except Corrupt as error:
             gaps.append(span._replace(why=str(error)))
             return
@@ -187,112 +195,124 @@ class LmdbFile:
             for node, start, stop in zip(
                 nodes, [span.start, *keys], [*keys, span.stop], strict=True
             ):
-                below = Gap(start, stop, "")
-                yield from self._walk(node.size, depth - 1, below, gaps, is_sorted=is_sorted)
+                child_span = Gap(start, stop, "")
+                yield from self._walk(node.size, depth - 1, child_span, gaps, is_sorted=is_sorted)
             return
         for node in nodes:
             try:
-                value, first, count = self._value(node)
-                if count:
-                    self._use(first, count)
+                value, first_page, page_count = self._value(node)
+                if page_count:
+                    self._use(first_page, page_count)
             except Corrupt as error:
                 gaps.append(Gap(node.key, node.key + b"\x00", str(error)))
             else:
                 yield node.key, value
 
-    def _use(self, first: int, count: int) -> None:
-        if first + count > self._pages or any(self._used[first : first + count]):
-            raise Corrupt(f"page {first} is referenced twice or out of range")
-        self._used[first : first + count] = b"\x01" * count
+    def _use(self, first_page: int, page_count: int) -> None:
+        if first_page + page_count > self._pages or any(
+            self._used[first_page : first_page + page_count]
+        ):
+            raise Corrupt(f"page {first_page} is referenced twice or out of range")
+        self._used[first_page : first_page + page_count] = b"\x01" * page_count
 
-    def _nodes(self, number: int, kind: int) -> list[_Node]:
+    def _nodes(self, page_number: int, page_type: int) -> list[_Node]:
         """Return the nodes of a branch or a leaf. Raises `Corrupt`."""
-        page = self._read(number, self.page_bytes)
-        corrupt = Corrupt(f"page {number} is corrupt")
-        own, _, flags, lower, upper = _PAGE.unpack_from(page)
+        page = self._read(page_number, self.page_bytes)
+        corrupt_error = Corrupt(f"page {page_number} is corrupt")
+        stored_number, _, page_flags, lower, upper = _PAGE.unpack_from(page)
         if (
-            (own, flags) != (number, kind)
+            (stored_number, page_flags) != (page_number, page_type)
             or not PAGE_HEAD < lower <= upper <= len(page)
             or lower % 2
         ):
-            raise corrupt
+            raise corrupt_error
         nodes = []
-        taken = 0
-        for at in memoryview(page)[PAGE_HEAD:lower].cast("H"):
-            if not upper <= at <= len(page) - NODE_HEAD:
-                raise corrupt
-            size, flags, key_bytes = _NODE.unpack_from(page, at)
-            start = end = at + NODE_HEAD + key_bytes
-            if kind == BRANCH:
+        node_bytes = 0
+        for offset in memoryview(page)[PAGE_HEAD:lower].cast("H"):
+            if not upper <= offset <= len(page) - NODE_HEAD:
+                raise corrupt_error
+            size, flags, key_bytes = _NODE.unpack_from(page, offset)
+            start = end = offset + NODE_HEAD + key_bytes
+            if page_type == BRANCH:
                 size = size | flags << 32
                 flags = 0
             else:
                 end += _NUMBER.size if flags == IS_LONG else size
             if end > len(page) or flags not in (0, IS_LONG, IS_TABLE):
-                raise corrupt
-            taken += end - at + (end - at) % 2
-            nodes.append(_Node(page[at + NODE_HEAD : start], flags, size, page[start:end]))
-        if taken != len(page) - upper:  # LMDB packs nodes without gaps.
-            raise corrupt
+                raise corrupt_error
+            node_bytes += end - offset + (end - offset) % 2
+            nodes.append(_Node(page[offset + NODE_HEAD : start], flags, size, page[start:end]))
+        if node_bytes != len(page) - upper:  # LMDB packs nodes without gaps.
+            raise corrupt_error
         return nodes
 
     def _value(self, node: _Node) -> tuple[bytes, int, int]:
         """Return a node's value, its first overflow page, and its number of overflow pages."""
         if node.flags != IS_LONG:
             return node.value, 0, 0
-        (first,) = _NUMBER.unpack(node.value)
-        own, _, flags, count = _OVERFLOW.unpack(self._read(first, PAGE_HEAD))
-        if (own, flags) != (first, OVERFLOW) or count * self.page_bytes < PAGE_HEAD + node.size:
-            raise Corrupt(f"page {first} is corrupt")
-        return self._read(first, PAGE_HEAD + node.size)[PAGE_HEAD:], first, count
+        (first_page,) = _NUMBER.unpack(node.value)
+        stored_number, _, flags, page_count = _OVERFLOW.unpack(self._read(first_page, PAGE_HEAD))
+        is_overflow_page = (stored_number, flags) == (first_page, OVERFLOW)
+        if not is_overflow_page or page_count * self.page_bytes < PAGE_HEAD + node.size:
+            raise Corrupt(f"page {first_page} is corrupt")
+        return self._read(first_page, PAGE_HEAD + node.size)[PAGE_HEAD:], first_page, page_count
 
-    def _read(self, number: int, size: int) -> bytes:
+    def _read(self, page_number: int, size: int) -> bytes:
         """Read `size` bytes from the start of a page. Raises `Corrupt`."""
-        at = number * self.page_bytes
-        if at + size > self.size:
-            raise Corrupt(f"page {number} lies beyond the end of the file")
-        data = self._read_at(at, size)
+        offset = page_number * self.page_bytes
+        if offset + size > self.size:
+            raise Corrupt(f"page {page_number} lies beyond the end of the file")
+        data = self._read_at(offset, size)
         if len(data) < size:
-            raise Corrupt(f"the disk cannot read page {number}")
+            raise Corrupt(f"the disk cannot read page {page_number}")
         return data
 
-    def _read_at(self, at: int, size: int) -> bytes:
+    def _read_at(self, offset: int, size: int) -> bytes:
         """Read a byte range. The result is short if the range has a bad sector."""
         for _ in range(2):
             try:
-                return os.pread(self._handle, size, at)
+                return os.pread(self._handle, size, offset)
             except OSError as error:
                 if error.errno not in BAD_SECTOR:
                     raise OSError(error.errno, error.strerror, self._path) from None
             if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
                 # Retry without readahead, with which a bad sector also fails its neighbors.
                 os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_RANDOM)
-                drop_cache(self._path, at // _AHEAD * _AHEAD, _AHEAD)
+                drop_cache(self._path, offset // _AHEAD * _AHEAD, _AHEAD)
         return b""
 
-    def _head(self, number: int, page_bytes: int) -> Head | None:
-        data = self._read_at(number * page_bytes, PAGE_HEAD + _HEAD.size)
+    def _head(self, page_number: int, page_bytes: int) -> Head | None:
+        data = self._read_at(page_number * page_bytes, PAGE_HEAD + _HEAD.size)
         if len(data) < PAGE_HEAD + _HEAD.size:
             return None
-        magic, version, _, _, free, catalog, last, commit = _HEAD.unpack_from(data, PAGE_HEAD)
+        magic, version, _, _, free_list, catalog, last_page, commit = _HEAD.unpack_from(
+            data, PAGE_HEAD
+        )
         # Page headers are longer in newer LMDB versions, and shorter in 32-bit builds.
-        if not number and MAGIC in struct.unpack_from("=12xI8xI", data):
+        if not page_number and MAGIC in struct.unpack_from("=12xI8xI", data):
             self.is_foreign = True
-        size, flags, *_ = TREE.unpack(free)
-        is_head = (magic, version, _PAGE.unpack_from(data)[2]) == (MAGIC, VERSION, HEAD)
-        is_valid = size in PAGE_SIZES and page_bytes in (0, size) and 0 < last < 1 << 36
-        is_head = is_head and flags & 0xFF == HAS_NUMBER_KEYS
-        if not (is_head and is_valid and commit < 1 << 48 and (not commit or commit % 2 == number)):
+        page_size, flags, *_ = TREE.unpack(free_list)
+        is_meta_page = (magic, version, _PAGE.unpack_from(data)[2]) == (MAGIC, VERSION, HEAD)
+        is_valid = (
+            page_size in PAGE_SIZES and page_bytes in (0, page_size) and 0 < last_page < 1 << 36
+        )
+        is_meta_page = is_meta_page and flags & 0xFF == HAS_NUMBER_KEYS
+        if not (
+            is_meta_page
+            and is_valid
+            and commit < 1 << 48
+            and (not commit or commit % 2 == page_number)
+        ):
             return None
-        return Head(commit, size, last + 1, catalog, free)
+        return Head(commit, page_size, last_page + 1, catalog, free_list)
 
     def _guess_page_bytes(self) -> int:
         """Infer the page size from the page numbers stored in the first page headers."""
 
-        def fits(size: int) -> int:
+        def count_matches(size: int) -> int:
             return sum(self._read_at(n * size, 8) == _NUMBER.pack(n) for n in range(2, 64))
 
-        return max(PAGE_SIZES, key=fits)
+        return max(PAGE_SIZES, key=count_matches)
 
 
 def _is_in_order(keys: list[bytes], span: Gap) -> bool:

@@ -47,18 +47,18 @@ def fitting_map_bytes(folder: str) -> int:
 
 def open_environment(folder: str, map_bytes: int) -> Any:
     """Open or create the store in a directory. Raises `lmdb.Error` or `OSError`."""
-    data = os.path.abspath(os.path.join(folder, DATA_FILE))
-    os.close(os.open(data, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    data_file = os.path.abspath(os.path.join(folder, DATA_FILE))
+    os.close(os.open(data_file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
     _make_lock_file(os.path.join(folder, LOCK_FILE))
     try:
-        in_memory = tempfile.TemporaryDirectory(prefix="dynamo-", dir=MEMORY_FOLDER)
+        tmpfs_directory = tempfile.TemporaryDirectory(prefix="dynamo-", dir=MEMORY_FOLDER)
     except OSError:
         return _open(folder, map_bytes)
     # LMDB expects both files in one directory, which can be removed once they are open.
-    with in_memory as stand_in:
-        os.symlink(data, os.path.join(stand_in, DATA_FILE))
-        is_usable = _make_lock_file(os.path.join(stand_in, LOCK_FILE))
-        return _open(stand_in if is_usable else folder, map_bytes)
+    with tmpfs_directory as tmpfs_folder:
+        os.symlink(data_file, os.path.join(tmpfs_folder, DATA_FILE))
+        is_usable = _make_lock_file(os.path.join(tmpfs_folder, LOCK_FILE))
+        return _open(tmpfs_folder if is_usable else folder, map_bytes)
 
 
 def _open(folder: str, map_bytes: int) -> Any:

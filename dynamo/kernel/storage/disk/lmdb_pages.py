@@ -58,18 +58,18 @@ if _preadv2 is not None:
 CAN_READ_NOWAIT = sys.platform == "linux" and _preadv2 is not None
 
 
-def read_nowait(handle: int, buffer: bytearray, at: int) -> int:
+def read_nowait(fd: int, buffer: bytearray, offset: int) -> int:
     """Read from the page cache into a buffer without blocking, and return the byte count.
 
     Raises `BlockingIOError` if the first byte is not cached. The kernel then starts loading it.
     """
     if hasattr(os, "RWF_NOWAIT"):
-        return os.preadv(handle, [buffer], at, _RWF_NOWAIT)
+        return os.preadv(fd, [buffer], offset, _RWF_NOWAIT)
     assert _preadv2 is not None
-    if at >> 63:
-        raise OverflowError(at)
-    part = _Part(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
-    count: int = _preadv2(handle, ctypes.byref(part), 1, at, _RWF_NOWAIT)
+    if offset >> 63:
+        raise OverflowError(offset)
+    iovec = _Part(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
+    count: int = _preadv2(fd, ctypes.byref(iovec), 1, offset, _RWF_NOWAIT)
     if count < 0:
         raise OSError(code := ctypes.get_errno(), os.strerror(code))
     return count
@@ -101,7 +101,7 @@ class LmdbPages:
         if self._map is not None:
             self._map.madvise(mmap.MADV_DONTNEED)
 
-    def touch(self, number: int, size: int = 1) -> bool:
+    def touch(self, page_number: int, size: int = 1) -> bool:
         """Mark `size` bytes from the start of a page as recently used.
 
         Return True if they are cached. Otherwise prefetch the first missing page.
@@ -109,7 +109,7 @@ class LmdbPages:
         if self._can_touch:
             buffer = self._byte if size == 1 else bytearray(size)
             try:
-                return read_nowait(self._file.fileno(), buffer, number * PAGE_BYTES) == size
+                return read_nowait(self._file.fileno(), buffer, page_number * PAGE_BYTES) == size
             except BlockingIOError:
                 return False
             except OverflowError:
@@ -124,66 +124,67 @@ class LmdbPages:
             return TouchedPages(b"", 0, 0)
         _, _, depth, _, _, _, _, page = TREE.unpack(tree)
         stop = b""
-        numbers = [page] if depth == 1 else []
+        page_numbers = [page] if depth == 1 else []
         for level in range(depth - 1, 0, -1):
             try:
-                at = page * PAGE_BYTES
-                keys, children = _parse_branch(self._mapped(page)[at : at + PAGE_BYTES])
+                offset = page * PAGE_BYTES
+                keys, children = _parse_branch(self._mapped(page)[offset : offset + PAGE_BYTES])
             except _UNUSABLE:
                 keys = []
             if not keys:
                 return TouchedPages(b"", 0, 0)
-            first = max(bisect_right(keys, start) - 1, 0)
-            behind = first + (count if level == 1 else 1)
-            if behind < len(keys):
-                stop = keys[behind]
-            page = children[first]
-            numbers = children[first:behind]
-        cached = [number for number in numbers if self.touch(number)]
-        for number in cached:
-            self.touch(number)  # A second access moves the page to Linux's active list.
-        return TouchedPages(stop, len(numbers), len(numbers) - len(cached))
+            first_index = max(bisect_right(keys, start) - 1, 0)
+            end_index = first_index + (count if level == 1 else 1)
+            if end_index < len(keys):
+                stop = keys[end_index]
+            page = children[first_index]
+            page_numbers = children[first_index:end_index]
+        cached_pages = [page_number for page_number in page_numbers if self.touch(page_number)]
+        for page_number in cached_pages:
+            self.touch(page_number)  # A second access moves the page to Linux's active list.
+        return TouchedPages(stop, len(page_numbers), len(page_numbers) - len(cached_pages))
 
     def begin_read(self, tree: bytes, key: bytes) -> int:
         """Prefetch a value's overflow pages. Return the last page number, or 0 if unneeded."""
         try:
-            number, size = self._find_long(tree, key) if tree and self._can_touch else (0, 0)
+            page_number, size = self._find_long(tree, key) if tree and self._can_touch else (0, 0)
         except _UNUSABLE:
             return 0
         size += PAGE_HEAD
-        if not number:
+        if not page_number:
             return 0
         if size <= PAGE_BYTES:  # Fast path for the common case.
-            return 0 if self.touch(number) else number
-        if self.touch(number, size):
+            return 0 if self.touch(page_number) else page_number
+        if self.touch(page_number, size):
             return 0
-        self._prefetch(number * PAGE_BYTES, size)
-        return number + (size - 1) // PAGE_BYTES
+        self._prefetch(page_number * PAGE_BYTES, size)
+        return page_number + (size - 1) // PAGE_BYTES
 
-    def _prefetch(self, at: int, size: int) -> None:
+    def _prefetch(self, offset: int, size: int) -> None:
         """Prefetch a byte range of the file."""
         with suppress(*_UNUSABLE):
-            pages = self._mapped(at // PAGE_BYTES)
-            pages.madvise(mmap.MADV_WILLNEED, at, min(size, len(pages) - at))
+            file_map = self._mapped(offset // PAGE_BYTES)
+            file_map.madvise(mmap.MADV_WILLNEED, offset, min(size, len(file_map) - offset))
 
-    def _mapped(self, number: int) -> mmap.mmap:
+    def _mapped(self, page_number: int) -> mmap.mmap:
         """Return a map of the file that contains this page."""
-        pages = self._map
-        if pages is None or number * PAGE_BYTES >= len(pages):
-            pages = mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ)
-            pages.madvise(mmap.MADV_RANDOM)
-            self._map, self._shorts = pages, memoryview(pages).cast("H")
-        return pages
+        file_map = self._map
+        if file_map is None or page_number * PAGE_BYTES >= len(file_map):
+            file_map = mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ)
+            file_map.madvise(mmap.MADV_RANDOM)
+            self._shorts = memoryview(file_map).cast("H")
+            self._map = file_map
+        return file_map
 
     def _find_long(self, tree: bytes, key: bytes) -> tuple[int, int]:
         """Return the first overflow page and the size of a value, or (0, 0) if it has none."""
-        _, _, depth, _, _, _, _, number = TREE.unpack(tree)
+        _, _, depth, _, _, _, _, page_number = TREE.unpack(tree)
         node = end = 0
         while depth:
             depth -= 1
-            pages = self._mapped(number)
+            file_map = self._mapped(page_number)
             shorts = self._shorts
-            base = number * PAGE_BYTES
+            base = page_number * PAGE_BYTES
             offsets = (base + PAGE_HEAD) // 2
             # The first key of a branch counts as lower than all others. LMDB leaves it empty.
             low = min(depth, 1)
@@ -191,7 +192,7 @@ class LmdbPages:
             while low < high:
                 middle = (low + high) // 2
                 start = base + shorts[offsets + middle] + NODE_HEAD
-                if pages[start : start + shorts[start // 2 - 1]] <= key:
+                if file_map[start : start + shorts[start // 2 - 1]] <= key:
                     low = middle + 1
                 else:
                     high = middle
@@ -199,11 +200,11 @@ class LmdbPages:
                 return 0, 0
             node = base + shorts[offsets + low - 1]
             end = node + NODE_HEAD + shorts[node // 2 + 3]
-            number = int.from_bytes(pages[node : node + 6], "little")
-        if pages[node + NODE_HEAD : end] != key or not shorts[node // 2 + 2] & IS_LONG:
+            page_number = int.from_bytes(file_map[node : node + 6], "little")
+        if file_map[node + NODE_HEAD : end] != key or not shorts[node // 2 + 2] & IS_LONG:
             return 0, 0
-        size = int.from_bytes(pages[node : node + 4], "little")
-        return int.from_bytes(pages[end : end + 8], "little"), size
+        size = int.from_bytes(file_map[node : node + 4], "little")
+        return int.from_bytes(file_map[end : end + 8], "little"), size
 
 
 @lru_cache(maxsize=8)
@@ -213,7 +214,7 @@ def _parse_branch(page: bytes) -> tuple[list[bytes], list[int]]:
     keys = []
     children = []
     for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:
-        key = node + NODE_HEAD
-        keys.append(page[key : key + shorts[node // 2 + 3]])
+        key_start = node + NODE_HEAD
+        keys.append(page[key_start : key_start + shorts[node // 2 + 3]])
         children.append(int.from_bytes(page[node : node + 6], "little"))
     return keys, children

@@ -35,11 +35,11 @@ ReadFault = Callable[[lmdb.Error], StorageFault]
 class _LmdbReads:
     """Point lookups, shared by views and transactions."""
 
-    def __init__(self, txn: Any, dbs: dict[str, Any], fault: ReadFault) -> None:
+    def __init__(self, txn: Any, dbs: dict[str, Any], read_fault: ReadFault) -> None:
         super().__init__()
         self._txn = txn
         self._dbs = dbs
-        self._fault = fault
+        self._fault = read_fault
 
     def get(self, table: str, key: bytes) -> bytes | None:
         try:
@@ -54,9 +54,11 @@ class _LmdbReads:
 class LmdbView(_LmdbReads):
     """A snapshot of the last commit, closed when its last reference is dropped."""
 
-    def __init__(self, txn: Any, dbs: dict[str, Any], born: int, fault: ReadFault) -> None:
-        super().__init__(txn, dbs, fault)
-        self.born = born
+    def __init__(
+        self, txn: Any, dbs: dict[str, Any], opened_commit: int, read_fault: ReadFault
+    ) -> None:
+        super().__init__(txn, dbs, read_fault)
+        self.born = opened_commit
         """The number of the last commit when the view was opened."""
         self.thread = threading.get_ident()
 
@@ -67,10 +69,10 @@ class LmdbView(_LmdbReads):
             cursor = self._txn.cursor(self._dbs[table])
             if not cursor.set_range(start):
                 return
-            for item in cursor.iternext():
-                if stop is not None and item[0] >= stop:
+            for row in cursor.iternext():
+                if stop is not None and row[0] >= stop:
                     return
-                yield item
+                yield row
         except lmdb.Error as error:
             raise self._fault(error) from error
 
@@ -108,8 +110,8 @@ class InPlaceView(LmdbView):
     ) -> Iterator[tuple[bytes, bytes]]:
         try:
             cursor = self._txn.cursor(self._dbs[table])
-            for place, value in cursor.iternext() if cursor.set_range(start) else ():
-                key = place.tobytes()
+            for key_buffer, value in cursor.iternext() if cursor.set_range(start) else ():
+                key = key_buffer.tobytes()
                 if stop is not None and key >= stop:
                     return
                 yield key, value if len(value) > COPIED_BYTES_MAX else value.tobytes()
@@ -129,27 +131,27 @@ class LmdbTransaction(_LmdbReads, JournaledTransaction):
         """Like `View.scan`, but safe against writes during the iteration."""
         try:
             cursor = self._txn.cursor(self._dbs[table])
-            found = cursor.set_range(start)
-            while found:
+            has_row = cursor.set_range(start)
+            while has_row:
                 key, value = cursor.item()
                 if stop is not None and key >= stop:
                     return
                 yield key, value
                 # Search again, because a write may have moved or deleted the cursor's entry.
-                found = cursor.set_range(key)
-                if found and cursor.key() == key:
-                    found = cursor.next()
+                has_row = cursor.set_range(key)
+                if has_row and cursor.key() == key:
+                    has_row = cursor.next()
         except lmdb.Error as error:
             raise self._fault(error) from error
 
     def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
         try:
-            old: bytes | None
+            old_value: bytes | None
             if value is None:
-                old = self._txn.pop(key, db=self._dbs[table])
+                old_value = self._txn.pop(key, db=self._dbs[table])
             else:
-                old = self._txn.replace(key, value, db=self._dbs[table])
-            return old
+                old_value = self._txn.replace(key, value, db=self._dbs[table])
+            return old_value
         except lmdb.Error as error:
             self.broken = error
             raise

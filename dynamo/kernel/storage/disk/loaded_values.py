@@ -80,15 +80,15 @@ class LoadedValues:
 
     def add(self, key: bytes, value: memoryview) -> None:
         """Cache the address of a value that was just read. Thread-safe."""
-        mixed = hash(key)
-        self._slots[mixed % SLOTS] = page_of(value) | (mixed // SLOTS & _IN_PAGE)
+        key_hash = hash(key)
+        self._slots[key_hash % SLOTS] = page_of(value) | (key_hash // SLOTS & _IN_PAGE)
 
     def has(self, key: bytes, size: int) -> bool:
         """Return True if the key's value is known to be resident. Reactor thread only."""
-        mixed = hash(key)
-        slot = self._slots[mixed % SLOTS]
+        key_hash = hash(key)
+        slot = self._slots[key_hash % SLOTS]
         pages = -(-size // mmap.PAGESIZE)
-        if not slot or (slot ^ mixed // SLOTS) & _IN_PAGE or pages > PAGES_MAX or not _mincore:
+        if not slot or (slot ^ key_hash // SLOTS) & _IN_PAGE or pages > PAGES_MAX or not _mincore:
             return False
         if _mincore(slot & ~_IN_PAGE, pages * mmap.PAGESIZE, self._found):
             return False  # The store is closed.

@@ -24,20 +24,20 @@ class MovingScan:
         self._last = 0, b""
         """The table index and the key of the last row that was passed."""
 
-    def corrections(self, view: View, changed: ChangedRows) -> Iterator[SignedRow]:
+    def corrections(self, view: View, changes: ChangedRows) -> Iterator[SignedRow]:
         """Yield what turns the passed rows of the previous snapshot into those of `view`."""
-        for (table, key), old in changed.old_values.items():
+        for (table, key), old_value in changes.old_values.items():
             if (self._tables.index(table), key) <= self._last:
-                if old is not None:
-                    yield table, key, old, -1
-                if (new := view.get(table, key)) is not None:
-                    yield table, key, new, 1
+                if old_value is not None:
+                    yield table, key, old_value, -1
+                if (new_value := view.get(table, key)) is not None:
+                    yield table, key, new_value, 1
 
     def next_rows(self, view: View) -> Iterator[SignedRow]:
         """Yield the remaining rows. The caller may stop after any of them."""
-        last = self._last
-        for index, table in list(enumerate(self._tables))[last[0] :]:
-            for key, value in view.scan(table, last[1] if index == last[0] else b""):
-                if (index, key) > last:
+        position = self._last
+        for index, table in list(enumerate(self._tables))[position[0] :]:
+            for key, value in view.scan(table, position[1] if index == position[0] else b""):
+                if (index, key) > position:
                     self._last = index, key
                     yield table, key, value, 1

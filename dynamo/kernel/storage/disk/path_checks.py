@@ -25,14 +25,14 @@ class WatchedPath:
     def check(self) -> os.stat_result:
         """Stat the path. Raises `StorageFault` if it is missing or has a different inode."""
         try:
-            found = os.stat(self.path)
+            path_stat = os.stat(self.path)
         except FileNotFoundError:
             raise StorageFault(f"{self.path} was moved or deleted while this node runs.") from None
-        if not os.path.samestat(found, self._original):
+        if not os.path.samestat(path_stat, self._original):
             raise StorageFault(
                 f"{self.path} was replaced by another file or folder while this node runs."
             )
-        return found
+        return path_stat
 
 
 class Folders:
@@ -61,10 +61,10 @@ class Folders:
         """Raise `StorageFault` if `root` is no longer on the device it was on at startup."""
         self._above.check()
         try:
-            same = os.stat(self._root).st_dev == self._disk
+            is_same_device = os.stat(self._root).st_dev == self._disk
         except FileNotFoundError:
-            same = not self._mounted
-        if not same:
+            is_same_device = not self._mounted
+        if not is_same_device:
             raise StorageFault(f"The disk that was mounted at {self._root} is gone.")
 
     def restore(self) -> None:

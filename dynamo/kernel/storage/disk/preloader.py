@@ -60,8 +60,8 @@ T = TypeVar("T")
 def pages_read() -> int:
     """Return the number of major page faults of the calling thread."""
     # Fall back to the process's count where there is none per thread.
-    who = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
-    return resource.getrusage(who).ru_majflt
+    scope = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+    return resource.getrusage(scope).ru_majflt
 
 
 class Preloader:
@@ -116,16 +116,16 @@ class Preloader:
     def call(self, read: Callable[[], T]) -> Deferred[T]:
         """Run `read` in a reader thread, and return its result."""
 
-        def timed() -> T:
-            began = self.seconds()
+        def timed_read() -> T:
+            started_at = self.seconds()
             result = read()
-            took, pages = self._waited(began)
+            elapsed_s, faults = self._waited(started_at)
             # Shorter times are inconclusive, because they include waiting for the GIL.
-            if took > SLOW_S * pages > 0:
-                self._add_sample(took, pages)
+            if elapsed_s > SLOW_S * faults > 0:
+                self._add_sample(elapsed_s, faults)
             return result
 
-        return self.run(timed)
+        return self.run(timed_read)
 
     def load(self, read: Callable[[], object]) -> Deferred[None]:
         """Run `read` in a reader thread, possibly twice, to warm the page cache.
@@ -133,71 +133,71 @@ class Preloader:
         Errors are ignored, because the caller's own read will raise them.
         """
 
-        def timed() -> None:
-            began = self.seconds()
+        def timed_read() -> None:
+            started_at = self.seconds()
             read()
-            took, pages = self._waited(began)
-            self._loads += pages > 0
-            if pages and self._loads % CHECK_EVERY == 0:
-                began = self.seconds()
+            elapsed_s, faults = self._waited(started_at)
+            self._loads += faults > 0
+            if faults and self._loads % CHECK_EVERY == 0:
+                started_at = self.seconds()
                 read()
-                self._add_sample(took - (self.seconds() - began), pages)
+                self._add_sample(elapsed_s - (self.seconds() - started_at), faults)
 
-        return self.run(timed).addErrback(lambda failure: None)
+        return self.run(timed_read).addErrback(lambda failure: None)
 
-    def _waited(self, began: float) -> tuple[float, int]:
-        """Return the seconds since `began`, and this thread's new page faults."""
+    def _waited(self, started_at: float) -> tuple[float, int]:
+        """Return the seconds since `started_at`, and this thread's new page faults."""
         now = self.seconds()
-        took = now - began
-        pages = self._new_pages() if took > NOTED_S else 0
-        if pages:
+        elapsed_s = now - started_at
+        faults = self._new_pages() if elapsed_s > NOTED_S else 0
+        if faults:
             self.reads_until = now + QUIET_S
             if self.is_needed:
                 self._slow_until = self.reads_until
-            if took > LONG_S * pages:
+            if elapsed_s > LONG_S * faults:
                 self._long_until = self.reads_until
-        return took, pages
+        return elapsed_s, faults
 
-    def note_read(self, began: float, body_pages: int = 0) -> None:
+    def note_read(self, started_at: float, body_pages: int = 0) -> None:
         """Record the latency of a read on the reactor thread. Optional below `NOTED_S`.
 
         `body_pages` is the size of the body that was read, if any.
         """
-        took = self.seconds() - began
-        pages = self._new_pages() if took > NOTED_S else 0
-        if pages:  # Otherwise the delay was CPU contention.
-            self._add_sample(took, pages)
-            if pages > body_pages:
+        elapsed_s = self.seconds() - started_at
+        faults = self._new_pages() if elapsed_s > NOTED_S else 0
+        if faults:  # Otherwise the delay was CPU contention.
+            self._add_sample(elapsed_s, faults)
+            if faults > body_pages:
                 self._add_index_sample(True)
 
-    def note_background_read(self, began: float, has_ended: bool) -> None:
+    def note_background_read(self, started_at: float, has_ended: bool) -> None:
         """Record the latency of a prefetch, as zero if it finished before its data was needed."""
-        self._add_sample(0.0 if has_ended else self.seconds() - began, 1)
+        self._add_sample(0.0 if has_ended else self.seconds() - started_at, 1)
 
     def read_index(self, read: Callable[[], T]) -> T:
         """Run a metadata read in the calling thread, and update the cache miss rate."""
-        before = self._pages()
+        faults_before = self._pages()
         result = read()
-        self._add_index_sample(self._pages() > before)
+        self._add_index_sample(self._pages() > faults_before)
         return result
 
-    def _add_index_sample(self, waited: bool) -> None:
-        self._cold += INDEX_WEIGHT * (waited - self._cold)
+    def _add_index_sample(self, is_miss: bool) -> None:
+        self._cold += INDEX_WEIGHT * (is_miss - self._cold)
 
     def _new_pages(self) -> int:
         """Return the calling thread's major page faults since its previous call."""
-        pages = self._pages()
+        total_faults = self._pages()
         # A thread's first call only establishes the baseline.
-        new = pages - getattr(self._known, "pages", pages)
-        self._known.pages = pages
-        return new
+        new_faults = total_faults - getattr(self._known, "pages", total_faults)
+        self._known.pages = total_faults
+        return new_faults
 
-    def _add_sample(self, waited: float, pages: int) -> None:
+    def _add_sample(self, latency_s: float, faults: int) -> None:
         """Add a latency sample, and reclassify the disk as slow or fast."""
         now = self.seconds()
         self.reads_until = now + QUIET_S
         self.looks_left = min(self.looks_left + LOOKS_EACH, LOOKS_MAX)
-        self._mean += WEIGHT * (waited / pages - self._mean)
+        self._mean += WEIGHT * (latency_s / faults - self._mean)
         if self._mean > SLOW_S:
             self._slow_until = now + QUIET_S
         elif self._mean < FAST_S and now > self._long_until:

@@ -26,20 +26,20 @@ UNCLAIMED = "unclaimed"
 REPORT_CHARS_MAX = 2000
 
 
-def find_quarantined_data(where: str) -> QuarantinedData:
+def find_quarantined_data(data_dir: str) -> QuarantinedData:
     stores = []
     with suppress(OSError):
-        for folder in list_matching(Path(where, "store"), f"{DAMAGED}*"):
+        for folder in list_matching(Path(data_dir, "store"), f"{DAMAGED}*"):
             with suppress(OSError), open(folder / REPORT, errors="replace") as file:
                 report = file.readline(REPORT_CHARS_MAX).strip()
                 stores.append(DamagedStore(str(folder), report, exists(folder / LOST_FILES)))
-    unclaimed = os.path.join(where, "chunks", UNCLAIMED)
-    size = 0
+    unclaimed_dir = os.path.join(data_dir, "chunks", UNCLAIMED)
+    corrupt_bytes = 0
     with suppress(OSError):
-        if has_entries(corrupt := Path(where, "chunks", QUARANTINE)):
-            size = _measure(corrupt, corrupt.stat().st_ctime_ns)
-    has_unclaimed = has_entries(unclaimed, if_unknown=False)
-    return QuarantinedData(tuple(stores), unclaimed if has_unclaimed else "", size)
+        if has_entries(quarantine_dir := Path(data_dir, "chunks", QUARANTINE)):
+            corrupt_bytes = _measure(quarantine_dir, quarantine_dir.stat().st_ctime_ns)
+    has_unclaimed = has_entries(unclaimed_dir, if_unknown=False)
+    return QuarantinedData(tuple(stores), unclaimed_dir if has_unclaimed else "", corrupt_bytes)
 
 
 @lru_cache(maxsize=1)

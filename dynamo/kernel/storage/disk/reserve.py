@@ -26,12 +26,12 @@ PIECE_BYTES = 2 << 20
 
 
 class SpaceReserve:
-    """Reserves `size` bytes for the file `path`, provided that `spare` bytes remain free."""
+    """Reserves `size` bytes for the file `path`, provided that `spare_bytes` remain free."""
 
-    def __init__(self, path: str, size: int, spare: int) -> None:
+    def __init__(self, path: str, size: int, spare_bytes: int) -> None:
         self._path = path
         self._size = size
-        self._spare = spare
+        self._spare = spare_bytes
         self._folder = os.path.dirname(path)
         self._in_place = writes_in_place(self._folder)
         self._pieces = [f"{self._folder}/{BALLAST_FOLDER}/{n}" for n in range(size // PIECE_BYTES)]
@@ -50,18 +50,18 @@ class SpaceReserve:
         """Replenish the reserve as far as free space allows."""
         with suppress(OSError):  # The next check of the disk tries again.
             self.follow(file_bytes)
-            for piece in () if self._in_place else self._pieces:
-                is_whole = exists(piece) and os.stat(piece).st_size == PIECE_BYTES
-                if not is_whole and bytes_free(self._folder) >= PIECE_BYTES + self._spare:
-                    os.makedirs(os.path.dirname(piece), exist_ok=True)
+            for ballast in () if self._in_place else self._pieces:
+                is_complete = exists(ballast) and os.stat(ballast).st_size == PIECE_BYTES
+                if not is_complete and bytes_free(self._folder) >= PIECE_BYTES + self._spare:
+                    os.makedirs(os.path.dirname(ballast), exist_ok=True)
                     # Random data defeats file system compression.
-                    write_file(piece, os.urandom(PIECE_BYTES), sync=True)
+                    write_file(ballast, os.urandom(PIECE_BYTES), sync=True)
 
     def release(self) -> bool:
         """Delete one ballast file. Return False if none is left."""
-        for piece in self._pieces:
+        for ballast in self._pieces:
             with suppress(OSError):
-                os.unlink(piece)
-                sync_directory(os.path.dirname(piece))
+                os.unlink(ballast)
+                sync_directory(os.path.dirname(ballast))
                 return True
         return False

@@ -84,20 +84,20 @@ class StagingArea:
     def has_unsynced_name(self, digest: bytes) -> bool:
         return digest in self._renamed
 
-    def add(self, chunk: StagedChunk, fault_before: StorageFault | None) -> StagedChunk:
+    def add(self, chunk: StagedChunk, previous_fault: StorageFault | None) -> StagedChunk:
         """Stage a file, and return it or the identical one that is staged already.
 
-        `fault_before` is the value of `last_fault` before the file was written. A sync that failed
-        since may have consumed this file's write error, so its fault is raised here too.
+        `previous_fault` is the value of `last_fault` before the file was written. A sync that
+        failed since may have consumed this file's write error, so its fault is raised here too.
         """
         with self._changing:
-            if self.last_fault is not None and self.last_fault is not fault_before:
+            if self.last_fault is not None and self.last_fault is not previous_fault:
                 self._files.unlink(chunk)
                 raise self.last_fault
-            staged = self._staged.setdefault(chunk.digest, chunk)
-        if staged is not chunk:
+            staged_chunk = self._staged.setdefault(chunk.digest, chunk)
+        if staged_chunk is not chunk:
             self._files.unlink(chunk)
-        return staged
+        return staged_chunk
 
     def discard(self, digest: bytes) -> None:
         """Delete a chunk's staged file, if there is one."""
@@ -107,9 +107,9 @@ class StagingArea:
 
     def sync(self, digests: Iterable[bytes]) -> None:
         """Flush if any of these chunks is pending. Raises `StorageFault`."""
-        if pending := self.find_pending(digests):
+        if pending_digests := self.find_pending(digests):
             with self._flushing:
-                if self.find_pending(pending):
+                if self.find_pending(pending_digests):
                     self._flush()
 
     def sync_all(self) -> None:

@@ -27,18 +27,18 @@ class SyncTimes:
 
     def measure(self, sync: Callable[[], object]) -> None:
         """Call `sync`, and sample its duration."""
-        began = self.seconds()
+        started_at = self.seconds()
         sync()
         now = self.seconds()
         samples = self._samples
         if not samples or now - samples[-1][0] >= SAMPLE_S:
-            self._samples = (*samples[1 - SAMPLES_MAX :], (now, now - began))
+            self._samples = (*samples[1 - SAMPLES_MAX :], (now, now - started_at))
 
     @property
     def usual_s(self) -> float | None:
         """The 25th percentile of recent sync latency, or None with too few samples."""
-        times = sorted(self._recent())
-        return times[len(times) // 4] if len(times) >= SAMPLES_MIN else None
+        latencies = sorted(self._recent())
+        return latencies[len(latencies) // 4] if len(latencies) >= SAMPLES_MIN else None
 
     @property
     def is_doubtful(self) -> bool:
@@ -46,5 +46,5 @@ class SyncTimes:
         return max([*self._recent()[-1:], self.usual_s or 0.0]) >= DOUBTFUL_S
 
     def _recent(self) -> list[float]:
-        since = self.seconds() - KEPT_S
-        return [took for at, took in self._samples if at >= since]
+        cutoff = self.seconds() - KEPT_S
+        return [latency_s for ended_at, latency_s in self._samples if ended_at >= cutoff]

@@ -67,11 +67,11 @@ class JournaledTransaction(Transaction):
     def delete(self, table: str, key: bytes) -> None:
         if not 0 < len(key) <= KEY_BYTES_MAX:
             return
-        old = self._replace(table, key, None)
+        old_value = self._replace(table, key, None)
         if table == "meta":
             self.remembered.clear()
-        if old is not None:
-            self._replaced.append((table, key, old))
+        if old_value is not None:
+            self._replaced.append((table, key, old_value))
             self.changed = True
 
     def run(self, job: Job, changes: ChangedRows | None = None) -> Any:
@@ -95,24 +95,29 @@ class JournaledTransaction(Transaction):
 
     def _undo(self) -> None:
         self.remembered.clear()
-        for table, key, old in reversed(self._replaced):
-            self._replace(table, key, old)
+        for table, key, old_value in reversed(self._replaced):
+            self._replace(table, key, old_value)
 
 
-def commit_jobs(jobs: Sequence[Job], attempt: Callable[[Sequence[Job]], list[Any]]) -> list[Any]:
-    """Run `jobs` with `attempt`, and return the outcome of each.
+def commit_jobs(
+    jobs: Sequence[Job], attempt_commit: Callable[[Sequence[Job]], list[Any]]
+) -> list[Any]:
+    """Run `jobs` with `attempt_commit`, and return the outcome of each.
 
-    `attempt` runs jobs in one transaction and makes it durable. If it raises `StorageFull` or
-    another `StorageFault`, it has changed nothing.
+    `attempt_commit` runs jobs in one transaction and makes it durable. If it raises `StorageFull`
+    or another `StorageFault`, it has changed nothing.
     """
     try:
-        return attempt(jobs)
-    except StorageFull as full:
-        freeing = [job for job in jobs if is_freeing(job)]
-        if not freeing or len(freeing) == len(jobs):
-            return [StorageFull(str(full)) for _ in jobs]
-        freed = iter(commit_jobs(freeing, attempt))
-        return [next(freed) if is_freeing(job) else StorageFull(str(full)) for job in jobs]
+        return attempt_commit(jobs)
+    except StorageFull as full_error:
+        freeing_jobs = [job for job in jobs if is_freeing(job)]
+        if not freeing_jobs or len(freeing_jobs) == len(jobs):
+            return [StorageFull(str(full_error)) for _ in jobs]
+        freeing_outcomes = iter(commit_jobs(freeing_jobs, attempt_commit))
+        return [
+            next(freeing_outcomes) if is_freeing(job) else StorageFull(str(full_error))
+            for job in jobs
+        ]
     except StorageFault as fault:
         return [type(fault)(str(fault)) for _ in jobs]
 

@@ -39,23 +39,27 @@ class WarmChunks:
 
     def has(self, digest: bytes) -> bool:
         """Return True if a chunk's file was opened within `WARM_S`."""
-        opened = self._opened.get(digest)
-        return self._is_possible and opened is not None and 0 <= self._seconds() - opened < WARM_S
+        opened_at = self._opened.get(digest)
+        return (
+            self._is_possible
+            and opened_at is not None
+            and 0 <= self._seconds() - opened_at < WARM_S
+        )
 
     def read(self, path: str, digest: bytes, start: int, stop: int) -> bytes | None:
         """Return a verified range without blocking, or None if it is uncached or corrupt."""
         try:
-            handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                found = chunk_files.read_range(handle, digest, start, stop, _from_memory)
+                data = chunk_files.read_range(fd, digest, start, stop, _from_memory)
             finally:
-                os.close(handle)
+                os.close(fd)
         except OSError as error:
             # On NFS and FUSE, even `open` contacts a server and may hang.
             self._is_possible &= error.errno != errno.EOPNOTSUPP
             return None
         self.note(digest)
-        return found
+        return data
 
 
 def read_ahead(path: str) -> None:
@@ -65,7 +69,7 @@ def read_ahead(path: str) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_WILLNEED)
 
 
-def _from_memory(handle: int, size: int, at: int) -> memoryview:
+def _from_memory(fd: int, size: int, offset: int) -> memoryview:
     """Like `os.pread`, but stop at the first byte that is not in the page cache."""
     buffer = bytearray(size)
-    return memoryview(buffer)[: read_nowait(handle, buffer, at)]
+    return memoryview(buffer)[: read_nowait(fd, buffer, offset)]

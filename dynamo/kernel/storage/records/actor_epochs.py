@@ -62,16 +62,20 @@ def actor_epoch_of(view: View, actor: str) -> str:
 
 def highest_counter(view: View, actor: str, context: Context) -> int:
     """Return a context's highest counter for the current actor epoch, or 0."""
-    name = current_actor(view, actor)
-    slots = actor_epoch_of(view, actor) + "~"
-    mine = [n for by, n in context.items() if by == name or by.startswith(slots)]
-    return max(mine, default=0)
+    current_name = current_actor(view, actor)
+    reserved_prefix = actor_epoch_of(view, actor) + "~"
+    counters = [
+        counter
+        for name, counter in context.items()
+        if name == current_name or name.startswith(reserved_prefix)
+    ]
+    return max(counters, default=0)
 
 
 def issued_bound(view: View) -> int:
     """Return an upper bound on the counters that this node has issued."""
-    held = read_fact(view, GIVEN)
-    return GIVEN_UNKNOWN if held is None else int(_U64.unpack(held)[0])
+    stored_value = read_fact(view, GIVEN)
+    return GIVEN_UNKNOWN if stored_value is None else int(_U64.unpack(stored_value)[0])
 
 
 def raise_issued_bound(txn: Transaction, counter: int) -> None:
@@ -95,23 +99,23 @@ class Signature(NamedTuple):
     """An upper bound on the counters issued so far."""
 
 
-def next_signature(txn: Transaction, actor: str, *claimed: Context) -> Signature:
+def next_signature(txn: Transaction, actor: str, *contexts: Context) -> Signature:
     """Return the actor and bounds for a key's next dot.
 
-    Starts a new actor epoch first if the floor or a `claimed` context has a counter never issued.
+    Starts a new actor epoch first if the floor or one of `contexts` has a counter never issued.
     """
     while True:
-        signature = txn.remembered.get(actor)
-        if signature is None:
+        bounds = txn.remembered.get(actor)
+        if bounds is None:
             counter, stamp = min_dot(txn, actor)
-            signature = Signature(current_actor(txn, actor), counter, stamp, issued_bound(txn))
+            bounds = Signature(current_actor(txn, actor), counter, stamp, issued_bound(txn))
             # Cached for the whole commit, until table `meta` changes.
-            txn.remembered[actor] = signature
-        highest = signature.counter
-        for context in claimed:
-            highest = max(highest, context.get(signature.actor, 0))
-        if highest <= signature.given:
-            return signature
+            txn.remembered[actor] = bounds
+        max_counter = bounds.counter
+        for context in contexts:
+            max_counter = max(max_counter, context.get(bounds.actor, 0))
+        if max_counter <= bounds.given:
+            return bounds
         next_actor_epoch(txn)
 
 
@@ -149,28 +153,28 @@ def start_actor_epoch(txn: Transaction, actor_epoch: int) -> None:
 
 def min_dot(view: View, actor: str) -> tuple[int, int]:
     """Return the counter and timestamp that all new dots of this node must exceed."""
-    held = read_fact(view, FLOOR)
-    if held is None:
+    stored_value = read_fact(view, FLOOR)
+    if stored_value is None:
         return 0, 0
-    counter, stamp = _FLOOR.unpack_from(held)
-    signed = held[_FLOOR.size :].decode()
-    return (counter if signed == current_actor(view, actor) else 0), stamp
+    counter, stamp = _FLOOR.unpack_from(stored_value)
+    floor_actor = stored_value[_FLOOR.size :].decode()
+    return (counter if floor_actor == current_actor(view, actor) else 0), stamp
 
 
 def raise_dot_floor(txn: Transaction, actor: str, record: Record) -> None:
     """Raise the floor for new dots above a record that is about to be purged or pruned."""
-    last = highest_counter(txn, actor, record.context)
-    if last > issued_bound(txn):
+    max_counter = highest_counter(txn, actor, record.context)
+    if max_counter > issued_bound(txn):
         # This node never issued that counter, so it must not raise the floor.
         next_actor_epoch(txn)
-        last = 0
-    name = current_actor(txn, actor)
+        max_counter = 0
+    current_name = current_actor(txn, actor)
     counter, stamp = min_dot(txn, actor)
-    counter = max(counter, last)
+    counter = max(counter, max_counter)
     stamp = max([stamp, *(version.stamp for version in record.versions)])
-    write_fact(txn, FLOOR, _FLOOR.pack(counter, stamp) + name.encode())
+    write_fact(txn, FLOOR, _FLOOR.pack(counter, stamp) + current_name.encode())
 
 
 def epoch_number(view: View) -> int:
-    held = read_fact(view, ACTOR_EPOCH)
-    return 1 if held is None else int(_U64.unpack(held)[0])
+    stored_value = read_fact(view, ACTOR_EPOCH)
+    return 1 if stored_value is None else int(_U64.unpack(stored_value)[0])

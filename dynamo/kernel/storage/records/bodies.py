@@ -46,7 +46,7 @@ _NUMBER_MAX = (1 << 64) - 1
 _TABLES = {"records": b"\x01", "held": b"\x02"}
 """The byte in a body's row key that identifies the table of its record."""
 
-_TABLE_OF = {mark: table for table, mark in _TABLES.items()}
+_TABLE_OF = {tag: table for table, tag in _TABLES.items()}
 
 
 def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record) -> Record:
@@ -54,29 +54,33 @@ def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record)
 
     Raises `ValueError` if a version that is not stored yet lacks its content.
     """
-    before = {(v.actor, v.counter): v for v in old.versions if v.stripped} if old.versions else {}
+    old_versions = (
+        {(v.actor, v.counter): v for v in old.versions if v.stripped} if old.versions else {}
+    )
     for version in new.versions:
         if version.stripped or len(version.body) > INLINE_BYTES_MAX:
             break
     else:
-        if not before:
+        if not old_versions:
             return new
     versions = []
     for version in new.versions:
-        # The body of a deleted version stays in `before` and is deleted below.
-        there = None if version.deleted else before.pop((version.actor, version.counter), None)
-        if there is not None:
+        # The body of a deleted version stays in `old_versions` and is deleted below.
+        old_version = (
+            None if version.deleted else old_versions.pop((version.actor, version.counter), None)
+        )
+        if old_version is not None:
             # The body is unchanged, but the mutable metadata may differ.
-            version = replace(version, body=there.body, stripped=True)
+            version = replace(version, body=old_version.body, stripped=True)
         elif version.stripped:
             raise ValueError(f"The content of version {version.id} is missing.")
         elif len(version.body) > INLINE_BYTES_MAX:
-            at = _head_bytes(len(version.body))
+            head_bytes = _head_bytes(len(version.body))
             body_row = _row(table, row, version)
-            txn.put(BODIES, body_row, BODY.seal(body_row, version.body[at:]))
-            version = replace(version, body=version.body[:at], stripped=True)
+            txn.put(BODIES, body_row, BODY.seal(body_row, version.body[head_bytes:]))
+            version = replace(version, body=version.body[:head_bytes], stripped=True)
         versions.append(version)
-    for version in before.values():
+    for version in old_versions.values():
         txn.delete(BODIES, _row(table, row, version))
     return Record(new.context, tuple(versions), new.replaced)
 
@@ -146,5 +150,7 @@ def _number_of(actor: str) -> int:
 
 def _head_bytes(size: int) -> int:
     """Return how many bytes of a body of `size` bytes stay in the record."""
-    beyond = (size + OVERHEAD_BYTES) % PAGE_BYTES
-    return beyond if beyond <= HEAD_BYTES_MAX and size > PAGE_BYTES - OVERHEAD_BYTES else 0
+    excess_bytes = (size + OVERHEAD_BYTES) % PAGE_BYTES
+    return (
+        excess_bytes if excess_bytes <= HEAD_BYTES_MAX and size > PAGE_BYTES - OVERHEAD_BYTES else 0
+    )

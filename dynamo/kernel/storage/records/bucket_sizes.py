@@ -64,8 +64,8 @@ def read_sizes(view: View) -> dict[bytes, BucketSize]:
 
 def _size_in(view: View, row: bytes) -> BucketSize:
     """Return a stored bucket size. A corrupt row reads as zero, which triggers a recount."""
-    held = read_optional_fact(view, row)
-    return BucketSize(*_SIZE.unpack(held)) if held else NO_FILES
+    stored_value = read_optional_fact(view, row)
+    return BucketSize(*_SIZE.unpack(stored_value)) if stored_value else NO_FILES
 
 
 def count_change(
@@ -78,14 +78,14 @@ def count_change(
         objects = objects - objects_before
         size = size - size_before
     if objects or size:
-        files, companions, all_bytes = sizes.get(bucket_id, NO_FILES)
+        files, companions, total_bytes = sizes.get(bucket_id, NO_FILES)
         if not is_companion(key):
             files += objects
         elif key.startswith(_PROGRESS):
             return  # Internal progress records do not count as usage.
         else:
             companions += objects
-        sizes[bucket_id] = BucketSize(files, companions, all_bytes + size)
+        sizes[bucket_id] = BucketSize(files, companions, total_bytes + size)
 
 
 def add_up(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> None:
@@ -97,9 +97,9 @@ def add_up(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> Non
         sizes[row] = (sizes.get(row) or _size_in(txn, row)).plus(change)
         objects += change.files + change.companions
         size += change.size
-    for row, new in sizes.items():
-        if any(new):
-            write_fact(txn, row, _SIZE.pack(*new))
+    for row, new_size in sizes.items():
+        if any(new_size):
+            write_fact(txn, row, _SIZE.pack(*new_size))
         else:
             txn.delete("meta", row)
     if sizes:
@@ -115,8 +115,8 @@ def disagreement(view: View) -> tuple[int, int]:
     """Return by how many objects and bytes the totals exceed the sizes of all buckets."""
     (objects, size) = totals(view)
     sizes = read_sizes(view).values()
-    counted = sum(each.files + each.companions for each in sizes)
-    return objects - counted, size - sum(each.size for each in sizes)
+    bucket_objects = sum(bucket_size.files + bucket_size.companions for bucket_size in sizes)
+    return objects - bucket_objects, size - sum(bucket_size.size for bucket_size in sizes)
 
 
 def _extent(record: Record) -> tuple[int, int]:

@@ -124,56 +124,66 @@ class ChunkUses:
         Downloads lose their pins immediately. Those of unfinished replication expire, since the
         sources still have the chunks. Those of uploads expire unless renewed.
         """
-        copied = list(filter(self.is_copied, self._uploads))
-        for digest in copied:
+        replicated_chunks = list(filter(self.is_copied, self._uploads))
+        for digest in replicated_chunks:
             uploads = self._uploads[digest]
             uploads[b""] = min(uploads[b""], self._checks + IDLE_CHECKS_MAX)
         self.hurry()
-        return copied + self._give_up([d for d in self._kept if d not in self._uploads])
+        return replicated_chunks + self._give_up(
+            [digest for digest in self._kept if digest not in self._uploads]
+        )
 
     def hurry(self) -> None:
         """Shorten the timeout of the current client uploads, which are renewed while they run."""
         self._hurried = set(filter(is_client_upload, set().union(*self._uploads.values())))
 
-    def renew_reader(self, reader: str, digests: Iterable[bytes], until: float) -> list[bytes]:
+    def renew_reader(
+        self, reader_id: str, digests: Iterable[bytes], expires_at: float
+    ) -> list[bytes]:
         """Set which chunks a reader still needs. Return the chunks that may be freed now."""
-        before = self._readers.pop(reader, None)
-        wanted = tuple(dict.fromkeys(digests))
-        if wanted:
-            self._readers[reader] = ChunkReader(wanted, until)
-            self._read.update(wanted)
-        if before is None:
+        old_reader = self._readers.pop(reader_id, None)
+        needed_chunks = tuple(dict.fromkeys(digests))
+        if needed_chunks:
+            self._readers[reader_id] = ChunkReader(needed_chunks, expires_at)
+            self._read.update(needed_chunks)
+        if old_reader is None:
             return []
         # The new pins were added first, so that chunks in both lists are not freed.
-        for digest in before.digests:
+        for digest in old_reader.digests:
             if self._read[digest] > 1:
                 self._read[digest] -= 1
             else:
                 self._read.pop(digest, None)
-        return self._unused(before.digests)
+        return self._unused(old_reader.digests)
 
     def expire(self, now: float) -> list[bytes]:
         """Release the pins of expired readers and inactive uploads. Return the chunks to free."""
-        late = [name for name, reader in self._readers.items() if reader.until <= now]
-        free = [digest for name in late for digest in self.renew_reader(name, (), now)]
+        expired_readers = [name for name, reader in self._readers.items() if reader.until <= now]
+        freeable = [
+            digest for name in expired_readers for digest in self.renew_reader(name, (), now)
+        ]
         self._checks += 1
         names = set(self.evicted).union(*self._uploads.values())
         self._silent = {name: self._silent.get(name, 0) + 1 for name in names}
-        idle = {name for name in names if self._silent[name] > IDLE_CHECKS_MAX}
-        ended = {n for n in idle if n in self._hurried or self._silent[n] > ABANDONED_CHECKS}
-        self.evicted = {
-            name: end
-            for name, end in self.evicted.items()
-            if name not in ended and end >= self._checks
+        idle_uploads = {name for name in names if self._silent[name] > IDLE_CHECKS_MAX}
+        ended_uploads = {
+            name
+            for name in idle_uploads
+            if name in self._hurried or self._silent[name] > ABANDONED_CHECKS
         }
-        visits_all = ended or self._checks % ABANDONED_CHECKS == 0
-        for digest in list(self._uploads if visits_all else self._kept):
-            expired = idle if digest in self._kept else ended
-            for name, end in list(self._uploads.get(digest, {}).items()):
-                if name in expired or end < self._checks:
+        self.evicted = {
+            name: deadline
+            for name, deadline in self.evicted.items()
+            if name not in ended_uploads and deadline >= self._checks
+        }
+        is_full_scan = ended_uploads or self._checks % ABANDONED_CHECKS == 0
+        for digest in list(self._uploads if is_full_scan else self._kept):
+            expired_uploads = idle_uploads if digest in self._kept else ended_uploads
+            for name, deadline in list(self._uploads.get(digest, {}).items()):
+                if name in expired_uploads or deadline < self._checks:
                     self._kept[digest] = None
-                    free += self.end_upload([digest], name)
-        return free
+                    freeable += self.end_upload([digest], name)
+        return freeable
 
     def renew_upload(self, upload: bytes) -> None:
         """Reset an upload's inactivity timeout."""
@@ -192,38 +202,38 @@ class ChunkUses:
             watcher(upload)
         if self.upload_pins <= self.uploads_max:
             return []
-        oldest = next(iter(self._uploads))
-        name, end = next(iter(self._uploads[oldest].items()))
-        self.evicted[name] = end
-        return self.end_upload([oldest], name)
+        oldest_chunk = next(iter(self._uploads))
+        name, deadline = next(iter(self._uploads[oldest_chunk].items()))
+        self.evicted[name] = deadline
+        return self.end_upload([oldest_chunk], name)
 
     def end_upload(self, digests: Iterable[bytes], upload: bytes = b"") -> list[bytes]:
         """Release an aborted upload's pins. Return the chunks to free."""
-        some = list(digests)
-        for digest in some:
+        chunks = list(digests)
+        for digest in chunks:
             self._end(digest, upload)
-        return self._unused(some)
+        return self._unused(chunks)
 
-    def store(self, write: bytes, digests: Iterable[bytes]) -> list[bytes]:
+    def store(self, write_id: bytes, digests: Iterable[bytes]) -> list[bytes]:
         """Release the upload and replication pins of a stored version. Return the chunks to
         free."""
-        some = [digest for digest in digests if digest in self._uploads]
-        for digest in some:
+        chunks = [digest for digest in digests if digest in self._uploads]
+        for digest in chunks:
             for upload in list(self._uploads.get(digest, ())):
-                if not upload or upload.startswith(write):
+                if not upload or upload.startswith(write_id):
                     self._end(digest, upload)
-        return self._unused(some)
+        return self._unused(chunks)
 
     def keep(self, digests: Iterable[bytes]) -> list[bytes]:
         """Keep the given unreferenced chunks on disk if they are pinned. Return the chunks to free:
         the unpinned ones, and the oldest pinned ones beyond `kept_max`."""
-        free = []
+        freeable = []
         for digest in digests:
             if self.is_used(digest):
                 self._kept[digest] = None
             else:
-                free.append(digest)
-        return free + self._give_up(list(self._kept)[: max(len(self._kept) - self.kept_max, 0)])
+                freeable.append(digest)
+        return freeable + self._give_up(list(self._kept)[: max(len(self._kept) - self.kept_max, 0)])
 
     def _give_up(self, digests: list[bytes]) -> list[bytes]:
         for digest in digests:
@@ -243,9 +253,9 @@ class ChunkUses:
 
     def _unused(self, digests: Iterable[bytes]) -> list[bytes]:
         """Stop retaining the given chunks that have no pins left, and return them."""
-        free = []
+        freeable = []
         for digest in digests:
             if digest in self._kept and not self.is_used(digest):
                 del self._kept[digest]
-                free.append(digest)
-        return free
+                freeable.append(digest)
+        return freeable

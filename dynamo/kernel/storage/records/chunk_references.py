@@ -50,9 +50,9 @@ _PROGRESS = struct.Struct(">II")
 
 def change_references(txn: Transaction, digest: bytes, change: int) -> bool:
     """Adjust a chunk's reference count. Return False if it drops to zero."""
-    left = references(txn, digest) + change
-    if left > 0:
-        txn.put("refs", digest, REFS.seal(digest, _NUMBER.pack(left)))
+    new_count = references(txn, digest) + change
+    if new_count > 0:
+        txn.put("refs", digest, REFS.seal(digest, _NUMBER.pack(new_count)))
         return True
     txn.delete("refs", digest)
     return False
@@ -67,14 +67,14 @@ def restore_references(txn: Transaction, record: Record) -> None:
 
 def references(view: View, digest: bytes) -> int:
     """Return a chunk's reference count."""
-    held = view.get("refs", digest)
-    return 0 if held is None else parse_count(digest, held)
+    data = view.get("refs", digest)
+    return 0 if data is None else parse_count(digest, data)
 
 
-def parse_count(digest: bytes, held: bytes) -> int:
+def parse_count(digest: bytes, data: bytes) -> int:
     """Return the count in a row of `refs`, or `PINNED` if it is corrupt."""
     try:
-        return int(_NUMBER.unpack(REFS.unseal(digest, held))[0])
+        return int(_NUMBER.unpack(REFS.unseal(digest, data))[0])
     except Corrupt:
         return PINNED
 
@@ -85,58 +85,66 @@ def update_references(txn: Transaction, effects: CommitEffects, old: Record, new
         return
     if any(version.coded for version in new.versions):
         raise_format(txn, CODED_FILES)  # Earlier releases would report the chunks as lost.
-    was = old.chunk_lists()
-    now = new.chunk_lists()
-    if was == now:
+    old_lists = old.chunk_lists()
+    new_lists = new.chunk_lists()
+    if old_lists == new_lists:
         return
-    if _length(was) + _length(now) > AT_ONCE:
-        _update_many(txn, effects, was, now)
+    if _length(old_lists) + _length(new_lists) > AT_ONCE:
+        _update_many(txn, effects, old_lists, new_lists)
         return
-    before = old.chunk_digests()
-    after = new.chunk_digests()
-    _count(txn, effects, after - before, before - after)
+    old_digests = old.chunk_digests()
+    new_digests = new.chunk_digests()
+    _count(txn, effects, new_digests - old_digests, old_digests - new_digests)
 
 
 def _update_many(
-    txn: Transaction, effects: CommitEffects, was: ChunkLists, now: ChunkLists
+    txn: Transaction, effects: CommitEffects, old_lists: ChunkLists, new_lists: ChunkLists
 ) -> None:
     """Update the reference counts of a record with many chunks, using pending lists."""
-    pending = effects.pending
-    counted = []
-    if pending is not None and all(chunks in now for chunks in pending.chunks):
-        counted = [*pending.chunks] if delete_list(txn, pending.number) else []
-    fresh: Collection[bytes] = ()
-    surplus = was
-    if counted != now:
+    pending_list = effects.pending
+    counted_lists = []
+    if pending_list is not None and all(chunks in new_lists for chunks in pending_list.chunks):
+        counted_lists = [*pending_list.chunks] if delete_list(txn, pending_list.number) else []
+    added_digests: Collection[bytes] = ()
+    surplus_lists = old_lists
+    if counted_lists != new_lists:
         # The usual cases avoid this, because each of these sets may take a tenth of a second.
-        before, after, paid = (set(chain(*lists)) for lists in (was, now, counted))
-        fresh = after - before - paid
-        surplus = [[*(before - after), *(before & paid)]]
-    if _length(surplus) > AT_ONCE:
-        _count(txn, effects, fresh, ())
-        effects.released = (*effects.released, add_list(txn, surplus, is_counted=True))
+        old_digests, new_digests, counted_digests = (
+            set(chain(*lists)) for lists in (old_lists, new_lists, counted_lists)
+        )
+        added_digests = new_digests - old_digests - counted_digests
+        surplus_lists = [[*(old_digests - new_digests), *(old_digests & counted_digests)]]
+    if _length(surplus_lists) > AT_ONCE:
+        _count(txn, effects, added_digests, ())
+        effects.released = (*effects.released, add_list(txn, surplus_lists, is_counted=True))
     else:
-        _count(txn, effects, fresh, set(chain(*surplus)))
+        _count(txn, effects, added_digests, set(chain(*surplus_lists)))
 
 
 def _count(
-    txn: Transaction, effects: CommitEffects, more: Collection[bytes], less: Collection[bytes]
+    txn: Transaction,
+    effects: CommitEffects,
+    added_digests: Collection[bytes],
+    removed_digests: Collection[bytes],
 ) -> None:
-    """Add a reference to each chunk in `more`, and remove one from each in `less`."""
-    for digest in sorted(more):
+    for digest in sorted(added_digests):
         change_references(txn, digest, 1)
-    effects.unused += [d for d in sorted(less) if not change_references(txn, d, -1)]
+    effects.unused += [
+        digest for digest in sorted(removed_digests) if not change_references(txn, digest, -1)
+    ]
 
 
-def track_incoming_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
+def track_incoming_chunks(
+    effects: CommitEffects, versions: Iterable[Version], merged_record: Record
+) -> None:
     """Record the chunks of incoming versions in `effects`, so that their upload pins are released.
     Chunks that the merged record does not reference are listed as unused."""
-    for version in came:
+    for version in versions:
         if version.chunks and not version.coded:
             effects.arrived.append((version.write, version.chunks))
-            if version.chunks not in kept.chunk_lists():
-                named = kept.chunk_digests()
-                effects.unused += [digest for digest in version.chunks if digest not in named]
+            if version.chunks not in merged_record.chunk_lists():
+                referenced = merged_record.chunk_digests()
+                effects.unused += [digest for digest in version.chunks if digest not in referenced]
 
 
 def has_many_chunks(versions: Iterable[Version]) -> bool:
@@ -145,22 +153,28 @@ def has_many_chunks(versions: Iterable[Version]) -> bool:
 
 
 def require_chunks(
-    chunks: Chunks, effects: CommitEffects, old: Record, new: Record, lost: Iterable[bytes] = ()
+    chunks: Chunks,
+    effects: CommitEffects,
+    old: Record,
+    new: Record,
+    lost_chunks: Iterable[bytes] = (),
 ) -> None:
     """Raise `MissingChunks` if `new` adds references to chunks that are not durable on this disk.
 
     Call this before writing the record, because `merge_all` does not roll back after the error.
-    Chunks that are `lost` on all members are not required.
+    `lost_chunks` are missing on all members, and are not required.
     """
     if not any(map(_CHUNKS, new.versions)):
         return
-    counted = [] if effects.pending is None else effects.pending.chunks
-    if new.chunk_lists() in (counted, old.chunk_lists()):
+    counted_lists = [] if effects.pending is None else effects.pending.chunks
+    if new.chunk_lists() in (counted_lists, old.chunk_lists()):
         return
-    wanted = sorted(new.chunk_digests().difference(old.chunk_digests(), lost, *counted))
-    missing = tuple([digest for digest in wanted if not chunks.has(digest)])
-    if missing:
-        raise MissingChunks(missing)
+    added_digests = sorted(
+        new.chunk_digests().difference(old.chunk_digests(), lost_chunks, *counted_lists)
+    )
+    missing_chunks = tuple([digest for digest in added_digests if not chunks.has(digest)])
+    if missing_chunks:
+        raise MissingChunks(missing_chunks)
 
 
 def _length(lists: ChunkLists) -> int:
@@ -172,18 +186,18 @@ def _length(lists: ChunkLists) -> int:
 
 def add_list(txn: Transaction, lists: ChunkLists, *, is_counted: bool) -> int:
     """Create a pending list and return its number. If `is_counted`, it takes over references."""
-    last = _read(txn, LAST)
-    number = 1 if last is None else _NUMBER.unpack(last)[0] + 1
-    write_fact(txn, LAST, _NUMBER.pack(number))
+    last_number = _read(txn, LAST)
+    list_number = 1 if last_number is None else _NUMBER.unpack(last_number)[0] + 1
+    write_fact(txn, LAST, _NUMBER.pack(list_number))
     digests = b"".join([b"".join(chunks) for chunks in lists])
-    write_fact(txn, DIGESTS + _NUMBER.pack(number), digests)
-    groups = _groups_of(lists)
-    _write_progress(txn, number, groups, groups if is_counted else 0)
-    return number
+    write_fact(txn, DIGESTS + _NUMBER.pack(list_number), digests)
+    group_count = _groups_of(lists)
+    _write_progress(txn, list_number, group_count, group_count if is_counted else 0)
+    return list_number
 
 
-def has_list(view: View, number: int) -> bool:
-    return view.get("meta", PENDING + _NUMBER.pack(number)) is not None
+def has_list(view: View, list_number: int) -> bool:
+    return view.get("meta", PENDING + _NUMBER.pack(list_number)) is not None
 
 
 def list_numbers(view: View) -> list[int]:
@@ -195,60 +209,65 @@ def _groups_of(lists: ChunkLists) -> int:
     return _length(lists) // AT_ONCE + 1
 
 
-def in_groups(lists: ChunkLists, groups: int = 0) -> list[list[bytes]]:
+def in_groups(lists: ChunkLists, group_count: int = 0) -> list[list[bytes]]:
     """Split chunks by digest range, so that each job dirties few pages. May take half a second."""
-    groups = groups or _groups_of(lists)
-    found: list[set[bytes]] = [set() for _ in range(groups)]
+    group_count = group_count or _groups_of(lists)
+    groups: list[set[bytes]] = [set() for _ in range(group_count)]
     for digest in chain(*lists):
-        found[(digest[0] << 8 | digest[1]) * groups >> 16].add(digest)
-    return [sorted(group) for group in found]
+        groups[(digest[0] << 8 | digest[1]) * group_count >> 16].add(digest)
+    return [sorted(group) for group in groups]
 
 
-def counted_groups(view: View, number: int) -> list[list[bytes]]:
+def counted_groups(view: View, list_number: int) -> list[list[bytes]]:
     """Return the counted chunk groups of a pending list. Raises `Corrupt`.
 
     This may take a second, so do not call it on the reactor thread.
     """
-    groups, counted = _progress(view, number)
-    digests = _read(view, DIGESTS + _NUMBER.pack(number)) or b""
+    group_count, counted_groups = _progress(view, list_number)
+    digests = _read(view, DIGESTS + _NUMBER.pack(list_number)) or b""
     starts = range(0, len(digests), DIGEST_BYTES)
-    return in_groups([[digests[at : at + DIGEST_BYTES] for at in starts]], groups)[:counted]
+    chunks = [digests[start : start + DIGEST_BYTES] for start in starts]
+    return in_groups([chunks], group_count)[:counted_groups]
 
 
 def count_group(
-    txn: Transaction, number: int, counted: int, group: Sequence[bytes], change: int
+    txn: Transaction, list_number: int, counted_groups: int, group: Sequence[bytes], change: int
 ) -> list[bytes]:
     """Add `change` to a group's reference counts, and return the chunks that have none left.
 
-    The list's first `counted` groups hold references afterwards, so release them in reverse order.
+    The list's first `counted_groups` hold references afterwards, so release them in reverse order.
     """
-    _write_progress(txn, number, _progress(txn, number)[0], counted)
+    _write_progress(txn, list_number, _progress(txn, list_number)[0], counted_groups)
     return [digest for digest in group if not change_references(txn, digest, change)]
 
 
-def delete_list(txn: Transaction, number: int) -> bool:
+def delete_list(txn: Transaction, list_number: int) -> bool:
     """Delete a pending list without changing reference counts. Return True if it existed."""
-    there = has_list(txn, number)
-    txn.delete("meta", PENDING + _NUMBER.pack(number))
-    txn.delete("meta", DIGESTS + _NUMBER.pack(number))
-    return there
+    existed = has_list(txn, list_number)
+    txn.delete("meta", PENDING + _NUMBER.pack(list_number))
+    txn.delete("meta", DIGESTS + _NUMBER.pack(list_number))
+    return existed
 
 
-def drop_corrupt_list(txn: Transaction, number: int) -> None:
+def drop_corrupt_list(txn: Transaction, list_number: int) -> None:
     """Delete a corrupt pending list and request a recount."""
-    delete_list(txn, number)
-    write_fact(txn, actor_epochs.DOUBTFUL, PENDING + _NUMBER.pack(number))
+    delete_list(txn, list_number)
+    write_fact(txn, actor_epochs.DOUBTFUL, PENDING + _NUMBER.pack(list_number))
 
 
-def _progress(view: View, number: int) -> tuple[int, int]:
+def _progress(view: View, list_number: int) -> tuple[int, int]:
     """Return how many groups a pending list has, and how many are counted. Raises `Corrupt`."""
-    groups, counted = _PROGRESS.unpack(_read(view, PENDING + _NUMBER.pack(number)) or bytes(8))
-    return groups, counted
+    group_count, counted_groups = _PROGRESS.unpack(
+        _read(view, PENDING + _NUMBER.pack(list_number)) or bytes(8)
+    )
+    return group_count, counted_groups
 
 
-def _write_progress(txn: Transaction, number: int, groups: int, counted: int) -> None:
-    row = PENDING + _NUMBER.pack(number)
-    write_fact(txn, row, _PROGRESS.pack(groups, counted))
+def _write_progress(
+    txn: Transaction, list_number: int, group_count: int, counted_groups: int
+) -> None:
+    row = PENDING + _NUMBER.pack(list_number)
+    write_fact(txn, row, _PROGRESS.pack(group_count, counted_groups))
 
 
 def _read(view: View, row: bytes) -> bytes | None:

@@ -52,13 +52,13 @@ class WatermarkStore:
     def write(self, txn: Transaction) -> None:
         """Store new commit numbers, including those of a failed commit. Runs on the commit
         thread."""
-        news = self.sightings.news
+        new_watermarks = self.sightings.news
         self._unconfirmed = {
             row: data for row, data in self._unconfirmed.items() if txn.get("meta", row) != data
         }
-        for name in list(news):
+        for name in list(new_watermarks):
             row = SEEN + name.encode()
-            self._unconfirmed[row] = SIGHTING.encode(row, news.pop(name))
+            self._unconfirmed[row] = SIGHTING.encode(row, new_watermarks.pop(name))
         for row, data in self._unconfirmed.items():
             txn.put("meta", row, data)
 
@@ -88,15 +88,15 @@ class CommitSummary:
         """Write the accumulated effects, as the last job of every commit."""
         if txn is not self._attempt:
             return
-        jobs = self._effects
+        job_effects = self._effects
         self._attempt = None
         self._effects = []
         self._seen.write(txn)
-        bucket_sizes.add_up(txn, [change for job in jobs for change in job.sizes.items()])
-        if hinted := [change for job in jobs for change in job.hinted]:
-            hints.store_counts(txn, hinted)
-        if entries := [entry for job in jobs for _, entry, _ in job.moved]:
+        bucket_sizes.add_up(txn, [change for job in job_effects for change in job.sizes.items()])
+        if hint_deltas := [change for job in job_effects for change in job.hinted]:
+            hints.store_counts(txn, hint_deltas)
+        if entries := [entry for job in job_effects for _, entry, _ in job.moved]:
             self._key_index.log_index_changes(txn, entries)
-        if changes := [(change, job.is_pulled) for job in jobs for change in job.changed]:
+        if changes := [(change, job.is_pulled) for job in job_effects for change in job.changed]:
             for hook in self._hooks:
                 hook.before_commit(txn, changes)

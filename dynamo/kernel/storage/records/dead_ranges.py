@@ -37,19 +37,19 @@ class KeyRanges:
         index = bisect_right(self._bounds, after)
         return self._bounds[index] if index % 2 else after
 
-    def add(self, after: bytes, last: bytes) -> None:
+    def add(self, after: bytes, last_key: bytes) -> None:
         """Add a range, joining it with its neighbors. A full set drops its most distant range."""
         low = bisect_left(self._bounds, after)
-        high = bisect_right(self._bounds, last)
-        self._bounds[low:high] = ([] if low % 2 else [after]) + ([] if high % 2 else [last])
+        high = bisect_right(self._bounds, last_key)
+        self._bounds[low:high] = ([] if low % 2 else [after]) + ([] if high % 2 else [last_key])
         if len(self) > RANGES_MAX:
             self._bounds = self._bounds[2:] if low > RANGES_MAX else self._bounds[:-2]
 
-    def remove(self, after: bytes, last: bytes) -> None:
+    def remove(self, after: bytes, last_key: bytes) -> None:
         """Remove a range. If that splits one in a full set, only its first part remains."""
         low = bisect_left(self._bounds, after)
-        high = bisect_right(self._bounds, last)
-        self._bounds[low:high] = ([after] if low % 2 else []) + ([last] if high % 2 else [])
+        high = bisect_right(self._bounds, last_key)
+        self._bounds[low:high] = ([after] if low % 2 else []) + ([last_key] if high % 2 else [])
         if len(self) > RANGES_MAX:
             del self._bounds[low + 1 : low + 3]
 
@@ -68,11 +68,11 @@ class DeadRanges:
         rules = self._buckets.touch(bucket_id)
         return rules[rule].skip(after) if rules and rule in rules else after
 
-    def add(self, bucket_id: bytes, rule: DeadRule, after: bytes, last: bytes) -> None:
+    def add(self, bucket_id: bytes, rule: DeadRule, after: bytes, last_key: bytes) -> None:
         """Remember a range that was read in the current turn of the reactor."""
-        if after < last:
+        if after < last_key:
             rules = self._buckets.pop(bucket_id, {})
-            rules.setdefault(rule, KeyRanges()).add(after, last)
+            rules.setdefault(rule, KeyRanges()).add(after, last_key)
             self._buckets[bucket_id] = rules
 
     def invalidate(self, changes: Iterable[RecordChange]) -> None:
@@ -82,11 +82,11 @@ class DeadRanges:
                 continue
             if old is not None and old.is_tombstone() and not new.siblings():
                 continue  # Purging revives nothing, and would split a range at each of its keys.
-            file = key.partition(b"\0")[0]
+            file_key = key.partition(b"\0")[0]
             rules = self._buckets.pop(bucket_id)
             for rule, ranges in rules.items():
                 if rule is DeadRule.TOMBSTONE:
                     ranges.remove(position_before(key), key)
                 else:
-                    ranges.remove(position_before(file), file + AFTER_COLOCATED)
+                    ranges.remove(position_before(file_key), file_key + AFTER_COLOCATED)
             self._buckets[bucket_id] = rules

@@ -54,20 +54,20 @@ class FlushQueue:
             if self.last_turns.get(record_id) is turn:
                 del self.last_turns[record_id]
             self.watches.key_touched(*record_id)
-            self.in_flight.leave(since)
+            self.in_flight.leave(epoch)
             return failure or submit()
 
-        since = self.in_flight.enter()
+        epoch = self.in_flight.enter()
         turn = self.last_turns[record_id] = self.wait(digests)
-        done: Deferred[T] = Deferred()
-        turn.addBoth(proceed).chainDeferred(done)
-        return done
+        deferred: Deferred[T] = Deferred()
+        turn.addBoth(proceed).chainDeferred(deferred)
+        return deferred
 
     async def _flush_queued(self) -> None:
         while self._queue:
             digests, turn = self._queue[0]
-            if pending := self.chunks.find_pending(digests):
-                await self.chunks.flush(pending).addBoth(turn.callback)
+            if pending_digests := self.chunks.find_pending(digests):
+                await self.chunks.flush(pending_digests).addBoth(turn.callback)
             else:  # An earlier flush has covered them.
                 turn.callback(None)
             self._queue.popleft()

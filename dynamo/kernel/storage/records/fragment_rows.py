@@ -24,13 +24,13 @@ from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
 FRAGMENTS = "fragments"
 
 
-def prefix_of(bucket_id: bytes, key: bytes, content: bytes = b"") -> bytes:
+def prefix_of(bucket_id: bytes, key: bytes, content_id: bytes = b"") -> bytes:
     """Return the row key prefix of a file's fragments, optionally for one content id."""
-    return bucket_id + blake2b(key, digest_size=16).digest() + content
+    return bucket_id + blake2b(key, digest_size=16).digest() + content_id
 
 
-def row_of(bucket_id: bytes, key: bytes, content: bytes, k: int, index: int) -> bytes:
-    return prefix_of(bucket_id, key, content) + bytes((k, index))
+def row_of(bucket_id: bytes, key: bytes, content_id: bytes, k: int, index: int) -> bytes:
+    return prefix_of(bucket_id, key, content_id) + bytes((k, index))
 
 
 def split_row(row: bytes) -> tuple[bytes, int, int]:
@@ -69,11 +69,11 @@ def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, new: Frag
 
 def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int:
     """Delete a fragment and return its chunk count. A corrupt row's chunks await a recount."""
-    old = read_intact_row(txn, row)
-    if old is None and has_row(txn, row):
+    fragment = read_intact_row(txn, row)
+    if fragment is None and has_row(txn, row):
         actor_epochs.handle_lost_record(txn)
     txn.delete(FRAGMENTS, row)
-    if old is None:
+    if fragment is None:
         return 0
-    update_references(txn, effects, old.as_record(), EMPTY)
-    return len(old.own_chunks)
+    update_references(txn, effects, fragment.as_record(), EMPTY)
+    return len(fragment.own_chunks)

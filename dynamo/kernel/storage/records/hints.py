@@ -25,7 +25,8 @@ TARGET_PREFIX = b"target:"
 COUNT_PREFIX = b"hints:"
 """Prefix of the rows in `meta` with the number of hints for a target. The target's id follows."""
 
-_ID, _KEY = 8, 16
+_ID = 8
+_KEY = 16
 """Offsets in a hint's row key, at which the bucket id and the digest of the key begin."""
 
 UNKNOWN_TARGET = "(unknown)"
@@ -56,23 +57,29 @@ class HintStore:
     def apply(self, effects: CommitEffects) -> None:
         """Update the counts after a job was committed."""
         for target, change in effects.hinted:
-            left = self.counts.get(target, 0) + change
-            if left > 0:
-                self.counts[target] = left
+            new_count = self.counts.get(target, 0) + change
+            if new_count > 0:
+                self.counts[target] = new_count
             else:
                 self.counts.pop(target, None)
 
     def batch(self, view: View, target: str, after: bytes, limit: int) -> list[tuple[bytes, Hint]]:
         """Return up to `limit` hints for `target` after the row `after`, each with its row key."""
-        base = target_id(target)
-        rows = view.scan(HINTS, max(base, after + b"\x00"), after_prefix(base))
+        prefix = target_id(target)
+        rows = view.scan(HINTS, max(prefix, after + b"\x00"), after_prefix(prefix))
         # The scrub repairs corrupt hints.
-        intact = ((row, hint) for row, data in rows if (hint := HINT.decode_intact(row, data)))
-        return list(islice(intact, limit))
+        intact_hints = (
+            (row, hint) for row, data in rows if (hint := HINT.decode_intact(row, data))
+        )
+        return list(islice(intact_hints, limit))
 
     def targets_of(self, view: View, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the targets that have a hint for a key."""
-        return tuple(t for t in sorted(self.counts) if view.get(HINTS, hint_row(t, bucket_id, key)))
+        return tuple(
+            target
+            for target in sorted(self.counts)
+            if view.get(HINTS, hint_row(target, bucket_id, key))
+        )
 
 
 def put_hint(
@@ -80,73 +87,79 @@ def put_hint(
 ) -> None:
     """Store a hint, or increment its sequence number if it exists."""
     row = hint_row(target, bucket_id, key)
-    there = txn.get(HINTS, row)
-    if there:
-        hint = HINT.decode_intact(row, there)
+    data = txn.get(HINTS, row)
+    if data:
+        hint = HINT.decode_intact(row, data)
         sequence = RENEWED if hint is None else hint.sequence + 1
     else:
         sequence = 0
         effects.hinted.append((target, 1))
-        named = TARGET_PREFIX + target_id(target)
-        if txn.get("meta", named) != target.encode():
-            txn.put("meta", named, target.encode())
+        target_row = TARGET_PREFIX + target_id(target)
+        if txn.get("meta", target_row) != target.encode():
+            txn.put("meta", target_row, target.encode())
     txn.put(HINTS, row, HINT.encode(row, Hint(sequence, bucket_id, key)))
 
 
 def store_counts(txn: Transaction, changes: Sequence[tuple[str, int]]) -> None:
     """Update the stored hint count of each target, which saves a scan at startup."""
     for target in dict(changes):
-        count = _count(txn, target_id(target), sum(n for name, n in changes if name == target))
+        count = _count(
+            txn, target_id(target), sum(delta for name, delta in changes if name == target)
+        )
         write_fact(txn, COUNT_PREFIX + target_id(target), count.to_bytes(8))
 
 
 def _count(view: View, target: bytes, change: int = 0) -> int:
     """Return a target's stored number of hints plus `change`. If none is stored, count the rows."""
-    if held := read_optional_fact(view, COUNT_PREFIX + target):
-        return max(int.from_bytes(held) + change, 0)
+    if stored_count := read_optional_fact(view, COUNT_PREFIX + target):
+        return max(int.from_bytes(stored_count) + change, 0)
     return sum(1 for _ in view.scan(HINTS, target, after_prefix(target)))
 
 
-def named_targets(meta: Iterable[tuple[bytes, bytes]]) -> dict[bytes, str]:
+def named_targets(meta_rows: Iterable[tuple[bytes, bytes]]) -> dict[bytes, str]:
     """Return the intact target names among these rows of `meta`, by id."""
-    names = [(row, name.decode(errors="replace")) for row, name in meta]
+    names = [(row, name.decode(errors="replace")) for row, name in meta_rows]
     return {target_id(name): name for row, name in names if row == TARGET_PREFIX + target_id(name)}
 
 
 def delete_hints(
-    txn: Transaction, effects: CommitEffects, target: str, actor: str, delivered: Iterable[Hint]
+    txn: Transaction,
+    effects: CommitEffects,
+    target: str,
+    actor: str,
+    delivered_hints: Iterable[Hint],
 ) -> None:
     """Delete delivered hints whose keys are unchanged, and fallback replicas without hints left."""
-    others = all_targets(txn, but=target)
-    for hint in delivered:
+    other_targets = all_targets(txn, but=target)
+    for hint in delivered_hints:
         row = hint_row(target, hint.bucket_id, hint.key)
-        now = HINT.decode_intact(row, txn.get(HINTS, row))
-        if now is None or now.sequence != hint.sequence:
+        stored_hint = HINT.decode_intact(row, txn.get(HINTS, row))
+        if stored_hint is None or stored_hint.sequence != hint.sequence:
             continue
         txn.delete(HINTS, row)
         effects.hinted.append((target, -1))
-        if has_hint_for(txn, others, hint.bucket_id, hint.key):
+        if has_hint_for(txn, other_targets, hint.bucket_id, hint.key):
             continue
         # That was the key's last hint, so the fallback replica is obsolete.
         record_id = hint.bucket_id, hint.key
-        copy = record_rows.look(txn, HELD, *record_id)
+        fallback = record_rows.look(txn, HELD, *record_id)
         # Also delete an empty record, which the repair of a corrupt row can leave.
-        if copy is not record_rows.NOTHING:
-            record_rows.note_damage(txn, effects, HELD, *record_id, copy)
-            actor_epochs.end_epoch_if_dots_leave(txn, actor, copy.record)
-            record_rows.delete_record(txn, effects, HELD, *record_id, copy)
+        if fallback is not record_rows.NOTHING:
+            record_rows.note_damage(txn, effects, HELD, *record_id, fallback)
+            actor_epochs.end_epoch_if_dots_leave(txn, actor, fallback.record)
+            record_rows.delete_record(txn, effects, HELD, *record_id, fallback)
 
 
 def all_targets(view: View, but: str = "") -> list[bytes]:
     """Return the ids of all targets that ever had a hint here, except the one named `but`."""
-    named = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
-    return [key[len(TARGET_PREFIX) :] for key, name in named if name != but.encode()]
+    rows = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
+    return [key[len(TARGET_PREFIX) :] for key, name in rows if name != but.encode()]
 
 
 def has_hint_for(view: View, targets: Iterable[bytes], bucket_id: bytes, key: bytes) -> bool:
     """Return True if one of these targets has a hint for a key."""
-    shared = tail(bucket_id, key)
-    return any(view.get(HINTS, target + shared) for target in targets)
+    suffix = tail(bucket_id, key)
+    return any(view.get(HINTS, target + suffix) for target in targets)
 
 
 def repair_hints(

@@ -102,15 +102,15 @@ def update_index(
     effects: CommitEffects, bucket_id: bytes, key: bytes, old: Record | None, new: Record
 ) -> None:
     """Add an index change to `effects`. `new` is `EMPTY` if deleted, and `old` None if corrupt."""
-    where = index_row(bucket_id, key)
-    now = fingerprint(where, new) if new.has_history() else None
+    index_key = index_row(bucket_id, key)
+    new_fingerprint = fingerprint(index_key, new) if new.has_history() else None
     if old is None:
-        effects.moved.append((where, IndexEntry(bucket_id, key, now), None))
+        effects.moved.append((index_key, IndexEntry(bucket_id, key, new_fingerprint), None))
         return
-    before = fingerprint(where, old) if old.has_history() else None
-    if now != before:
-        delta = (now or 0) - (before or 0)
-        effects.moved.append((where, IndexEntry(bucket_id, key, now), delta))
+    old_fingerprint = fingerprint(index_key, old) if old.has_history() else None
+    if new_fingerprint != old_fingerprint:
+        delta = (new_fingerprint or 0) - (old_fingerprint or 0)
+        effects.moved.append((index_key, IndexEntry(bucket_id, key, new_fingerprint), delta))
 
 
 def put_rows(
@@ -121,35 +121,37 @@ def put_rows(
     `copies` has replication factors by bucket id.
     """
     changes = []
-    for where, entry in rows:
-        changes.append((where, entry.bucket_id, stored_fingerprint(txn, where), entry.fingerprint))
-        _write_row(txn, where, entry)
+    for index_key, entry in rows:
+        changes.append(
+            (index_key, entry.bucket_id, stored_fingerprint(txn, index_key), entry.fingerprint)
+        )
+        _write_row(txn, index_key, entry)
     stored_trees.apply_changes(txn, changes, copies)
 
 
-def stored_fingerprint(view: View, where: bytes) -> int | None:
+def stored_fingerprint(view: View, index_key: bytes) -> int | None:
     """Return the fingerprint in a row of `places`, or None if the row does not exist."""
-    value = view.get(PLACES, where)
+    value = view.get(PLACES, index_key)
     return None if value is None else int.from_bytes(value[_HEAD:_SHORT])
 
 
-def _write_row(txn: Transaction, where: bytes, entry: IndexEntry) -> None:
+def _write_row(txn: Transaction, index_key: bytes, entry: IndexEntry) -> None:
     if entry.fingerprint is None:
-        txn.delete(PLACES, where)
+        txn.delete(PLACES, index_key)
         return
     value = FORMAT + entry.fingerprint.to_bytes(8, "big")
     if len(entry.key) > row_keys.SEGMENT:
         value += entry.bucket_id + entry.key
-    txn.put(PLACES, where, value)
+    txn.put(PLACES, index_key, value)
 
 
-def read_row(where: bytes, value: bytes) -> IndexEntry:
+def read_row(index_key: bytes, value: bytes) -> IndexEntry:
     """Return the entry in a row of `places`. Raises `Corrupt`."""
     if value[:_HEAD] != FORMAT or len(value) < _SHORT:
         raise Corrupt(f"A key index row has the unknown format {value[:_HEAD].hex() or 'none'}.")
-    named = where[_POSITION:] if len(value) == _SHORT else value[_SHORT:]
-    bucket_id = named[: row_keys.BASE_BYTES]
-    key = named[row_keys.BASE_BYTES :]
+    full_key = index_key[_POSITION:] if len(value) == _SHORT else value[_SHORT:]
+    bucket_id = full_key[: row_keys.BASE_BYTES]
+    key = full_key[row_keys.BASE_BYTES :]
     return IndexEntry(bucket_id, key, int.from_bytes(value[_HEAD:_SHORT], "big"))
 
 
@@ -157,10 +159,10 @@ def walk_rows(
     view: View, start: bytes, stop: bytes | None = None
 ) -> Iterator[tuple[bytes, IndexEntry]]:
     """Yield the row key and entry of each row in [start, stop), in order. Skip corrupt rows."""
-    for where, value in view.scan(PLACES, start, stop):
+    for index_key, value in view.scan(PLACES, start, stop):
         try:
-            if where != _GUARD_ROW:
-                yield where, read_row(where, value)
+            if index_key != _GUARD_ROW:
+                yield index_key, read_row(index_key, value)
         except Corrupt as error:
             log.error(
                 "A key is missing from the Merkle trees because its row is corrupt: {why}",
@@ -168,13 +170,13 @@ def walk_rows(
             )
 
 
-def _truncate_log(txn: Transaction, upto: int) -> bool:
-    """Delete the oldest rows of the log. Return True if none is left up to number `upto`."""
-    rows = txn.scan(CHANGES, _FIRST_CHANGE, (upto + 1).to_bytes(8, "big"))
-    numbers = [number for number, _ in islice(rows, TRUNCATED_ROWS)]
-    for number in numbers:
-        txn.delete(CHANGES, number)
-    return len(numbers) < TRUNCATED_ROWS
+def _truncate_log(txn: Transaction, last_sequence: int) -> bool:
+    """Delete the oldest rows of the log. Return True if none is left up to `last_sequence`."""
+    rows = txn.scan(CHANGES, _FIRST_CHANGE, (last_sequence + 1).to_bytes(8, "big"))
+    log_keys = [log_key for log_key, _ in islice(rows, TRUNCATED_ROWS)]
+    for log_key in log_keys:
+        txn.delete(CHANGES, log_key)
+    return len(log_keys) < TRUNCATED_ROWS
 
 
 class KeyIndex:
@@ -195,18 +197,18 @@ class KeyIndex:
         """The last row of `changes` that the running flush covers, or None between flushes."""
         self._deleted = 0
         """The last row of `changes` that a flush has deleted."""
-        for number, data in view.scan(CHANGES, _FIRST_CHANGE):
-            self._sequence = int.from_bytes(number, "big")
+        for log_key, data in view.scan(CHANGES, _FIRST_CHANGE):
+            self._sequence = int.from_bytes(log_key, "big")
             for entry in CHANGED.decode(data):
                 self.pending[index_row(entry.bucket_id, entry.key)] = entry
                 self.logged += 1
 
     # Called on the committer's thread.
 
-    def log_index_changes(self, txn: Transaction, changed: list[IndexEntry]) -> None:
+    def log_index_changes(self, txn: Transaction, entries: list[IndexEntry]) -> None:
         """Append the running commit's index changes to the log."""
         self._sequence += 1
-        txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGED.encode(changed))
+        txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGED.encode(entries))
 
     # Called in the reactor's thread.
 
@@ -215,17 +217,23 @@ class KeyIndex:
         """True if entries are unflushed, or if log rows of already flushed entries remain."""
         return bool(self.pending) or self._sequence > self._deleted
 
-    def apply(self, moved: Iterable[Moved], view: Callable[[], View]) -> list[IndexChange]:
+    def apply(
+        self, job_changes: Iterable[Moved], open_view: Callable[[], View]
+    ) -> list[IndexChange]:
         """Add a committed job's changes to `pending`. Return them with all deltas computed."""
         self._in_order = None
         changes = []
-        for where, entry, delta in moved:
+        for index_key, entry, delta in job_changes:
             if delta is None:
-                old = self.pending.get(where)
-                before = stored_fingerprint(view(), where) if old is None else old.fingerprint
-                delta = (entry.fingerprint or 0) - (before or 0)
-            self.pending[where] = entry
-            changes.append((where, entry, delta))
+                old_entry = self.pending.get(index_key)
+                old_fingerprint = (
+                    stored_fingerprint(open_view(), index_key)
+                    if old_entry is None
+                    else old_entry.fingerprint
+                )
+                delta = (entry.fingerprint or 0) - (old_fingerprint or 0)
+            self.pending[index_key] = entry
+            changes.append((index_key, entry, delta))
         self.logged += len(changes)
         return changes
 
@@ -238,9 +246,9 @@ class KeyIndex:
         after: bytes = b"",
     ) -> Iterator[tuple[bytes, IndexEntry]]:
         """Yield the index keys and entries of the ascending `leaves`, starting after `after`."""
-        for first, last in _consecutive_runs(leaves):
-            start = shape.bounds(partition, first)[0]
-            stop = shape.bounds(partition, last)[1]
+        for first_leaf, last_leaf in _consecutive_runs(leaves):
+            start = shape.bounds(partition, first_leaf)[0]
+            stop = shape.bounds(partition, last_leaf)[1]
             start = max(start, after + b"\x00") if after else start
             if stop is None or start < stop:
                 yield from self._between(view, start, stop)
@@ -250,11 +258,13 @@ class KeyIndex:
     ) -> Iterator[tuple[bytes, IndexEntry]]:
         """Yield the entries in [start, stop), in order. Pending ones replace those in the table."""
         pending = self.pending
-        written = (row for row in walk_rows(view, start, stop) if row[0] not in pending)
-        waiting = [(where, pending[where]) for where in self._pending_in(start, stop)]
-        for where, entry in merge(written, waiting, key=itemgetter(0)):
+        stored_rows = (row for row in walk_rows(view, start, stop) if row[0] not in pending)
+        pending_rows = [
+            (index_key, pending[index_key]) for index_key in self._pending_in(start, stop)
+        ]
+        for index_key, entry in merge(stored_rows, pending_rows, key=itemgetter(0)):
             if entry.fingerprint is not None:
-                yield where, entry
+                yield index_key, entry
 
     def flush(self, committer: GroupCommitter, copies_of: Callable[[bytes], int]) -> Deferred[bool]:
         """Write a batch of `pending` to `places`. Fires with True if more remains. Not reentrant.
@@ -265,28 +275,32 @@ class KeyIndex:
             # Read the sequence number in a job, so that all changes up to it have reached
             # `pending`.
             return committer.submit(frees_space(lambda txn: self._sequence), self._begin_sweep)
-        some = [(where, self.pending[where]) for where in self._sweep[-FLUSH_ROWS:][::-1]]
-        last = len(self._sweep) <= FLUSH_ROWS
-        upto = self._swept
-        copies = {each: copies_of(each) for each in {entry.bucket_id for _, entry in some}}
+        batch = [
+            (index_key, self.pending[index_key]) for index_key in self._sweep[-FLUSH_ROWS:][::-1]
+        ]
+        is_last_batch = len(self._sweep) <= FLUSH_ROWS
+        last_sequence = self._swept
+        copies = {
+            bucket_id: copies_of(bucket_id) for bucket_id in {entry.bucket_id for _, entry in batch}
+        }
 
         @frees_space
         def job(txn: Transaction) -> bool:
-            put_rows(txn, some, copies)
-            return last and _truncate_log(txn, upto)
+            put_rows(txn, batch, copies)
+            return is_last_batch and _truncate_log(txn, last_sequence)
 
-        def took(is_done: bool) -> bool:
+        def finish_batch(is_done: bool) -> bool:
             if is_done:
-                self._deleted = upto
+                self._deleted = last_sequence
                 self._swept = None
             del self._sweep[-FLUSH_ROWS:]
-            for where, entry in some:
-                if self.pending.get(where) is entry:  # Otherwise the key has changed again.
-                    del self.pending[where]
+            for index_key, entry in batch:
+                if self.pending.get(index_key) is entry:  # Otherwise the key has changed again.
+                    del self.pending[index_key]
             self._in_order = None
             return not is_done
 
-        return committer.submit(job, took)
+        return committer.submit(job, finish_batch)
 
     def _begin_sweep(self, sequence: int) -> bool:
         """Start a flush that covers the log up to `sequence`."""
@@ -298,13 +312,13 @@ class KeyIndex:
     def _pending_in(self, start: bytes, stop: bytes | None) -> list[bytes]:
         if self._in_order is None:
             self._in_order = sorted(self.pending)
-        order = self._in_order
-        end = len(order) if stop is None else bisect_left(order, stop)
-        return order[bisect_left(order, start) : end]
+        sorted_keys = self._in_order
+        end = len(sorted_keys) if stop is None else bisect_left(sorted_keys, stop)
+        return sorted_keys[bisect_left(sorted_keys, start) : end]
 
 
 def _consecutive_runs(leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
     """Yield the first and last leaf of each consecutive run."""
-    for _, run in groupby(enumerate(leaves), key=lambda numbered: numbered[1] - numbered[0]):
-        neighbours = [leaf for _, leaf in run]
-        yield neighbours[0], neighbours[-1]
+    for _, run in groupby(enumerate(leaves), key=lambda pair: pair[1] - pair[0]):
+        run_leaves = [leaf for _, leaf in run]
+        yield run_leaves[0], run_leaves[-1]

@@ -100,8 +100,8 @@ class MerkleIndex:
     def check_copies(self, bucket_ids: Iterable[bytes]) -> bool:
         """Reset the trees and return False if a bucket's replication factor has changed."""
         for bucket_id in bucket_ids:
-            was = self._counted_as.get(bucket_id)
-            if was is not None and was != self.copies_of(bucket_id):
+            old_copies = self._counted_as.get(bucket_id)
+            if old_copies is not None and old_copies != self.copies_of(bucket_id):
                 self.reset()
                 return False
         return True
@@ -112,32 +112,43 @@ class MerkleIndex:
         self._roots.clear()
         self._counted_as.clear()
         self._waiting.clear()
-        self.has_begun, self._cursor, self._build = False, b"", self._build + 1
+        self.has_begun = False
+        self._cursor = b""
+        self._build += 1
         self._rebuilt = None
         self.is_stored = False
 
     async def begin(self, engine: Engine, run: Run, pending: Mapping[bytes, IndexEntry]) -> None:
         """Load the stored trees, or start a rebuild. `pending` is the live `KeyIndex.pending`."""
-        build = self._build
-        rows = sorted(pending)
-        stored = await run(lambda: self._read_stored(engine.view(), rows))
-        if build != self._build:
+        generation = self._build
+        pending_keys = sorted(pending)
+        snapshot = await run(lambda: self._read_stored(engine.view(), pending_keys))
+        if generation != self._build:
             return
-        replaced = {}
-        if stored and all(self.copies_of(each) == n for each, n in stored[0].items()):
+        old_fingerprints = {}
+        if snapshot and all(
+            self.copies_of(bucket_id) == copies for bucket_id, copies in snapshot[0].items()
+        ):
             view = engine.view()
-            replaced = {where: key_index.stored_fingerprint(view, where) for where in pending}
-            self._counted_as, self._trees = stored
+            old_fingerprints = {
+                index_key: key_index.stored_fingerprint(view, index_key) for index_key in pending
+            }
+            self._counted_as, self._trees = snapshot
             self._cursor = None
             self.is_stored = True
         else:
-            self._pending, self._rebuilt = frozenset(pending), TreeSums(self.shape)
+            self._pending = frozenset(pending)
+            self._rebuilt = TreeSums(self.shape)
         self.has_begun = True
-        for where, entry in pending.items():
-            self._add(where, entry.bucket_id, (entry.fingerprint or 0) - (replaced.get(where) or 0))
+        for index_key, entry in pending.items():
+            self._add(
+                index_key,
+                entry.bucket_id,
+                (entry.fingerprint or 0) - (old_fingerprints.get(index_key) or 0),
+            )
 
     def _read_stored(
-        self, view: View, pending: Iterable[bytes]
+        self, view: View, pending_keys: Iterable[bytes]
     ) -> tuple[dict[bytes, int], dict[TreeId, array[int]]] | None:
         """Return the buckets' replication factors and the stored trees, or None if unusable."""
         try:
@@ -147,10 +158,10 @@ class MerkleIndex:
             trees = {}
             for tree_id, leaves in stored_trees.read_trees(view, range(header[0])):
                 tree = trees[tree_id] = self.shape.empty()
-                for leaf, total in leaves.items():
-                    tree[leaf] = total
-            for where in pending:
-                key_index.stored_fingerprint(view, where)  # Warms the page cache for `begin`.
+                for leaf, leaf_sum in leaves.items():
+                    tree[leaf] = leaf_sum
+            for index_key in pending_keys:
+                key_index.stored_fingerprint(view, index_key)  # Warms the page cache for `begin`.
             return stored_trees.read_buckets(view), trees
         except Corrupt:
             return None
@@ -175,36 +186,36 @@ class MerkleIndex:
     async def count(self, engine: Engine, run: Run) -> bool:
         """Run one rebuild step. Return True when the trees are complete. Not reentrant."""
         start = self._cursor
-        build = self._build
+        generation = self._build
         sums = self._rebuilt
         if start is None or sums is None:
             return start is None
-        found = await run(
+        rows = await run(
             lambda: list(islice(key_index.walk_rows(engine.view(), start), COUNT_ROWS + 1))
         )
-        if build != self._build:
+        if generation != self._build:
             return False  # The trees were cleared while these rows were read.
-        self._cursor = found.pop()[0] if len(found) > COUNT_ROWS else None
-        for where, entry in found:
-            if where not in self._pending:
-                self._add(where, entry.bucket_id, entry.fingerprint or 0)
+        self._cursor = rows.pop()[0] if len(rows) > COUNT_ROWS else None
+        for index_key, entry in rows:
+            if index_key not in self._pending:
+                self._add(index_key, entry.bucket_id, entry.fingerprint or 0)
             copies = self._counted_as.get(entry.bucket_id) or self.copies_of(entry.bucket_id)
-            sums.add((where, entry.bucket_id, None, entry.fingerprint), copies)
+            sums.add((index_key, entry.bucket_id, None, entry.fingerprint), copies)
         if self._cursor is None:
             self._pending = frozenset()
         return self._cursor is None
 
     def _catch_up(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for where, entry, delta in waiting:
-            self._add(where, entry.bucket_id, delta)
+        changes, self._waiting = self._waiting, []
+        for index_key, entry, delta in changes:
+            self._add(index_key, entry.bucket_id, delta)
 
-    def _add(self, where: bytes, bucket_id: bytes, delta: int) -> None:
+    def _add(self, index_key: bytes, bucket_id: bytes, delta: int) -> None:
         copies = self._counted_as.get(bucket_id)
         if copies is None:
             copies = self._counted_as[bucket_id] = self.copies_of(bucket_id)
         shape = self.shape
-        partition, leaf = shape.locate(where[:HASH_BYTES])
+        partition, leaf = shape.locate(index_key[:HASH_BYTES])
         tree = self._trees.get((copies, partition))
         if tree is None:
             tree = self._trees[copies, partition] = shape.empty()

@@ -54,14 +54,14 @@ def put_proposal(
 
 
 def close_proposal(
-    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, decided: int
+    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, decided_ballot: int
 ) -> None:
-    """Delete a file's proposal unless its ballot is above `decided`."""
+    """Delete a file's proposal unless its ballot is above `decided_ballot`."""
     try:
         proposal = read_proposal(txn, bucket_id, key)
     except Corrupt:
         return  # `dynamo.features.conditional_writes.stale_proposals` finds the row.
-    if proposal is not None and proposal.ballot <= decided:
+    if proposal is not None and proposal.ballot <= decided_ballot:
         txn.delete(PROPOSALS, row_of(bucket_id, key))
         update_references(txn, effects, proposal.record, EMPTY)
 

@@ -31,7 +31,7 @@ FORGOTTEN_BYTES = 1024 * 1024
 
 
 def can_purge(
-    records: RecordStore, asked: Sequence[PurgeCandidate], wall_ms: int
+    records: RecordStore, candidates: Sequence[PurgeCandidate], wall_ms: int
 ) -> Deferred[list[bool]]:
     """Return for each tombstone whether this node agrees to purge it.
 
@@ -45,14 +45,14 @@ def can_purge(
         return [
             not records.buckets.expects_files(candidate[0])
             and _is_clean(txn, targets, candidate, wall_ms)
-            for candidate in asked
+            for candidate in candidates
         ]
 
     return records.submit(job, frees_space=True)
 
 
 def purge_tombstones(
-    records: RecordStore, actor: str, asked: Sequence[PurgeCandidate]
+    records: RecordStore, actor: str, candidates: Sequence[PurgeCandidate]
 ) -> Deferred[int]:
     """Delete unchanged tombstones and prune long contexts. Fires with the number purged.
 
@@ -61,23 +61,23 @@ def purge_tombstones(
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         targets = hints.all_targets(txn)
-        purged = 0
-        for candidate in asked:
+        purged_count = 0
+        for candidate in candidates:
             bucket_id, key, _ = candidate
-            kept = record_rows.look(txn, RECORDS, bucket_id, key)
-            old = kept.record
-            if not old.is_purgeable() or not _is_clean(txn, targets, candidate, None):
+            stored = record_rows.look(txn, RECORDS, bucket_id, key)
+            record = stored.record
+            if not record.is_purgeable() or not _is_clean(txn, targets, candidate, None):
                 continue
-            if needs_settling(key, old):
-                put_record(txn, effects, RECORDS, bucket_id, key, old, old.settled())
+            if needs_settling(key, record):
+                put_record(txn, effects, RECORDS, bucket_id, key, record, record.settled())
                 continue
-            actor_epochs.raise_dot_floor(txn, actor, old)
-            if old.is_tombstone():
-                delete_record(txn, effects, RECORDS, bucket_id, key, kept)
+            actor_epochs.raise_dot_floor(txn, actor, record)
+            if record.is_tombstone():
+                delete_record(txn, effects, RECORDS, bucket_id, key, stored)
             else:
-                put_record(txn, effects, RECORDS, bucket_id, key, old, old.trimmed())
-            purged += 1
-        return purged
+                put_record(txn, effects, RECORDS, bucket_id, key, record, record.trimmed())
+            purged_count += 1
+        return purged_count
 
     return records.submit(job, frees_space=True)
 
@@ -96,17 +96,17 @@ def _is_clean(
     txn: Transaction, targets: Sequence[bytes], candidate: PurgeCandidate, wall_ms: int | None
 ) -> bool:
     """Return True if this node has exactly this tombstone, or nothing, and no hint for the key."""
-    bucket_id, key, expected = candidate
+    bucket_id, key, expected_fingerprint = candidate
     if proposal_rows.has_proposal(txn, bucket_id, key):
         return False  # Without the tombstone, the proposal could be applied again.
-    kept = record_rows.look(txn, RECORDS, bucket_id, key)
-    record = kept.record
-    if kept.is_corrupt:
+    stored = record_rows.look(txn, RECORDS, bucket_id, key)
+    record = stored.record
+    if stored.is_corrupt:
         return False
     if record.has_history() or record.versions:
         if not record.is_purgeable():
             return False
-        if fingerprint(key_index.index_row(bucket_id, key), record) != expected:
+        if fingerprint(key_index.index_row(bucket_id, key), record) != expected_fingerprint:
             return False
         if wall_ms is not None and any(wall_ms_of(v.stamp) > wall_ms for v in record.versions):
             return False
@@ -119,22 +119,22 @@ Shown = tuple[bytes, bytes, int]
 """Bucket id, key and fingerprint of a record that all owners of the key are known to have."""
 
 
-def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> Deferred[int]:
+def purge_unowned(records: RecordStore, actor: str, handed_over: Sequence[Shown]) -> Deferred[int]:
     """Delete handed-over records unless they have changed. Fires with the number deleted."""
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
-        dropped = 0
-        for bucket_id, key, expected in shown:
-            kept = record_rows.look(txn, RECORDS, bucket_id, key)
-            old = kept.record
-            if kept.is_corrupt or not old.has_history():
+        purged_count = 0
+        for bucket_id, key, expected_fingerprint in handed_over:
+            stored = record_rows.look(txn, RECORDS, bucket_id, key)
+            record = stored.record
+            if stored.is_corrupt or not record.has_history():
                 continue
-            if fingerprint(key_index.index_row(bucket_id, key), old) != expected:
+            if fingerprint(key_index.index_row(bucket_id, key), record) != expected_fingerprint:
                 continue
-            actor_epochs.end_epoch_if_dots_leave(txn, actor, old)
-            delete_record(txn, effects, RECORDS, bucket_id, key, kept)
-            dropped += 1
-        return dropped
+            actor_epochs.end_epoch_if_dots_leave(txn, actor, record)
+            delete_record(txn, effects, RECORDS, bucket_id, key, stored)
+            purged_count += 1
+        return purged_count
 
     return records.submit(job, frees_space=True)
 
@@ -154,23 +154,23 @@ def forget_bucket(
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
-        found = []
+        rows = []
         targets = hints.all_targets(txn)
-        size = 0
+        batch_bytes = 0
         for key, data in row_keys.walk(txn, RECORDS, bucket_id):
-            found.append((key, data))
-            size += len(data)
-            if len(found) >= limit or size > FORGOTTEN_BYTES:
+            rows.append((key, data))
+            batch_bytes += len(data)
+            if len(rows) >= limit or batch_bytes > FORGOTTEN_BYTES:
                 break
-        for key, data in found:
-            kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
-            if kept.is_unmarked:
+        for key, data in rows:
+            stored = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+            if stored.is_unmarked:
                 actor_epochs.handle_lost_record(txn)
-            if not kept.is_corrupt and kept.record.is_tombstone():
-                late = others if kept.record.newest_stamp() > since else ()
-                _hold_tombstone(txn, effects, bucket_id, key, kept.record, targets, late)
-            delete_record(txn, effects, RECORDS, bucket_id, key, kept)
-        return len(found)
+            if not stored.is_corrupt and stored.record.is_tombstone():
+                late_targets = others if stored.record.newest_stamp() > since else ()
+                _hold_tombstone(txn, effects, bucket_id, key, stored.record, targets, late_targets)
+            delete_record(txn, effects, RECORDS, bucket_id, key, stored)
+        return len(rows)
 
     return records.submit(job, frees_space=True)
 
@@ -182,15 +182,15 @@ def _hold_tombstone(
     key: bytes,
     record: Record,
     targets: Sequence[bytes],
-    late: Sequence[str],
+    late_targets: Sequence[str],
 ) -> None:
     """Keep a deleted bucket's tombstone for nodes that might move the file to a successor bucket.
 
     These are the `targets` with a hint for the key and, if the file was deleted after its bucket,
-    all other nodes (`late`).
+    all other nodes (`late_targets`).
     """
-    for name in late:
+    for name in late_targets:
         hints.put_hint(txn, effects, name, bucket_id, key)
-    if late or hints.has_hint_for(txn, targets, bucket_id, key):
-        held = record_rows.look(txn, HELD, bucket_id, key).record
-        put_record(txn, effects, HELD, bucket_id, key, held, held.merge(record))
+    if late_targets or hints.has_hint_for(txn, targets, bucket_id, key):
+        fallback = record_rows.look(txn, HELD, bucket_id, key).record
+        put_record(txn, effects, HELD, bucket_id, key, fallback, fallback.merge(record))

@@ -37,44 +37,44 @@ def load_for_write(
 
     An unrecoverable row is replaced by whatever was merged into it since the corruption.
     """
-    kept = look(txn, table, bucket_id, key)
-    if kept.is_unrecoverable:
-        restore_row(txn, effects, table, bucket_id, key, kept, kept.record)
-        kept = look(txn, table, bucket_id, key)
-    return require(kept, key)
+    stored = look(txn, table, bucket_id, key)
+    if stored.is_unrecoverable:
+        restore_row(txn, effects, table, bucket_id, key, stored, stored.record)
+        stored = look(txn, table, bucket_id, key)
+    return require(stored, key)
 
 
 def write_version(
     txn: Transaction,
-    known: Record,
+    record: Record,
     draft: Version | None,
     actor: str,
     stamp: int,
     context: Context | None,
     latest: bool,
-    write: bytes,
+    write_id: bytes,
     author: str = "",
 ) -> Record:
-    """Apply a client's write to `known`, with a new dot and timestamp.
+    """Apply a client's write to `record`, with a new dot and timestamp.
 
     Raises `TooManyVersions` if the record would grow beyond its size limit.
     """
-    signature = actor_epochs.next_signature(txn, actor, known.context, context or {})
-    new = known.put(
+    bounds = actor_epochs.next_signature(txn, actor, record.context, context or {})
+    new_record = record.put(
         draft,
-        actor=signature.actor,
-        stamp=max([stamp, signature.stamp + 1, *(v.stamp + 1 for v in known.versions)]),
+        actor=bounds.actor,
+        stamp=max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)]),
         context=context,
         latest=latest,
-        min_counter=signature.counter,
-        write=write,
+        min_counter=bounds.counter,
+        write=write_id,
         author=author,
     )
-    check_growth(known, new)
-    counter = new.context.get(signature.actor, 0)
-    if counter > signature.given or signature.given == actor_epochs.GIVEN_UNKNOWN:
+    check_growth(record, new_record)
+    counter = new_record.context.get(bounds.actor, 0)
+    if counter > bounds.given or bounds.given == actor_epochs.GIVEN_UNKNOWN:
         actor_epochs.raise_issued_bound(txn, counter)
-    return new
+    return new_record
 
 
 def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, stamp: int) -> Record:
@@ -95,46 +95,46 @@ def merge(
     txn: Transaction,
     effects: CommitEffects,
     chunks: Chunks,
-    merging: Merging,
-    lost: Collection[bytes] = (),
+    request: Merging,
+    lost_chunks: Collection[bytes] = (),
 ) -> Record:
-    """Merge a record into the owned one, and return the result. Chunks in `lost` may be missing."""
-    bucket_id, key, record, latest = merging
-    kept = look(txn, RECORDS, bucket_id, key)
-    old = kept.record
+    """Merge a record into the owned one, and return the result. `lost_chunks` may be missing."""
+    bucket_id, key, record, latest = request
+    stored = look(txn, RECORDS, bucket_id, key)
+    old = stored.record
     new = old.merge(record, latest=latest)
-    if kept.is_corrupt:
+    if stored.is_corrupt:
         require_chunks(chunks, effects, old, new)
-        restores = kept.is_unrecoverable and new.has_history()
-        replace = restore_row if restores else put_corrupted_row
-        replace(txn, effects, RECORDS, bucket_id, key, kept, new)
+        is_restored = stored.is_unrecoverable and new.has_history()
+        replace_row = restore_row if is_restored else put_corrupted_row
+        replace_row(txn, effects, RECORDS, bucket_id, key, stored, new)
     elif new is not old and not new.has_same_versions(old):
-        require_chunks(chunks, effects, old, new, lost)
+        require_chunks(chunks, effects, old, new, lost_chunks)
         put_record(txn, effects, RECORDS, bucket_id, key, old, new)
-    if DECIDED in record.context and not kept.is_corrupt:
+    if DECIDED in record.context and not stored.is_corrupt:
         proposal_rows.close_proposal(txn, effects, bucket_id, key, new.context[DECIDED])
     track_incoming_chunks(effects, record.versions, new)
     return new
 
 
 def hold(
-    txn: Transaction, effects: CommitEffects, chunks: Chunks, merging: Merging, target: str
+    txn: Transaction, effects: CommitEffects, chunks: Chunks, request: Merging, target: str
 ) -> Record:
     """Store a fallback replica and a hint for `target`. Return the record to be handed off."""
-    bucket_id, key, record, latest = merging
-    mine = look(txn, RECORDS, bucket_id, key)
-    if not mine.is_corrupt and mine.record.covers(record, latest=latest):
+    bucket_id, key, record, latest = request
+    owned = look(txn, RECORDS, bucket_id, key)
+    if not owned.is_corrupt and owned.record.covers(record, latest=latest):
         # A hint is delivered with the owned record, so a second copy is not needed.
         hints.put_hint(txn, effects, target, bucket_id, key)
-        track_incoming_chunks(effects, record.versions, mine.record)
-        return mine.record
-    kept = look(txn, HELD, bucket_id, key)
-    old = kept.record
+        track_incoming_chunks(effects, record.versions, owned.record)
+        return owned.record
+    stored = look(txn, HELD, bucket_id, key)
+    old = stored.record
     new = old.merge(record, latest=latest)
-    if not new.has_same_versions(old) or kept.is_unmarked:
+    if not new.has_same_versions(old) or stored.is_unmarked:
         require_chunks(chunks, effects, old, new)
-        if kept.is_corrupt:
-            put_corrupted_row(txn, effects, HELD, bucket_id, key, kept, new)
+        if stored.is_corrupt:
+            put_corrupted_row(txn, effects, HELD, bucket_id, key, stored, new)
         else:
             put_record(txn, effects, HELD, bucket_id, key, old, new)
     if new.has_history():
@@ -146,24 +146,24 @@ def hold(
 # Records of deleted buckets, which accept no new versions.
 
 
-def merge_late(txn: Transaction, effects: CommitEffects, merging: Merging) -> Record:
+def merge_late(txn: Transaction, effects: CommitEffects, request: Merging) -> Record:
     """Merge a tombstone into a deleted bucket, so that the file is not moved to its successor."""
-    bucket_id, key, record, latest = merging
+    bucket_id, key, record, latest = request
     if record.is_tombstone():
         for table in (RECORDS, HELD):
-            kept = look(txn, table, bucket_id, key)
-            if kept.record.has_history() and not kept.is_corrupt:
-                new = kept.record.merge(record, latest=latest and table == RECORDS)
-                put_record(txn, effects, table, bucket_id, key, kept.record, new)
+            stored = look(txn, table, bucket_id, key)
+            if stored.record.has_history() and not stored.is_corrupt:
+                new = stored.record.merge(record, latest=latest and table == RECORDS)
+                put_record(txn, effects, table, bucket_id, key, stored.record, new)
     return EMPTY
 
 
-def hold_late(txn: Transaction, effects: CommitEffects, merging: Merging, target: str) -> Record:
+def hold_late(txn: Transaction, effects: CommitEffects, request: Merging, target: str) -> Record:
     """Store only a hint for a key of a deleted bucket, if this node owns a record of it.
 
     The hint indicates that the record may belong to the bucket's successor.
     """
-    bucket_id, key, record, _ = merging
+    bucket_id, key, record, _ = request
     track_incoming_chunks(effects, record.versions, EMPTY)
     if look(txn, RECORDS, bucket_id, key).record.has_history():
         hints.put_hint(txn, effects, target, bucket_id, key)

@@ -78,7 +78,7 @@ class DamageWatcher(Protocol):
     def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
         """Report a corrupt or missing chunk."""
 
-    def count_corruption(self, kind: str) -> None:
+    def count_corruption(self, category: str) -> None:
         """Count a newly detected corruption of a kind such as "record"."""
 
 
@@ -136,11 +136,13 @@ class RecordReader:
             return self.load([(bucket_id, key)], whole=whole).addCallback(read)
         return read()
 
-    def when_loaded(self, wanted: Sequence[RecordId], answer: Callable[[], T]) -> T | Deferred[T]:
-        """Call `answer` once the metadata of the `wanted` records can be read without blocking."""
-        if self._would_wait(*wanted[0], False):
-            return self.load(wanted, whole=False).addCallback(lambda _: answer())
-        return answer()
+    def when_loaded(
+        self, record_ids: Sequence[RecordId], callback: Callable[[], T]
+    ) -> T | Deferred[T]:
+        """Call `callback` once the metadata of these records can be read without blocking."""
+        if self._would_wait(*record_ids[0], False):
+            return self.load(record_ids, whole=False).addCallback(lambda _: callback())
+        return callback()
 
     async def wait_until_loaded(self, bucket_id: bytes, key: bytes) -> None:
         """Wait until a record's metadata can be read without blocking."""
@@ -159,11 +161,11 @@ class RecordReader:
         Return None if the body is cached or the disk is slow. Use `fetch` in that case.
         """
         preloader = self.preloader
-        is_worth = preloader.looks_left > 0 and preloader.is_disk_read
-        if not is_worth or preloader.is_needed or self.hints.has_any():
+        is_worthwhile = preloader.looks_left > 0 and preloader.is_disk_read
+        if not is_worthwhile or preloader.is_needed or self.hints.has_any():
             return None
         row = row_keys.row(bucket_id, key)
-        began = preloader.seconds()
+        started_at = preloader.seconds()
         try:
             record = load_row(self.engine.view_in_place(), RECORDS, row, key, brief=True)
         except Corrupt:
@@ -171,18 +173,18 @@ class RecordReader:
         if any(version.chunk_size for version in record.versions):
             return None
         body_rows = [body_row for body_row, _ in bodies.stored_apart(RECORDS, row, record)]
-        number = max(
+        token = max(
             [self.engine.begin_read(bodies.BODIES, body_row) for body_row in body_rows], default=0
         )
         now = preloader.seconds()
-        if now - began > NOTED_S:
-            preloader.note_read(began)  # Index pages were not cached.
-        if not number:
+        if now - started_at > NOTED_S:
+            preloader.note_read(started_at)  # Index pages were not cached.
+        if not token:
             preloader.looks_left -= 1
             return None
-        return BegunRead(self.engine, preloader, row, record, number, now)
+        return BegunRead(self.engine, preloader, row, record, token, now)
 
-    def _would_wait(self, bucket_id: bytes, key: bytes, whole: bool) -> bool:
+    def _would_wait(self, bucket_id: bytes, key: bytes, with_body: bool) -> bool:
         """Return True if `read` would probably block on a slow disk.
 
         Record rows share pages and are usually cached, whereas bodies have their own pages.
@@ -191,7 +193,7 @@ class RecordReader:
             return False
         if self.preloader.is_index_cold:
             return True
-        if not whole:
+        if not with_body:
             return False
         view = self.engine.view_in_place()
         row = row_keys.row(bucket_id, key)
@@ -211,24 +213,25 @@ class RecordReader:
         self, bucket_id: bytes, key: bytes, *, whole: bool = True, brief: bool = False
     ) -> Record:
         """Return a key's record, or `EMPTY`, with content only if `whole`. Raises `Corrupt`."""
-        began = self.preloader.seconds()
+        started_at = self.preloader.seconds()
         try:
-            view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
+            view = self.engine.view_in_place()
+            row = row_keys.row(bucket_id, key)
             record = load_row(view, RECORDS, row, key, brief or not whole)
             if whole:
                 record = bodies.join(view, RECORDS, row, record)
             if self.hints.has_any():
-                held = load_row(view, HELD, row, key, brief or not whole)
-                if held.has_history():
-                    held = bodies.join(view, HELD, row, held) if whole else held
-                    record = self._join(bucket_id, record, held)
+                fallback = load_row(view, HELD, row, key, brief or not whole)
+                if fallback.has_history():
+                    fallback = bodies.join(view, HELD, row, fallback) if whole else fallback
+                    record = self._join(bucket_id, record, fallback)
         except Corrupt:
             self.request_repair(bucket_id, key)
             raise
         if not whole:
             record = record.strip()
-        if self.preloader.seconds() - began > NOTED_S:
-            self.preloader.note_read(began, bodies.pages(record))
+        if self.preloader.seconds() - started_at > NOTED_S:
+            self.preloader.note_read(started_at, bodies.pages(record))
         return record
 
     def chunks_of(
@@ -243,9 +246,11 @@ class RecordReader:
         for table in self._tables():
             data = view.get(table, row) or b""
             if outline := RECORD_ROWS[table].outline(row, data):
-                found = outline.chunks_of(memoryview(data)[SEAL_BYTES:], version_id, start, stop)
-                if found is not None:
-                    return found
+                chunk_list = outline.chunks_of(
+                    memoryview(data)[SEAL_BYTES:], version_id, start, stop
+                )
+                if chunk_list is not None:
+                    return chunk_list
         return chunks_in(self.read(bucket_id, key), version_id)
 
     def read_replaced(
@@ -261,10 +266,10 @@ class RecordReader:
             view = self.engine.view()
             record = EMPTY
             for table in TABLES:
-                kept = record_rows.read_verified(view, table, bucket_id, key)
-                if kept.is_corrupt and not kept.is_unrecoverable:
+                stored = record_rows.read_verified(view, table, bucket_id, key)
+                if stored.is_corrupt and not stored.is_unrecoverable:
                     raise
-                record = self._join(bucket_id, record, kept.record)
+                record = self._join(bucket_id, record, stored.record)
             return record if whole else record.strip(), True
 
     def read_owned_and_held(
@@ -274,28 +279,29 @@ class RecordReader:
         view = self.engine.view()
         row = row_keys.row(bucket_id, key)
         owned = load_row(view, RECORDS, row, key)
-        held = load_row(view, HELD, row, key)
+        fallback = load_row(view, HELD, row, key)
         if whole:
             owned = bodies.join(view, RECORDS, row, owned)
-            held = bodies.join(view, HELD, row, held)
+            fallback = bodies.join(view, HELD, row, fallback)
         else:
             owned = owned.strip()
-            held = held.strip()
-        return owned, held, self.hints.targets_of(view, bucket_id, key)
+            fallback = fallback.strip()
+        return owned, fallback, self.hints.targets_of(view, bucket_id, key)
 
     def scan(
         self,
         bucket_id: bytes,
         after: bytes,
         prefix: bytes,
-        corrupt: set[bytes] | None = None,
+        corrupt_keys: set[bytes] | None = None,
         view: View | None = None,
     ) -> Iterator[tuple[bytes, Record]]:
         """Yield the keys under `prefix` after `after` in byte order, with brief records.
 
         The iterator is valid until control returns to the reactor. A corrupt record is reported and
-        raises `Corrupt`. If the set `corrupt` is given, the key is instead added to it and yielded
-        with `EMPTY`, and the scan is thread-safe. Short scans are faster with a shared `view`.
+        raises `Corrupt`. If the set `corrupt_keys` is given, the key is instead added to it and
+        yielded with `EMPTY`, and the scan is thread-safe. Short scans are faster with a shared
+        `view`.
         """
         view = view or self.engine.view_in_place()
         start = max(after + b"\x00" if after else b"", prefix)
@@ -307,38 +313,42 @@ class RecordReader:
         else:  # Fast path without fallback replicas.
             rows = row_keys.walk(view, RECORDS, bucket_id, start)
             decode = _decode_owned
-        found: Any
-        for key, found in rows:
+        row_data: Any
+        for key, row_data in rows:
             if not key.startswith(prefix):
                 return
             try:
-                record = decode(row_keys.row(bucket_id, key), found)
+                record = decode(row_keys.row(bucket_id, key), row_data)
             except Corrupt:
-                if corrupt is None:
+                if corrupt_keys is None:
                     self.request_repair(bucket_id, key)
                     raise record_rows.corrupt_record(key) from None
-                corrupt.add(key)
+                corrupt_keys.add(key)
                 record = EMPTY
             yield key, record
 
-    def _join_rows(self, bucket_id: bytes, row: bytes, found: dict[str, bytes]) -> Record:
+    def _join_rows(self, bucket_id: bytes, row: bytes, rows_by_table: dict[str, bytes]) -> Record:
         """Decode and merge a key's rows, given by table."""
-        records = [RECORD_ROWS[table].decode_brief(row, data) for table, data in found.items()]
+        records = [
+            RECORD_ROWS[table].decode_brief(row, data) for table, data in rows_by_table.items()
+        ]
         return self._join(bucket_id, *records) if len(records) > 1 else records[0]
 
-    def rows_to_send(self, wanted: Sequence[tuple[bytes, bytes]], bytes_max: int) -> list[bytes]:
+    def rows_to_send(
+        self, record_ids: Sequence[tuple[bytes, bytes]], bytes_max: int
+    ) -> list[bytes]:
         """Return encoded records with their bodies for `Pull`, up to `bytes_max`. Thread-safe.
 
         A missing record yields b"". A corrupt row is sent unchanged, so that the receiver notices.
         """
-        found: list[bytes] = []
-        size = 0
-        for bucket_id, key in wanted:
-            found.append(self._row_to_send(row_keys.row(bucket_id, key)))
-            size += len(found[-1])
-            if size >= bytes_max:
+        rows: list[bytes] = []
+        total_bytes = 0
+        for bucket_id, key in record_ids:
+            rows.append(self._row_to_send(row_keys.row(bucket_id, key)))
+            total_bytes += len(rows[-1])
+            if total_bytes >= bytes_max:
                 break
-        return found
+        return rows
 
     def _row_to_send(self, row: bytes) -> bytes:
         view = self.engine.view()
@@ -364,9 +374,9 @@ class RecordReader:
 
     def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:
         """Return each bucket's id, files and bytes. Restored versions' bytes count once."""
-        repeated = self.counter.repeated_bytes(self.engine.view()) if self.counter else {}
+        repeated_bytes = self.counter.repeated_bytes(self.engine.view()) if self.counter else {}
         return tuple(
-            (bucket_id, files, max(size - repeated.get(bucket_id, 0), 0))
+            (bucket_id, files, max(size - repeated_bytes.get(bucket_id, 0), 0))
             for bucket_id, (files, _, size) in self.bucket_sizes().items()
         )
 
@@ -377,18 +387,18 @@ class RecordReader:
     # Preloading in another thread. Background tasks always preload, because they read cold data.
 
     def load(
-        self, wanted: Iterable[RecordId], *, whole: bool = True, bytes_max: int = 0
+        self, record_ids: Iterable[RecordId], *, whole: bool = True, bytes_max: int = 0
     ) -> Deferred[None]:
         """Preload records into the page cache, stopping after files of `bytes_max` bytes if
         given."""
 
         def read() -> None:
-            size = 0
-            for bucket_id, key in wanted:
+            total_bytes = 0
+            for bucket_id, key in record_ids:
                 # A corrupt record is noticed when the caller reads it.
                 with suppress(Corrupt):
-                    size += self._load(bucket_id, key, whole)
-                if bytes_max and size >= bytes_max:
+                    total_bytes += self._load(bucket_id, key, whole)
+                if bytes_max and total_bytes >= bytes_max:
                     return
 
         return self.preloader.load(read)
@@ -403,7 +413,7 @@ class RecordReader:
 
         return self.preloader.load(read)
 
-    def _load(self, bucket_id: bytes, key: bytes, whole: bool) -> int:
+    def _load(self, bucket_id: bytes, key: bytes, with_body: bool) -> int:
         """Read a record in the calling thread. Return the size of its versions."""
         view = self.engine.view_in_place()
         row = row_keys.row(bucket_id, key)
@@ -411,7 +421,7 @@ class RecordReader:
         for table in self._tables():
             record = self.preloader.read_index(partial(load_row, view, table, row, key, brief=True))
             size += sum(version.size for version in record.versions)
-            for body_row, _ in bodies.stored_apart(table, row, record) if whole else ():
+            for body_row, _ in bodies.stored_apart(table, row, record) if with_body else ():
                 self.engine.load(bodies.BODIES, body_row)
         return size
 
@@ -419,5 +429,5 @@ class RecordReader:
         """Return the tables that may have the record of a key."""
         return TABLES if self.hints.has_any() else TABLES[:1]
 
-    def _join(self, bucket_id: bytes, owned: Record, held: Record) -> Record:
-        return owned.merge_own(held, may_be_latest=self.buckets.may_keep_latest(bucket_id))
+    def _join(self, bucket_id: bytes, owned: Record, fallback: Record) -> Record:
+        return owned.merge_own(fallback, may_be_latest=self.buckets.may_keep_latest(bucket_id))

@@ -99,22 +99,24 @@ def look(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
     data = view.get(table, row)
     if data is None:
         return NOTHING
-    kept = decode(table, row, data)
-    is_suspect = kept.is_corrupt or bodies.is_separated(kept.record)
+    stored = decode(table, row, data)
+    is_suspect = stored.is_corrupt or bodies.is_separated(stored.record)
     if is_suspect and (verdict := verdicts.read_verdict(view, table, bucket_id, key)):
-        kept = check_bodies(view, table, bucket_id, key, kept)
-        if kept.is_corrupt and verdict == verdicts.UNRECOVERABLE:
-            return msgspec.structs.replace(kept, is_unrecoverable=True)
-    return kept
+        stored = check_bodies(view, table, bucket_id, key, stored)
+        if stored.is_corrupt and verdict == verdicts.UNRECOVERABLE:
+            return msgspec.structs.replace(stored, is_unrecoverable=True)
+    return stored
 
 
 def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
     """Decode a record row, flagging corruption instead of raising."""
     try:
         if data[:1] == BROKEN_FORMAT:
-            broken = CORRUPTED_ROWS[table].decode(row, data)
+            corrupted_row = CORRUPTED_ROWS[table].decode(row, data)
             return StoredRecord(
-                broken.known, broken.corrupt_bytes, is_unrecoverable=broken.is_unrecoverable
+                corrupted_row.known,
+                corrupted_row.corrupt_bytes,
+                is_unrecoverable=corrupted_row.is_unrecoverable,
             )
         return StoredRecord(RECORD_ROWS[table].decode(row, data))
     except Corrupt:
@@ -132,23 +134,23 @@ def read_verified(view: View, table: str, bucket_id: bytes, key: bytes) -> Store
 
 
 def check_bodies(
-    view: View, table: str, bucket_id: bytes, key: bytes, kept: StoredRecord
+    view: View, table: str, bucket_id: bytes, key: bytes, stored: StoredRecord
 ) -> StoredRecord:
-    """Verify a record's bodies. Return `kept`, or a corrupt `StoredRecord` if one is damaged."""
+    """Verify a record's bodies. Return `stored`, or a corrupt `StoredRecord` if one is damaged."""
     row = row_keys.row(bucket_id, key)
     try:
-        if not kept.is_corrupt:
-            bodies.join(view, table, row, kept.record)
+        if not stored.is_corrupt:
+            bodies.join(view, table, row, stored.record)
     except Corrupt:
         return StoredRecord(EMPTY, view.get(table, row), is_unmarked=True)
-    return kept
+    return stored
 
 
-def require(kept: StoredRecord, key: bytes) -> Record:
+def require(stored: StoredRecord, key: bytes) -> Record:
     """Return the stored record, or raise `Corrupt`."""
-    if kept.is_corrupt:
+    if stored.is_corrupt:
         raise corrupt_record(key)
-    return kept.record
+    return stored.record
 
 
 def corrupt_record(key: bytes) -> Corrupt:
@@ -179,11 +181,11 @@ def mark_coded(
 
     The file is logically unchanged, so indexes and hooks are not updated.
     """
-    kept = look(txn, RECORDS, bucket_id, key)
-    old = kept.record
+    stored = look(txn, RECORDS, bucket_id, key)
+    old = stored.record
     replace = msgspec.structs.replace
     versions = [replace(v, coded=True) if v.id in ids and v.chunks else v for v in old.versions]
-    new = old if kept.is_corrupt else replace(old, versions=tuple(versions))
+    new = old if stored.is_corrupt else replace(old, versions=tuple(versions))
     if new != old:
         write_row(txn, effects, RECORDS, bucket_id, key, old, new)
     return old, new
@@ -195,15 +197,15 @@ def delete_record(
     table: str,
     bucket_id: bytes,
     key: bytes,
-    kept: StoredRecord,
+    stored: StoredRecord,
 ) -> None:
     """Delete a row, corrupt or not."""
     row = row_keys.row(bucket_id, key)
-    update_references(txn, effects, kept.record, EMPTY)
+    update_references(txn, effects, stored.record, EMPTY)
     txn.delete(table, row)
-    for body_row, _ in bodies.stored_apart(table, row, kept.record):
+    for body_row, _ in bodies.stored_apart(table, row, stored.record):
         txn.delete(bodies.BODIES, body_row)
-    _index(txn, effects, table, bucket_id, key, None if kept.is_corrupt else kept.record, EMPTY)
+    _index(txn, effects, table, bucket_id, key, None if stored.is_corrupt else stored.record, EMPTY)
 
 
 def restore_row(
@@ -212,13 +214,13 @@ def restore_row(
     table: str,
     bucket_id: bytes,
     key: bytes,
-    kept: StoredRecord,
+    stored: StoredRecord,
     new: Record,
 ) -> None:
     """Replace a corrupt row by an intact record."""
-    note_damage(txn, effects, table, bucket_id, key, kept)
+    note_damage(txn, effects, table, bucket_id, key, stored)
     verdicts.put_verdict(txn, table, bucket_id, key, verdicts.INTACT)
-    write_row(txn, effects, table, bucket_id, key, kept.record, new)
+    write_row(txn, effects, table, bucket_id, key, stored.record, new)
     _index(txn, effects, table, bucket_id, key, None, new)
 
 
@@ -228,18 +230,18 @@ def put_corrupted_row(
     table: str,
     bucket_id: bytes,
     key: bytes,
-    kept: StoredRecord,
-    known: Record,
+    stored: StoredRecord,
+    record: Record,
 ) -> None:
-    """Replace a corrupt row by a `CorruptedRow` with the record `known`."""
-    assert kept.corrupt_bytes is not None
+    """Replace a corrupt row by a `CorruptedRow` with `record`."""
+    assert stored.corrupt_bytes is not None
     row = row_keys.row(bucket_id, key)
-    note_damage(txn, effects, table, bucket_id, key, kept)
-    corrupt_bytes = kept.corrupt_bytes[:CORRUPT_BYTES_MAX]
-    corrupted = CorruptedRow(known, corrupt_bytes, kept.is_unrecoverable)
-    txn.put(table, row, CORRUPTED_ROWS[table].encode(row, corrupted))
-    update_references(txn, effects, kept.record, known)
-    effects.unindexed.append((bucket_id, key, None, known))
+    note_damage(txn, effects, table, bucket_id, key, stored)
+    corrupt_bytes = stored.corrupt_bytes[:CORRUPT_BYTES_MAX]
+    corrupted_row = CorruptedRow(record, corrupt_bytes, stored.is_unrecoverable)
+    txn.put(table, row, CORRUPTED_ROWS[table].encode(row, corrupted_row))
+    update_references(txn, effects, stored.record, record)
+    effects.unindexed.append((bucket_id, key, None, record))
 
 
 def note_damage(
@@ -248,10 +250,10 @@ def note_damage(
     table: str,
     bucket_id: bytes,
     key: bytes,
-    kept: StoredRecord,
+    stored: StoredRecord,
 ) -> None:
     """Start a new actor epoch before a corrupt row is replaced, and report it if that is news."""
-    if kept.is_unmarked:
+    if stored.is_unmarked:
         actor_epochs.handle_lost_record(txn)
         if not verdicts.read_verdict(txn, table, bucket_id, key):
             effects.broken.append((table, bucket_id, key))
@@ -268,9 +270,11 @@ def write_row(
 ) -> None:
     """Store a record and its bodies, and count its chunk references, but update no index."""
     row = row_keys.mark(txn, table, bucket_id, key)
-    stored = bodies.separate(txn, table, row, old, new)
-    form = PACKED_FORMAT if stored is not new and bodies.is_separated(stored) else ROW_FORMAT
-    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))
+    row_record = bodies.separate(txn, table, row, old, new)
+    row_format = (
+        PACKED_FORMAT if row_record is not new and bodies.is_separated(row_record) else ROW_FORMAT
+    )
+    txn.put(table, row, RECORD_ROWS[table].encode(row, row_record, row_format))
     update_references(txn, effects, old, new)
 
 

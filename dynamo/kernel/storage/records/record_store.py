@@ -167,37 +167,45 @@ class RecordStore(RecordReader):
         Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """
         self.watches.key_touched(bucket_id, key)
-        came = () if draft is None else (draft,)
+        new_versions = () if draft is None else (draft,)
         row = row_keys.row(bucket_id, key)
-        table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
+        table, other_table = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             self.buckets.refuse_deleted(bucket_id, txn)
             self.leave_spent_epoch(txn)
-            known = old = load_for_write(txn, effects, table, bucket_id, key)
-            other = load_for_write(txn, effects, beside, bucket_id, key)
-            if other.has_history():
-                known = old.merge(bodies.join(txn, beside, row, other), latest=latest)
-            seen = join_contexts(known.context, claims) if context is None and claims else context
-            new = write_version(txn, known, draft, actor, stamp, seen, latest, write, author)
+            base_record = old = load_for_write(txn, effects, table, bucket_id, key)
+            other_record = load_for_write(txn, effects, other_table, bucket_id, key)
+            if other_record.has_history():
+                base_record = old.merge(
+                    bodies.join(txn, other_table, row, other_record), latest=latest
+                )
+            write_context = (
+                join_contexts(base_record.context, claims)
+                if context is None and claims
+                else context
+            )
+            new = write_version(
+                txn, base_record, draft, actor, stamp, write_context, latest, write, author
+            )
             if not new.has_history():
                 new = make_lost_tombstone(txn, table, row, actor, stamp)
                 if new is EMPTY:
                     return new  # A delete of a key that was never written leaves nothing to store.
             # The other replicas need the bodies of the siblings too.
-            told = bodies.join(txn, table, row, new)
+            full_record = bodies.join(txn, table, row, new)
             if new is not old:
                 require_chunks(self.chunks, effects, old, new)
                 put_record(txn, effects, table, bucket_id, key, old, new)
             for target in missed_by:
                 hints.put_hint(txn, effects, target, bucket_id, key)
-            track_incoming_chunks(effects, came, new)
+            track_incoming_chunks(effects, new_versions, new)
             if on_made is not None:
-                on_made(txn, told, actor_epochs.next_signature(txn, actor).actor)
-            return told
+                on_made(txn, full_record, actor_epochs.next_signature(txn, actor).actor)
+            return full_record
 
-        stored = self.submit_versions((bucket_id, key), came, [table], job)
-        return stored.addErrback(self._met_damage, bucket_id, key)
+        commit = self.submit_versions((bucket_id, key), new_versions, [table], job)
+        return commit.addErrback(self._met_damage, bucket_id, key)
 
     def merge(
         self,
@@ -216,50 +224,55 @@ class RecordStore(RecordReader):
         )
 
     def merge_all(
-        self, many: Sequence[Merging], *, is_pulled: bool = False
+        self, requests: Sequence[Merging], *, is_pulled: bool = False
     ) -> Deferred[list[Record | DynamoError]]:
         """Merge several records in one job. The Deferred fires with a record or an error for each.
 
         An error that concerns the whole commit, such as a full disk, fails the Deferred.
         """
-        chunked = [v for _, _, record, _ in many for v in record.versions if v.chunks]
-        delayed = self.flushes.last_turns
-        is_behind = delayed and any(one[:2] in delayed for one in many)
-        if is_behind or (chunked and (has_many_chunks(chunked) or self._find_staged(chunked))):
-            return Deferred.fromCoroutine(self._merge_each(many, is_pulled))
-        for bucket_id, key, record, _ in many:
+        chunked_versions = [v for _, _, record, _ in requests for v in record.versions if v.chunks]
+        delayed_keys = self.flushes.last_turns
+        is_behind = delayed_keys and any(request[:2] in delayed_keys for request in requests)
+        if is_behind or (
+            chunked_versions
+            and (has_many_chunks(chunked_versions) or self._find_staged(chunked_versions))
+        ):
+            return Deferred.fromCoroutine(self._merge_each(requests, is_pulled))
+        for bucket_id, key, record, _ in requests:
             self.note_arrival(bucket_id, key, record)
 
         def job(txn: Transaction, effects: CommitEffects) -> list[Record | DynamoError]:
             outcomes: list[Record | DynamoError] = []
-            for one in many:
+            for request in requests:
                 try:
-                    outcomes.append(self._merge(one, txn, effects, is_pulled))
+                    outcomes.append(self._merge(request, txn, effects, is_pulled))
                 except DynamoError as error:
                     outcomes.append(error)
             return outcomes
 
-        merged = self.submit(job, frees_space=False, writes=len(many))
-        return merged.addErrback(self._merge_deletes, many) if is_pulled else merged
+        commit = self.submit(job, frees_space=False, writes=len(requests))
+        return commit.addErrback(self._merge_deletes, requests) if is_pulled else commit
 
-    def _merge_deletes(self, failure: Failure, many: Sequence[Merging]) -> Deferred[Any]:
+    def _merge_deletes(self, failure: Failure, requests: Sequence[Merging]) -> Deferred[Any]:
         """After a full disk has rejected a batch, store its tombstones, which free space."""
         failure.trap(StorageFull)
         self.free(self.uses.note_full())
-        deletes = [one for one in many if one[2].is_tombstone()]
-        merged = Deferred.fromCoroutine(self._merge_each(deletes, is_pulled=True))
-        return merged if len(deletes) == len(many) else merged.addCallback(lambda _: failure)
+        deletes = [request for request in requests if request[2].is_tombstone()]
+        commit = Deferred.fromCoroutine(self._merge_each(deletes, is_pulled=True))
+        return commit if len(deletes) == len(requests) else commit.addCallback(lambda _: failure)
 
     async def _merge_each(
-        self, many: Sequence[Merging], is_pulled: bool
+        self, requests: Sequence[Merging], is_pulled: bool
     ) -> list[Record | DynamoError]:
         """Merge each record in its own job, as staged or very many chunks require."""
-        merged = [self.merge(*one[:3], latest=one[3], is_pulled=is_pulled) for one in many]
-        ended: list[tuple[bool, Any]] = await DeferredList(merged, consumeErrors=True)
-        for is_merged, result in ended:
+        merges = [
+            self.merge(*request[:3], latest=request[3], is_pulled=is_pulled) for request in requests
+        ]
+        outcomes: list[tuple[bool, Any]] = await DeferredList(merges, consumeErrors=True)
+        for is_merged, outcome in outcomes:
             if not is_merged:
-                result.trap(DynamoError)
-        return [result if is_merged else result.value for is_merged, result in ended]
+                outcome.trap(DynamoError)
+        return [outcome if is_merged else outcome.value for is_merged, outcome in outcomes]
 
     def store_for_other(
         self, target: str, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
@@ -267,12 +280,12 @@ class RecordStore(RecordReader):
         """Store a record and a hint for the owner `target`, which is down. If this node owns the
         key and has all of the record already, store only the hint."""
         self.note_arrival(bucket_id, key, record)
-        merging = bucket_id, key, record, latest
+        request = bucket_id, key, record, latest
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             if self.buckets.gone.includes(bucket_id, txn):
-                return record_jobs.hold_late(txn, effects, merging, target)
-            return record_jobs.hold(txn, effects, self.chunks, merging, target)
+                return record_jobs.hold_late(txn, effects, request, target)
+            return record_jobs.hold(txn, effects, self.chunks, request, target)
 
         return self.submit_versions((bucket_id, key), record.versions, TABLES, job, latest=latest)
 
@@ -286,20 +299,22 @@ class RecordStore(RecordReader):
             frees_space=is_delete,
         )
 
-    def drop_hints(self, target: str, actor: str, delivered: Sequence[Hint]) -> Deferred[None]:
+    def drop_hints(
+        self, target: str, actor: str, delivered_hints: Sequence[Hint]
+    ) -> Deferred[None]:
         """Delete hints that `target` has acknowledged, unless their keys have changed since."""
         return self.submit(
-            lambda txn, effects: hints.delete_hints(txn, effects, target, actor, delivered),
+            lambda txn, effects: hints.delete_hints(txn, effects, target, actor, delivered_hints),
             frees_space=True,
         )
 
     def _merge(
-        self, merging: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
+        self, request: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
     ) -> Record:
         effects.is_pulled = is_pulled
-        if self.buckets.gone.includes(merging[0], txn):
-            return record_jobs.merge_late(txn, effects, merging)
-        return record_jobs.merge(txn, effects, self.chunks, merging)
+        if self.buckets.gone.includes(request[0], txn):
+            return record_jobs.merge_late(txn, effects, request)
+        return record_jobs.merge(txn, effects, self.chunks, request)
 
     def note_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
         """Cancel any purge of the key, and advance the hybrid clock past an incoming record."""
@@ -314,21 +329,27 @@ class RecordStore(RecordReader):
 
     # Chunks.
 
-    def discard(self, digests: Sequence[bytes], stale: Mapping[bytes, int] = {}) -> Deferred[None]:
+    def discard(
+        self, digests: Sequence[bytes], stale_references: Mapping[bytes, int] = {}
+    ) -> Deferred[None]:
         """Apply `delete_unused` to chunks. Pinned ones are deleted when they are released."""
-        return Deferred.fromCoroutine(self._discard(digests, stale))
+        return Deferred.fromCoroutine(self._discard(digests, stale_references))
 
-    async def _discard(self, digests: Sequence[bytes], stale: Mapping[bytes, int]) -> None:
-        for at in range(0, len(digests), unused_chunks.DELETED_AT_ONCE):
-            some = digests[at : at + unused_chunks.DELETED_AT_ONCE]
+    async def _discard(
+        self, digests: Sequence[bytes], stale_references: Mapping[bytes, int]
+    ) -> None:
+        for start in range(0, len(digests), unused_chunks.DELETED_AT_ONCE):
+            batch = digests[start : start + unused_chunks.DELETED_AT_ONCE]
             if self.committer.is_closing:
                 return  # After the next start, `ChunkSweep` deletes the others.
-            job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some, stale)
+            job = partial(
+                unused_chunks.delete_unused, self.chunks, self.uses, batch, stale_references
+            )
             # Use a separate commit, so that no uncommitted reference counts are visible.
             commit = partial(self.engine.commit, [frees_space(job)])
             async with self._discarding:
-                self.removing = some
-                self.recently_removed.extend(some)
+                self.removing = batch
+                self.recently_removed.extend(batch)
                 try:
                     outcomes = await self.committer.between_commits(commit)
                 finally:
@@ -338,36 +359,36 @@ class RecordStore(RecordReader):
     def free(self, digests: Sequence[bytes]) -> None:
         """Run `discard` in the background and log any failure."""
         if digests:
-            freed = self.discard(digests)
-            freed.addErrback(
-                lambda f: log.error(
+            deletion = self.discard(digests)
+            deletion.addErrback(
+                lambda failure: log.error(
                     "Unused chunks could not be deleted. The sweep tries again later: {f}",
-                    f=f.value,
+                    f=failure.value,
                 )
             )
 
     def unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
         """Return the given chunks that have no references, checked in another thread."""
 
-        def look() -> list[bytes]:
+        def filter_unreferenced() -> list[bytes]:
             view = self.engine.view()
             return [digest for digest in digests if not chunk_references.references(view, digest)]
 
         # Skip the thread for empty chunk directories, which are common in small stores.
-        return self.preloader.call(look) if digests else succeed([])
+        return self.preloader.call(filter_unreferenced) if digests else succeed([])
 
     def is_referenced(self, digest: bytes) -> Deferred[bool]:
         """Check whether a committed row references a chunk. Only a slow disk needs a thread."""
 
-        def look_up() -> bool:
+        def has_references() -> bool:
             return chunk_references.references(self.engine.view(), digest) > 0
 
         if self.preloader.is_needed:
-            return self.preloader.call(look_up)
-        began = self.preloader.seconds()
-        found = maybeDeferred(look_up)
-        self.preloader.note_read(began)
-        return found
+            return self.preloader.call(has_references)
+        started_at = self.preloader.seconds()
+        lookup = maybeDeferred(has_references)
+        self.preloader.note_read(started_at)
+        return lookup
 
     def missing_chunks(self, digests: Collection[bytes]) -> tuple[bytes, ...]:
         """Return the chunks that are not on this disk. Blocks until the others are durable."""
@@ -394,24 +415,24 @@ class RecordStore(RecordReader):
     def submit_versions(
         self,
         record_id: RecordId,
-        came: Sequence[Version],
+        versions: Sequence[Version],
         tables: Sequence[str],
         work: Callable[[Transaction, CommitEffects], T],
         *,
         latest: bool = False,
     ) -> Deferred[T]:
-        """Commit a job that stores the incoming versions `came` in `tables`.
+        """Commit a job that stores the incoming `versions` in `tables`.
 
         Their chunks are flushed first, and counted if very many. Deletes may use a full disk.
         """
-        has_chunks = any(map(_CHUNKS, came))
-        if has_chunks and has_many_chunks(came):
-            submit = partial(self.reference_jobs.store, record_id, came, tables, work, latest)
+        has_chunks = any(map(_CHUNKS, versions))
+        if has_chunks and has_many_chunks(versions):
+            submit = partial(self.reference_jobs.store, record_id, versions, tables, work, latest)
         else:
-            submit = partial(self.submit, work, frees_space=all(map(_IS_DELETED, came)))
-        staged = self._find_staged(came) if has_chunks else ()
-        if staged or record_id in self.flushes.last_turns:
-            return self.flushes.delay(record_id, staged, submit)
+            submit = partial(self.submit, work, frees_space=all(map(_IS_DELETED, versions)))
+        staged_chunks = self._find_staged(versions) if has_chunks else ()
+        if staged_chunks or record_id in self.flushes.last_turns:
+            return self.flushes.delay(record_id, staged_chunks, submit)
         return submit()
 
     def _find_staged(self, versions: Sequence[Version]) -> set[bytes]:
@@ -461,9 +482,9 @@ class RecordStore(RecordReader):
             self.request_repair(bucket_id, key)
         if effects.released:
             self.reference_jobs.release(effects.released)
-        unused = effects.unused
+        freeable = effects.unused
         for write, chunks in effects.arrived:
-            unused += self.uses.store(write, chunks)
-        if unused:
-            self.free(unused)
+            freeable += self.uses.store(write, chunks)
+        if freeable:
+            self.free(freeable)
         return result

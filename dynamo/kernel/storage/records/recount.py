@@ -125,13 +125,13 @@ class _Pass(ABC):
         """Read some rows. Return True if the pass has ended, with the result for `snapshot`."""
         for row in self._scan.corrections(snapshot, changes):
             self._count_row(row)
-        rows = 0
+        row_count = 0
         for row in self._scan.next_rows(snapshot):
-            rows += 1 + self._count_row(row) // CHUNKS_PER_ROW
-            if rows >= ROWS:
+            row_count += 1 + self._count_row(row) // CHUNKS_PER_ROW
+            if row_count >= ROWS:
                 return False
-        for number in chunk_references.list_numbers(snapshot):
-            for group in chunk_references.counted_groups(snapshot, number):
+        for list_number in chunk_references.list_numbers(snapshot):
+            for group in chunk_references.counted_groups(snapshot, list_number):
                 self._add_surplus(group, -1)
         return True
 
@@ -186,30 +186,30 @@ class _RangePass(_Pass):
             self._ranges.add(key)  # A marker row has no record.
         elif table == "records":
             base = key[: row_keys.BASE_BYTES]
-            rest = key[row_keys.BASE_BYTES :]
+            key_suffix = key[row_keys.BASE_BYTES :]
             old, new = (EMPTY, record) if sign > 0 else (record, EMPTY)
-            bucket_sizes.count_change(self._sizes, base, rest, old, new)
+            bucket_sizes.count_change(self._sizes, base, key_suffix, old, new)
 
     def group_wrong_ranges(self) -> list[list[bytes]]:
         """Return the prefixes of the ranges with wrong counts, grouped into passes."""
         passes = list[list[bytes]]()
-        size = 0
+        pass_size = 0
         for prefix in sorted(prefix for prefix, total in self._sums.items() if total):
-            chunks = max(lengths[prefix] for lengths in self._lengths.values())
-            if not passes or size + chunks > COUNTED_MAX:
+            chunk_count = max(lengths[prefix] for lengths in self._lengths.values())
+            if not passes or pass_size + chunk_count > COUNTED_MAX:
                 passes.append([])
-                size = 0
+                pass_size = 0
             passes[-1].append(prefix)
-            size += chunks + 1  # A range itself takes as much memory as a chunk.
+            pass_size += chunk_count + 1  # A range itself takes as much memory as a chunk.
         return passes
 
     def compare_sizes(self, snapshot: View) -> dict[bytes, BucketSize]:
         """Return what to add to each bucket's stored size. Long keys have separate row ranges."""
-        stored = bucket_sizes.read_sizes(snapshot)
-        corrections = {bucket_id: NO_FILES.minus(size) for bucket_id, size in stored.items()}
+        stored_sizes = bucket_sizes.read_sizes(snapshot)
+        corrections = {bucket_id: NO_FILES.minus(size) for bucket_id, size in stored_sizes.items()}
         for base, size in self._sizes.items():
-            bucket_id, head = self._ranges.origin(base)
-            if bucket_sizes.is_companion(head):
+            bucket_id, key_prefix = self._ranges.origin(base)
+            if bucket_sizes.is_companion(key_prefix):
                 size = BucketSize(0, size.files + size.companions, size.size)
             corrections[bucket_id] = size.plus(corrections.get(bucket_id, NO_FILES))
         return corrections

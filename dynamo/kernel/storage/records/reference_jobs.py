@@ -68,7 +68,7 @@ class ReferenceJobs:
     def store(
         self,
         record_id: RecordId,
-        came: Sequence[Version],
+        versions: Sequence[Version],
         tables: Sequence[str],
         work: Work[T],
         latest: bool = False,
@@ -83,7 +83,7 @@ class ReferenceJobs:
                 lock = self.storing.setdefault(record_id, Lock())
                 await lock.acquire()
                 try:
-                    read = partial(self._read, record_id, came, tables, latest)
+                    read = partial(self._read, record_id, versions, tables, latest)
                     lists, groups = await self.reader.preloader.call(read)
                     if lists:
                         return await self._store_counted(record_id, lists, groups, work)
@@ -94,26 +94,26 @@ class ReferenceJobs:
                     if not lock.locked and self.storing.get(record_id) is lock:
                         del self.storing[record_id]
 
-        done: Deferred[T] = Deferred()  # Cancelling it does not interrupt the work.
-        Deferred.fromCoroutine(count_and_commit()).chainDeferred(done)
-        return done
+        deferred: Deferred[T] = Deferred()  # Cancelling it does not interrupt the work.
+        Deferred.fromCoroutine(count_and_commit()).chainDeferred(deferred)
+        return deferred
 
     def _read(
-        self, record_id: RecordId, came: Sequence[Version], tables: Sequence[str], latest: bool
+        self, record_id: RecordId, versions: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
         """Return the chunks to count, by version and by job. Thread-safe."""
         if record_id[0] in self.reader.buckets.gone:
             return [], []
         view = self.reader.engine.view()
-        kept = [record_rows.look(view, table, *record_id).record for table in tables]
-        known = [chunks for record in kept for chunks in record.chunk_lists()]
+        records = [record_rows.look(view, table, *record_id).record for table in tables]
+        stored_lists = [chunks for record in records for chunks in record.chunk_lists()]
         lists = [
             version.chunks
-            for version in came
+            for version in versions
             if version.chunks
             and not version.coded
-            and version.chunks not in known
-            and all(_is_new(version, record, latest) for record in kept)
+            and version.chunks not in stored_lists
+            and all(_is_new(version, record, latest) for record in records)
         ]
         return lists, chunk_references.in_groups(lists)
 
@@ -121,50 +121,53 @@ class ReferenceJobs:
         self, record_id: RecordId, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
     ) -> T:
         """Count chunks into a pending list, then commit the job that takes over its references."""
-        number = await self.submit(
+        list_number = await self.submit(
             lambda txn, _: chunk_references.add_list(txn, lists, is_counted=False),
             frees_space=False,
         )
 
         def job(txn: Transaction, effects: CommitEffects) -> T:
-            effects.pending = PendingList(number, lists)
+            effects.pending = PendingList(list_number, lists)
             return work(txn, effects)
 
-        is_short = False
+        has_missing_chunks = False
         try:
-            await self._raise(number, groups)
+            await self._raise(list_number, groups)
             self.watches.key_touched(*record_id)
             return await self.submit(job, frees_space=False)
         except MissingChunks:
-            is_short = True  # Keep the other chunks while the sender supplies the missing ones.
+            # Keep the other chunks while the sender supplies the missing ones.
+            has_missing_chunks = True
             raise
         finally:
             # The list is still there if the job has failed, or did not store these versions.
-            self.release([number], keeps_chunks=is_short)
+            self.release([list_number], keeps_chunks=has_missing_chunks)
 
-    async def _raise(self, number: int, groups: list[list[bytes]]) -> None:
+    async def _raise(self, list_number: int, groups: list[list[bytes]]) -> None:
         """Count the chunks of a pending list, one group at a time. Raises `MissingChunks`."""
-        missing: list[bytes] = []
+        missing_chunks: list[bytes] = []
 
-        def count(at: int, group: list[bytes], txn: Transaction, _: CommitEffects) -> list[bytes]:
-            lacking = [digest for digest in group if not self.chunks.has(digest)]
-            if not (missing or lacking):
-                chunk_references.count_group(txn, number, at + 1, group, 1)
-            return lacking
+        def count_group(
+            index: int, group: list[bytes], txn: Transaction, _: CommitEffects
+        ) -> list[bytes]:
+            group_missing = [digest for digest in group if not self.chunks.has(digest)]
+            if not (missing_chunks or group_missing):
+                chunk_references.count_group(txn, list_number, index + 1, group, 1)
+            return group_missing
 
-        for at, group in enumerate(groups):
-            job = partial(count, at, group)
-            missing += await self._raising.run(self.submit, job, frees_space=False)
-        if missing:
-            raise MissingChunks(tuple(missing))
+        for index, group in enumerate(groups):
+            job = partial(count_group, index, group)
+            missing_chunks += await self._raising.run(self.submit, job, frees_space=False)
+        if missing_chunks:
+            raise MissingChunks(tuple(missing_chunks))
 
-    def release(self, numbers: Iterable[int], *, keeps_chunks: bool = False) -> None:
+    def release(self, list_numbers: Iterable[int], *, keeps_chunks: bool = False) -> None:
         """Release pending lists in the background, freeing their chunks unless `keeps_chunks`."""
         if self.committer.is_closing:
             return  # `ChunkSweep` releases them after the next start.
-        for number in numbers:
-            if chunk_references.has_list(self.reader.engine.view(), number):
-                self._lowering.run(self._lower, number, keeps_chunks).addErrback(_not_lowered)
+        for list_number in list_numbers:
+            if chunk_references.has_list(self.reader.engine.view(), list_number):
+                self._lowering.run(self._lower, list_number, keeps_chunks).addErrback(_not_lowered)
 
     async def release_left(self) -> bool:
         """Release one pending list from before the restart. Return False if there is none."""
@@ -174,11 +177,11 @@ class ReferenceJobs:
         self._left.pop()
         return True
 
-    async def _lower(self, number: int, keeps_chunks: bool) -> None:
+    async def _lower(self, list_number: int, keeps_chunks: bool) -> None:
         """Decrement a pending list's reference counts group by group, then delete the list."""
 
         def read() -> list[list[bytes]]:
-            return chunk_references.counted_groups(self.reader.engine.view(), number)
+            return chunk_references.counted_groups(self.reader.engine.view(), list_number)
 
         try:
             groups = await self.reader.preloader.call(read)
@@ -189,29 +192,34 @@ class ReferenceJobs:
                 why=error,
             )
             await self.submit(
-                lambda txn, _: chunk_references.drop_corrupt_list(txn, number), frees_space=True
+                lambda txn, _: chunk_references.drop_corrupt_list(txn, list_number),
+                frees_space=True,
             )
             return
 
-        def lower(txn: Transaction, effects: CommitEffects) -> None:
-            unused = chunk_references.count_group(txn, number, len(groups) - 1, groups[-1], -1)
+        def decrement_group(txn: Transaction, effects: CommitEffects) -> None:
+            unused_chunks = chunk_references.count_group(
+                txn, list_number, len(groups) - 1, groups[-1], -1
+            )
             if not keeps_chunks:
-                effects.unused += unused
+                effects.unused += unused_chunks
 
         while groups:
-            await self.submit(lower, frees_space=True)
+            await self.submit(decrement_group, frees_space=True)
             groups.pop()
         await self.submit(
-            lambda txn, _: chunk_references.delete_list(txn, number), frees_space=True
+            lambda txn, _: chunk_references.delete_list(txn, list_number), frees_space=True
         )
 
 
-def _is_new(came: Version, kept: Record, latest: bool) -> bool:
-    """Return False if the stored record `kept` supersedes the incoming version."""
-    if not came.actor:
+def _is_new(version: Version, record: Record, latest: bool) -> bool:
+    """Return False if the stored `record` supersedes the incoming version."""
+    if not version.actor:
         return True  # A new write, which has no dot yet.
-    merged = kept.merge(Record({came.actor: came.counter}, (came,)), latest=latest)
-    return came.chunks in merged.chunk_lists()
+    merged_record = record.merge(
+        Record({version.actor: version.counter}, (version,)), latest=latest
+    )
+    return version.chunks in merged_record.chunk_lists()
 
 
 def _not_lowered(failure: Failure) -> None:

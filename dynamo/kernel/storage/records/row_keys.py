@@ -51,18 +51,18 @@ def has_prefix(view: View, table: str, base: bytes, prefix: bytes) -> bool:
 def walk(view: View, table: str, base: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys under `base` from `start` on, in byte order, with the values of their rows."""
     if len(start) > SEGMENT:
-        head = start[:SEGMENT]
-        for rest, value in walk(view, table, _range_of(base, head), start[SEGMENT:]):
-            yield head + rest, value
-        first = base + head + MARK + MARK
+        segment = start[:SEGMENT]
+        for suffix, value in walk(view, table, _range_of(base, segment), start[SEGMENT:]):
+            yield segment + suffix, value
+        first_row = base + segment + MARK + MARK
     else:
-        first = base + start
-    for found, value in view.scan(table, first, after_prefix(base)):
-        key = found[len(base) :]
+        first_row = base + start
+    for stored_key, value in view.scan(table, first_row, after_prefix(base)):
+        key = stored_key[len(base) :]
         if key.endswith(MARK):
-            head = key[:-1]
-            for rest, inner in walk(view, table, _range_of(base, head)):
-                yield head + rest, inner
+            segment = key[:-1]
+            for suffix, nested_value in walk(view, table, _range_of(base, segment)):
+                yield segment + suffix, nested_value
         else:
             yield key, value
 
@@ -85,16 +85,16 @@ class Ranges:
     def add(self, marker: bytes) -> None:
         """Register the nested range that a marker row points to."""
         base = marker[:BASE_BYTES]
-        head = marker[BASE_BYTES : -len(MARK)]
-        self._heads[_range_of(base, head)] = base, head
+        segment = marker[BASE_BYTES : -len(MARK)]
+        self._heads[_range_of(base, segment)] = base, segment
 
     def origin(self, base: bytes) -> tuple[bytes, bytes]:
         """Return a range's bucket id and the common prefix of its keys."""
-        before = b""
+        key_prefix = b""
         while base in self._heads:
-            base, head = self._heads[base]
-            before = head + before
-        return base, before
+            base, segment = self._heads[base]
+            key_prefix = segment + key_prefix
+        return base, key_prefix
 
 
 def walk_tables(
@@ -102,17 +102,17 @@ def walk_tables(
 ) -> Iterator[tuple[bytes, dict[str, bytes]]]:
     """Like `walk`, but yield each key of several tables once, with its values in their order."""
     walks = [zip(walk(view, table, base, start), repeat(table)) for table in tables]
-    for key, found in groupby(merge(*walks, key=lambda each: each[0][0]), lambda each: each[0][0]):
-        yield key, {table: value for (_, value), table in found}
+    for key, group in groupby(merge(*walks, key=lambda item: item[0][0]), lambda item: item[0][0]):
+        yield key, {table: value for (_, value), table in group}
 
 
-def _range_of(base: bytes, head: bytes) -> bytes:
-    return hashlib.blake2b(base + head, digest_size=len(base)).digest()
+def _range_of(base: bytes, segment: bytes) -> bytes:
+    return hashlib.blake2b(base + segment, digest_size=len(base)).digest()
 
 
 def bases_in(view: View, table: str) -> Iterator[bytes]:
     """Yield the distinct 8-byte row key prefixes of a table, in order."""
     start: bytes | None = b""
-    while start is not None and (found := next(view.keys(table, start), None)) is not None:
-        yield found[:BASE_BYTES]
-        start = after_prefix(found[:BASE_BYTES])
+    while start is not None and (stored_key := next(view.keys(table, start), None)) is not None:
+        yield stored_key[:BASE_BYTES]
+        start = after_prefix(stored_key[:BASE_BYTES])

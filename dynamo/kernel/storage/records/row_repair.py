@@ -47,50 +47,52 @@ def scrub_position(view: View) -> ScrubPosition:
 
 async def read_from_device(records: RecordStore, read: Callable[[View], T]) -> T:
     """Run `read` on the device's rows. Then rewrite those that are intact only in the cache."""
-    decayed: list[tuple[str, bytes]] = []
+    decayed_rows: list[tuple[str, bytes]] = []
 
-    def rewrite(txn: Transaction, effects: CommitEffects) -> None:
-        for table, row in decayed:
+    def rewrite_rows(txn: Transaction, effects: CommitEffects) -> None:
+        for table, row in decayed_rows:
             if data := txn.get(table, row):
                 txn.put(table, row, data)
 
-    result = await records.preloader.call(lambda: read(records.engine.view_device(decayed)))
-    if decayed:
-        await records.submit(rewrite, frees_space=True)
+    result = await records.preloader.call(lambda: read(records.engine.view_device(decayed_rows)))
+    if decayed_rows:
+        await records.submit(rewrite_rows, frees_space=True)
     return result
 
 
 async def verify_record(records: RecordStore, bucket_id: bytes, key: bytes) -> bool:
     """Return True if a key's rows and bodies are intact on the device."""
-    found = await read_from_device(
+    stored_records = await read_from_device(
         records, lambda view: [record_rows.read_verified(view, t, bucket_id, key) for t in TABLES]
     )
-    return not any(kept.is_corrupt for kept in found)
+    return not any(stored.is_corrupt for stored in stored_records)
 
 
-async def merge_damaged(records: RecordStore, merging: Merging, lost: Collection[bytes]) -> Record:
-    """Merge a record whose chunks `lost` are missing on every member, and queue them for repair.
+async def merge_damaged(
+    records: RecordStore, request: Merging, lost_chunks: Collection[bytes]
+) -> Record:
+    """Merge a record whose `lost_chunks` are missing on every member, and queue them for repair.
 
     A record is normally stored only with its chunks. Without this exception, a damaged file would
     disappear from listings when it gets new owners, and nobody could report or restore it.
 
     Raises `MissingChunks` if any other chunk is missing here, and `Corrupt` if the stored row is.
     """
-    bucket_id, key, record, _ = merging
+    bucket_id, key, record, _ = request
 
     def job(txn: Transaction, effects: CommitEffects) -> Record:
         effects.is_pulled = True
         if bucket_id in records.buckets.gone:
-            return record_jobs.merge_late(txn, effects, merging)
+            return record_jobs.merge_late(txn, effects, request)
         record_rows.load_owned(txn, bucket_id, key)  # Raises `Corrupt`.
-        return record_jobs.merge(txn, effects, records.chunks, merging, lost)
+        return record_jobs.merge(txn, effects, records.chunks, request, lost_chunks)
 
     records.note_arrival(bucket_id, key, record)
     submit = partial(records.submit, job, frees_space=False)
-    merged = await records.flushes.delay((bucket_id, key), record.chunk_digests(), submit)
-    for digest in lost:
+    merged_record = await records.flushes.delay((bucket_id, key), record.chunk_digests(), submit)
+    for digest in lost_chunks:
         records.request_chunk_repair(digest, MissingChunks((digest,)))
-    return merged
+    return merged_record
 
 
 def _reinstate(
@@ -98,13 +100,15 @@ def _reinstate(
 ) -> None:
     """Undo a `CorruptedRow` if the record in it, and its bodies, have turned out intact."""
     row = row_keys.row(bucket_id, key)
-    kept = record_rows.look(txn, table, bucket_id, key)
+    stored = record_rows.look(txn, table, bucket_id, key)
     try:
-        original = RECORD_ROWS[table].decode(row, kept.corrupt_bytes or b"")
-        merged = bodies.join(txn, table, row, original).merge(kept.record, latest=False)
+        original_record = RECORD_ROWS[table].decode(row, stored.corrupt_bytes or b"")
+        merged_record = bodies.join(txn, table, row, original_record).merge(
+            stored.record, latest=False
+        )
     except Corrupt:
         return
-    restore_row(txn, effects, table, bucket_id, key, kept, merged)
+    restore_row(txn, effects, table, bucket_id, key, stored, merged_record)
 
 
 @attrs.define(eq=False)
@@ -119,20 +123,22 @@ class RowRepair:
         Fires with True if the key needs repair. A client may overwrite an `UNRECOVERABLE` row.
         """
 
-        def judge_row(txn: Transaction, effects: CommitEffects, table: str) -> bool:
+        def store_row_verdict(txn: Transaction, effects: CommitEffects, table: str) -> bool:
             _reinstate(txn, effects, table, bucket_id, key)
-            kept = record_rows.read_verified(txn, table, bucket_id, key)
-            before = verdicts.read_verdict(txn, table, bucket_id, key)
-            if kept.is_unmarked and not before:
+            stored = record_rows.read_verified(txn, table, bucket_id, key)
+            old_verdict = verdicts.read_verdict(txn, table, bucket_id, key)
+            if stored.is_unmarked and not old_verdict:
                 effects.broken.append((table, bucket_id, key))
-            if not kept.is_corrupt:
+            if not stored.is_corrupt:
                 verdicts.put_verdict(txn, table, bucket_id, key, verdicts.INTACT)
-            elif before not in (verdict, verdicts.UNRECOVERABLE):
+            elif old_verdict not in (verdict, verdicts.UNRECOVERABLE):
                 verdicts.put_verdict(txn, table, bucket_id, key, verdict)
-            return kept.is_corrupt
+            return stored.is_corrupt
 
         return self.records.submit(
-            lambda txn, effects: sum(judge_row(txn, effects, table) for table in TABLES) > 0,
+            lambda txn, effects: (
+                sum(store_row_verdict(txn, effects, table) for table in TABLES) > 0
+            ),
             frees_space=True,
         )
 
@@ -152,11 +158,11 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
-                kept = record_rows.look(txn, table, bucket_id, key)
-                if kept.is_corrupt:
-                    new = kept.record.merge(record, latest=latest)
-                    require_chunks(self.records.chunks, effects, kept.record, new, lost)
-                    restore_row(txn, effects, table, bucket_id, key, kept, new)
+                stored = record_rows.look(txn, table, bucket_id, key)
+                if stored.is_corrupt:
+                    merged_record = stored.record.merge(record, latest=latest)
+                    require_chunks(self.records.chunks, effects, stored.record, merged_record, lost)
+                    restore_row(txn, effects, table, bucket_id, key, stored, merged_record)
 
         self.records.note_arrival(bucket_id, key, record)
         if lost:
@@ -179,9 +185,11 @@ class RowRepair:
         """Rewrite a long record row from an earlier release to add its summary."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
-            kept = record_rows.look(txn, table, bucket_id, key)
-            if not kept.is_corrupt and needs_row_summary(kept.record):
-                record_rows.write_row(txn, effects, table, bucket_id, key, kept.record, kept.record)
+            stored = record_rows.look(txn, table, bucket_id, key)
+            if not stored.is_corrupt and needs_row_summary(stored.record):
+                record_rows.write_row(
+                    txn, effects, table, bucket_id, key, stored.record, stored.record
+                )
 
         return self.records.submit(job, frees_space=False)
 

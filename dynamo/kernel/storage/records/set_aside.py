@@ -83,21 +83,21 @@ def set_aside(
     row = row_keys.row(bucket_id, key)
     files = []
     if stored.corrupt_bytes:
-        remains = make_draft(
+        corrupt_version = make_draft(
             write=b"", size=0, etag="", body=stored.corrupt_bytes[:CORRUPT_BYTES_MAX]
         )
-        files.append(SetAsideFile(bucket_id, key, remains, is_corrupt=True))
+        files.append(SetAsideFile(bucket_id, key, corrupt_version, is_corrupt=True))
     if stored.is_unmarked:
         actor_epochs.handle_lost_record(txn)
     for version in stored.record.versions:
         if version.deleted or is_delete_marker(version):
             continue
         try:
-            (joined,) = bodies.join(txn, table, row, Record({}, (version,))).versions
+            (full_version,) = bodies.join(txn, table, row, Record({}, (version,))).versions
         except Corrupt:
             files.append(SetAsideFile(bucket_id, key, version, is_corrupt=True))
         else:
-            files.append(SetAsideFile(bucket_id, key, joined))
+            files.append(SetAsideFile(bucket_id, key, full_version))
     for file in files:
         _add_file(txn, file)
     delete_record(txn, effects, table, bucket_id, key, stored)
@@ -118,9 +118,11 @@ def _derive(txn: Transaction, row: bytes, file: SetAsideFile, is_new: bool) -> N
     if txn.get(ASIDE, _NAME + file.bucket_id) is None:
         _put_text(txn, _NAME + file.bucket_id, _find_bucket_name(txn, file.bucket_id))
     if is_new:
-        old = read_totals(txn)
-        new = SetAsideTotals(old.files + 1, old.size + file.version.size, row[-8:].hex())
-        txn.put(ASIDE, _TOTALS, _TOTALS_ROW.encode(_TOTALS, new))
+        old_totals = read_totals(txn)
+        new_totals = SetAsideTotals(
+            old_totals.files + 1, old_totals.size + file.version.size, row[-8:].hex()
+        )
+        txn.put(ASIDE, _TOTALS, _TOTALS_ROW.encode(_TOTALS, new_totals))
     update_barrier(txn)
 
 
@@ -197,6 +199,6 @@ def walk_files(view: View, start: bytes = b"") -> Iterator[tuple[bytes, SetAside
         file = FILE_ROW.decode_intact(row, data)
         if file is None:
             key = file_id[row_keys.BASE_BYTES :].partition(b"\0")[0]
-            nothing = make_draft(write=b"", size=0, etag="")
-            file = SetAsideFile(file_id[: row_keys.BASE_BYTES], key, nothing, is_corrupt=True)
+            empty_version = make_draft(write=b"", size=0, etag="")
+            file = SetAsideFile(file_id[: row_keys.BASE_BYTES], key, empty_version, is_corrupt=True)
         yield file_id, file

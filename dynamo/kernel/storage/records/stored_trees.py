@@ -52,11 +52,16 @@ class TreeSums:
     def add(self, change: RowChange, copies: int) -> None:
         """Add one changed index row to its leaf. `copies` is the replication factor to use if the
         bucket is new."""
-        where, bucket_id, old, new = change
-        copies, keys = self.buckets.get(bucket_id, (copies, 0))
-        self.buckets[bucket_id] = copies, keys + (new is not None) - (old is not None)
-        partition, leaf = self.shape.locate(where[:HASH_BYTES])
-        _add_to_leaf(self.leaves.setdefault((copies, partition), {}), leaf, (new or 0) - (old or 0))
+        index_key, bucket_id, old_fingerprint, new_fingerprint = change
+        copies, key_count = self.buckets.get(bucket_id, (copies, 0))
+        key_count += (new_fingerprint is not None) - (old_fingerprint is not None)
+        self.buckets[bucket_id] = copies, key_count
+        partition, leaf = self.shape.locate(index_key[:HASH_BYTES])
+        _add_to_leaf(
+            self.leaves.setdefault((copies, partition), {}),
+            leaf,
+            (new_fingerprint or 0) - (old_fingerprint or 0),
+        )
 
 
 def read_header(view: View) -> tuple[int, int] | None:
@@ -96,8 +101,8 @@ def apply_changes(
         sums = TreeSums(TreeShape.for_partitions(header[0]))
         for change in changes:
             bucket_id = change[1]
-            if bucket_id not in sums.buckets and (stored := read_bucket(txn, bucket_id)):
-                sums.buckets[bucket_id] = stored
+            if bucket_id not in sums.buckets and (stored_bucket := read_bucket(txn, bucket_id)):
+                sums.buckets[bucket_id] = stored_bucket
             sums.add(change, copies.get(bucket_id, header[1]))
         _add_sums(txn, sums)
     except Corrupt:
@@ -117,10 +122,10 @@ def invalidate(txn: Transaction) -> None:
 
 
 def _add_sums(txn: Transaction, sums: TreeSums) -> None:
-    for bucket_id, (copies, keys) in sums.buckets.items():
+    for bucket_id, (copies, key_count) in sums.buckets.items():
         row = _BUCKET + bucket_id
-        if keys:
-            txn.put(TREES, row, _PAIR.encode(row, (copies, keys)))
+        if key_count:
+            txn.put(TREES, row, _PAIR.encode(row, (copies, key_count)))
         else:
             txn.delete(TREES, row)
     for tree_id, deltas in sums.leaves.items():
@@ -137,8 +142,8 @@ def _add_sums(txn: Transaction, sums: TreeSums) -> None:
 
 
 def _add_to_leaf(leaves: dict[int, int], leaf: int, delta: int) -> None:
-    if total := (leaves.pop(leaf, 0) + delta) & MASK:
-        leaves[leaf] = total
+    if leaf_sum := (leaves.pop(leaf, 0) + delta) & MASK:
+        leaves[leaf] = leaf_sum
 
 
 def _row(tree_id: TreeId) -> bytes:

@@ -21,17 +21,17 @@ COUNT = b"graves"
 
 def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new: Record) -> None:
     """Update the tombstone index. `new` is `EMPTY` if deleted, and `old` None if corrupt."""
-    now = new.is_purgeable()
-    if old is not None and old.is_purgeable() == now:
+    is_purgeable = new.is_purgeable()
+    if old is not None and old.is_purgeable() == is_purgeable:
         return
-    where = index_row(bucket_id, key)
-    if old is None and (txn.get(GRAVES, where) is not None) == now:
+    index_key = index_row(bucket_id, key)
+    if old is None and (txn.get(GRAVES, index_key) is not None) == is_purgeable:
         return
-    if now:
-        txn.put(GRAVES, where, FORMAT + bucket_id + key)
+    if is_purgeable:
+        txn.put(GRAVES, index_key, FORMAT + bucket_id + key)
     else:
-        txn.delete(GRAVES, where)
-    write_fact(txn, COUNT, max(0, count(txn) + (1 if now else -1)).to_bytes(8))
+        txn.delete(GRAVES, index_key)
+    write_fact(txn, COUNT, max(0, count(txn) + (1 if is_purgeable else -1)).to_bytes(8))
 
 
 def count(view: View) -> int:
@@ -41,7 +41,7 @@ def count(view: View) -> int:
 
 def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
     """Yield the entries after the row `after`, in order, as row key, bucket id and key."""
-    for where, value in view.scan(GRAVES, after + b"\x00" if after else b""):
+    for index_key, value in view.scan(GRAVES, after + b"\x00" if after else b""):
         if value[:1] == FORMAT:
-            named = value[1:]
-            yield where, named[: row_keys.BASE_BYTES], named[row_keys.BASE_BYTES :]
+            full_key = value[1:]
+            yield index_key, full_key[: row_keys.BASE_BYTES], full_key[row_keys.BASE_BYTES :]

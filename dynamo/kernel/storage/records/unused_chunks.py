@@ -15,21 +15,23 @@ DELETED_AT_ONCE = 8
 
 def delete_unused(
     chunks: Chunks,
-    uses: ChunkUses,
+    pins: ChunkUses,
     digests: Sequence[bytes],
-    stale: Mapping[bytes, int],
+    stale_references: Mapping[bytes, int],
     txn: Transaction,
 ) -> list[bytes]:
     """Remove the chunks that have neither references nor pins. Return those that await a release.
 
-    `stale` has the chunks that a lost record may need, each with its number of references that no
-    row accounts for. They move to `unclaimed/` instead of being deleted. The chunks of set-aside
-    files stay.
+    `stale_references` has the chunks that a lost record may need, each with its number of
+    references that no row accounts for. They move to `unclaimed/` instead of being deleted. The
+    chunks of set-aside files stay.
     """
-    unused = [d for d in digests if chunk_references.references(txn, d) <= stale.get(d, 0)]
-    unused = [digest for digest in unused if not set_aside.has_chunk(txn, digest)]
-    pinned = dict.fromkeys(filter(uses.is_used, unused))
-    for digest in unused:
-        if digest not in pinned:
-            (chunks.set_aside if digest in stale else chunks.delete)(digest)
-    return [digest for digest in pinned if digest not in stale]
+    unused_digests = [
+        d for d in digests if chunk_references.references(txn, d) <= stale_references.get(d, 0)
+    ]
+    unused_digests = [digest for digest in unused_digests if not set_aside.has_chunk(txn, digest)]
+    pinned_digests = dict.fromkeys(filter(pins.is_used, unused_digests))
+    for digest in unused_digests:
+        if digest not in pinned_digests:
+            (chunks.set_aside if digest in stale_references else chunks.delete)(digest)
+    return [digest for digest in pinned_digests if digest not in stale_references]

@@ -32,8 +32,8 @@ def put_verdict(txn: Transaction, table: str, bucket_id: bytes, key: bytes, verd
 
 def list_corrupt(view: View) -> Iterator[RecordId]:
     for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX)):
-        if name := read_optional_fact(view, row)[1:]:
-            yield name[:BASE_BYTES], name[BASE_BYTES:]
+        if full_key := read_optional_fact(view, row)[1:]:
+            yield full_key[:BASE_BYTES], full_key[BASE_BYTES:]
 
 
 def _row(table: str, bucket_id: bytes, key: bytes) -> bytes:

@@ -86,30 +86,32 @@ def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
             return Inspection(is_foreign=True)
         if not file.heads:
             return Inspection("its first pages cannot be read" if file.size else "it is empty")
-        head = file.heads[0]
-        missing = max(head.pages * file.page_bytes - file.size, 0)
-        found = Inspection(commit=head.commit, missing_bytes=missing)
-        is_thorough = is_suspect or missing > 0 or file.size <= SMALL_BYTES
-        gaps = _read_tables(file, head, found, is_thorough)
+        meta_page = file.heads[0]
+        missing_bytes = max(meta_page.pages * file.page_bytes - file.size, 0)
+        inspection = Inspection(commit=meta_page.commit, missing_bytes=missing_bytes)
+        is_thorough = is_suspect or missing_bytes > 0 or file.size <= SMALL_BYTES
+        gaps = _read_tables(file, meta_page, inspection, is_thorough)
         if len(file.heads) < 2:
-            found.damage = "one of its first two pages cannot be read"
-        elif head.commit - file.heads[1].commit > 1:
-            found.damage = "its first two pages disagree"
+            inspection.damage = "one of its first two pages cannot be read"
+        elif meta_page.commit - file.heads[1].commit > 1:
+            inspection.damage = "its first two pages disagree"
         elif gaps:
-            found.damage = gaps[0].why
+            inspection.damage = gaps[0].why
         elif is_thorough:
             try:
-                file.check_free_pages(head)
+                file.check_free_pages(meta_page)
             except Corrupt as error:
-                found.damage = str(error)
-        if found.damage and missing:
-            found.damage = f"it has only {file.size} of its {file.size + missing} bytes"
-        return found
+                inspection.damage = str(error)
+        if inspection.damage and missing_bytes:
+            inspection.damage = f"it has only {file.size} of its {file.size + missing_bytes} bytes"
+        return inspection
 
 
-def read_catalog(file: LmdbFile, head: Head, gaps: list[Gap]) -> dict[str, bytes]:
+def read_catalog(file: LmdbFile, meta_page: Head, gaps: list[Gap]) -> dict[str, bytes]:
     """Return each table's B-tree header by name. Unreadable ranges are appended to `gaps`."""
-    trees = {name.decode(errors="replace"): tree for name, tree in file.rows(head.catalog, gaps)}
+    trees = {
+        name.decode(errors="replace"): tree for name, tree in file.rows(meta_page.catalog, gaps)
+    }
     if all(name.isidentifier() and len(tree) == TREE.size for name, tree in trees.items()):
         return trees
     gaps.append(Gap(b"", None, "its list of tables is corrupt"))
@@ -132,14 +134,16 @@ def read_valid_rows(
             yield row, data
 
 
-def _read_tables(file: LmdbFile, head: Head, found: Inspection, is_thorough: bool) -> list[Gap]:
+def _read_tables(
+    file: LmdbFile, meta_page: Head, inspection: Inspection, is_thorough: bool
+) -> list[Gap]:
     gaps: list[Gap] = []
-    for table, tree in read_catalog(file, head, gaps).items():
+    for table, tree in read_catalog(file, meta_page, gaps).items():
         rows = read_valid_rows(file, table, tree, gaps)
         if table == "meta":
-            found.meta = dict(rows)
+            inspection.meta = dict(rows)
         elif table == "refs":
-            found.chunks = [row for row, _ in islice(rows, SAMPLE_ROWS)]
+            inspection.chunks = [row for row, _ in islice(rows, SAMPLE_ROWS)]
         else:
             next(rows, None)
         if table in SMALL_TABLES or is_thorough:

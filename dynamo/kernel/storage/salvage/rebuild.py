@@ -160,11 +160,11 @@ class Rebuild:
         """Copy all reachable rows, and record the unreadable ranges. Raises `StorageFault`."""
         file = self.file
         trees = {}
-        for head in file.heads if file else ():
+        for meta_page in file.heads if file else ():
             assert file is not None
             # LMDB keeps all pages of the commit before the last one.
-            if trees := read_catalog(file, head, []):
-                self._is_behind = head.commit - file.heads[-1].commit != 1
+            if trees := read_catalog(file, meta_page, []):
+                self._is_behind = meta_page.commit - file.heads[-1].commit != 1
                 break
         if file is None or "meta" not in trees:
             self.gaps.update({table: [EVERYTHING] for table in TABLES})
@@ -175,8 +175,8 @@ class Rebuild:
                 if table == "meta":
                     self.meta = dict(rows)
                     continue
-                size = BODY_ROWS if table in (bodies.BODIES, set_aside.ASIDE) else BATCH_ROWS
-                self._in_batches(rows, partial(_copy_row, table), size)
+                batch_rows = BODY_ROWS if table in (bodies.BODIES, set_aside.ASIDE) else BATCH_ROWS
+                self._in_batches(rows, partial(_copy_row, table), batch_rows)
 
     def _salvage_orphaned_row(self, txn: Transaction, row: bytes, data: bytes) -> None:
         if not 0 < len(row) <= KEY_BYTES_MAX:
@@ -187,14 +187,14 @@ class Rebuild:
             txn.put(set_aside.ASIDE, row, data)  # These rows never change, so it is not stale.
         if self.gaps[PLACES] == [EVERYTHING] and not (self.is_alone or self.copies == 1):
             return  # Without the key index, no record can be confirmed.
-        for table, take in (
+        for table, salvage in (
             ("records", self._salvage_record),
             (bodies.BODIES, _salvage_body),
             ("buckets", self._salvage_bucket),
         ):
             if self._is_in_gap(table, row):
                 with suppress(Corrupt):
-                    take(txn, row, data)
+                    salvage(txn, row, data)
                     return
 
     def _salvage_record(self, txn: Transaction, row: bytes, data: bytes) -> None:
@@ -202,37 +202,39 @@ class Rebuild:
             txn.put("records", row, data)  # The marker row of a long key's prefix.
             return
         record = RECORD_ROWS["records"].decode(row, data)
-        existing = txn.get("records", row)
-        if existing is not None and row not in self._unconfirmed:
+        existing_data = txn.get("records", row)
+        if existing_data is not None and row not in self._unconfirmed:
             return
         if self._is_confirmed(txn, row, record):
             self._unconfirmed.discard(row)
         else:
             self._unconfirmed.add(row)
-            if existing is not None:
-                other = RECORD_ROWS["records"].decode(row, existing)
-                record = other.merge_own(record, may_be_latest=True)
+            if existing_data is not None:
+                existing_record = RECORD_ROWS["records"].decode(row, existing_data)
+                record = existing_record.merge_own(record, may_be_latest=True)
         form = PACKED_FORMAT if bodies.is_separated(record) else ROW_FORMAT
         txn.put("records", row, RECORD_ROWS["records"].encode(row, record, form))
 
     def _is_confirmed(self, view: View, row: bytes, record: Record) -> bool:
         """Return True if the key index has the fingerprint of this record."""
-        where = key_index.index_row(row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :])
-        entry = _entry(view, where)
-        is_equal = entry is not None and entry.fingerprint == fingerprint(where, record)
+        index_key = key_index.index_row(row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :])
+        entry = _entry(view, index_key)
+        is_equal = entry is not None and entry.fingerprint == fingerprint(index_key, record)
         return is_equal and not self.gaps[CHANGES]
 
     def _salvage_bucket(self, txn: Transaction, row: bytes, data: bytes) -> None:
         bucket = STATE.decode(row, data)
-        existing = txn.get("buckets", row)
+        existing_data = txn.get("buckets", row)
         if self.is_alone:
-            merged = bucket if existing is None else STATE.decode(row, existing).merge(bucket)
-            txn.put("buckets", row, STATE.encode(row, merged))
+            merged_bucket = (
+                bucket if existing_data is None else STATE.decode(row, existing_data).merge(bucket)
+            )
+            txn.put("buckets", row, STATE.encode(row, merged_bucket))
 
-    def _check_entry(self, txn: Transaction, where: bytes, data: bytes) -> None:
+    def _check_entry(self, txn: Transaction, index_key: bytes, data: bytes) -> None:
         """Reconcile a key index entry with its record, which may be missing."""
-        entry = _entry(txn, where)
-        if entry is not None and key_index.index_row(entry.bucket_id, entry.key) == where:
+        entry = _entry(txn, index_key)
+        if entry is not None and key_index.index_row(entry.bucket_id, entry.key) == index_key:
             row = row_keys.row(entry.bucket_id, entry.key)
             if txn.get("records", row) is not None:
                 row_keys.mark(txn, "records", entry.bucket_id, entry.key)
@@ -240,16 +242,18 @@ class Rebuild:
             if self._is_in_gap("records", row):
                 self._lose(txn, entry.bucket_id, entry.key)
                 return
-        txn.delete(PLACES, where)
+        txn.delete(PLACES, index_key)
 
     def _check_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
         """Identify a lost record from the key of its body row, unless that row is orphaned."""
         table, row = bodies.record_of(body_row)
         bucket_id = row[: row_keys.BASE_BYTES]
         key = row[row_keys.BASE_BYTES :]
-        is_named = table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
+        is_in_lost_range = (
+            table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
+        )
         if (
-            is_named
+            is_in_lost_range
             and txn.get(table, row) is None
             and not self._is_in_gap(bodies.BODIES, body_row)
         ):
@@ -298,66 +302,66 @@ class Rebuild:
         """Validate a record, and add it to the indexes, reference counts and sizes."""
         if not data:
             return
-        bucket_id, head = self._ranges.origin(row[: row_keys.BASE_BYTES])
-        key = head + row[row_keys.BASE_BYTES :]
-        kept = record_rows.read_verified(txn, table, bucket_id, key)
-        if table == "records" and not self._accept(txn, bucket_id, key, kept):
+        bucket_id, key_prefix = self._ranges.origin(row[: row_keys.BASE_BYTES])
+        key = key_prefix + row[row_keys.BASE_BYTES :]
+        stored = record_rows.read_verified(txn, table, bucket_id, key)
+        if table == "records" and not self._accept(txn, bucket_id, key, stored):
             return
         if table == HELD and not self._accept_held(txn, bucket_id, key):
             return
-        for digest in sorted(kept.record.chunk_digests()):
+        for digest in sorted(stored.record.chunk_digests()):
             chunk_references.change_references(txn, digest, 1)
-        if table == "records" and not kept.is_corrupt:
+        if table == "records" and not stored.is_corrupt:
             effects = CommitEffects()
-            key_index.update_index(effects, bucket_id, key, EMPTY, kept.record)
-            for where, entry, _ in effects.moved:
-                if _entry(txn, where) != entry:
-                    key_index.put_rows(txn, [(where, entry)], {})
-            tombstone_index.note(txn, bucket_id, key, EMPTY, kept.record)
-            bucket_sizes.count_change(effects.sizes, bucket_id, key, EMPTY, kept.record)
+            key_index.update_index(effects, bucket_id, key, EMPTY, stored.record)
+            for index_key, entry, _ in effects.moved:
+                if _entry(txn, index_key) != entry:
+                    key_index.put_rows(txn, [(index_key, entry)], {})
+            tombstone_index.note(txn, bucket_id, key, EMPTY, stored.record)
+            bucket_sizes.count_change(effects.sizes, bucket_id, key, EMPTY, stored.record)
             bucket_sizes.add_up(txn, effects.sizes.items())
             self.losses.records += 1
 
     def _accept(
-        self, txn: Transaction, bucket_id: bytes, key: bytes, kept: record_rows.StoredRecord
+        self, txn: Transaction, bucket_id: bytes, key: bytes, stored: record_rows.StoredRecord
     ) -> bool:
         """Decide whether to keep an owned record, and report it if it is lost or uncertain."""
-        losses = self.losses
-        is_only = self._is_only_copy(bucket_id)
-        is_lost = kept.is_corrupt
-        if self.gaps["records"] and bucket_id not in self._buckets and not is_only:
+        outcome = self.losses
+        is_only_copy = self._is_only_copy(bucket_id)
+        is_lost = stored.is_corrupt
+        if self.gaps["records"] and bucket_id not in self._buckets and not is_only_copy:
             # The row may be the suffix of a long key whose prefix is lost.
             _forget(txn, bucket_id, key)
             return False
         if row_keys.row(bucket_id, key) in self._unconfirmed:
-            where = key_index.index_row(bucket_id, key)
-            entry = _entry(txn, where)
-            is_indexed = not (self.gaps[CHANGES] or self._is_in_gap(PLACES, where))
-            if entry is None and (is_indexed or not is_only):
+            index_key = key_index.index_row(bucket_id, key)
+            entry = _entry(txn, index_key)
+            is_indexed = not (self.gaps[CHANGES] or self._is_in_gap(PLACES, index_key))
+            if entry is None and (is_indexed or not is_only_copy):
                 _forget(txn, bucket_id, key)
                 return False
-            if not is_only or (
-                is_indexed and entry and entry.fingerprint != fingerprint(where, kept.record)
+            if not is_only_copy or (
+                is_indexed and entry and entry.fingerprint != fingerprint(index_key, stored.record)
             ):
                 self._lose(txn, bucket_id, key)
                 is_lost = True
-            elif not (is_indexed or is_lost) and kept.record.versions:
-                losses.uncertain += 1
-                self._name(losses.uncertain_names, bucket_id, key)
-        elif kept.is_unmarked:
+            elif not (is_indexed or is_lost) and stored.record.versions:
+                outcome.uncertain += 1
+                self._name(outcome.uncertain_names, bucket_id, key)
+        elif stored.is_unmarked:
             self._lose(txn, bucket_id, key)
-        if is_lost and is_only:
-            losses.lost += 1
-            if losses.lost <= NAMES_MAX:
+        if is_lost and is_only_copy:
+            outcome.lost += 1
+            if outcome.lost <= NAMES_MAX:
                 verdicts.put_verdict(txn, "records", bucket_id, key, verdicts.CORRUPT)
-            self._name(losses.lost_names, bucket_id, key)
-        return not is_lost or (kept.is_corrupt and not kept.is_unmarked)
+            self._name(outcome.lost_names, bucket_id, key)
+        return not is_lost or (stored.is_corrupt and not stored.is_unmarked)
 
     def _name(self, names: list[str], bucket_id: bytes, key: bytes) -> None:
         bucket = self._buckets.get(bucket_id)
         if len(names) < NAMES_MAX:
-            file = key.partition(b"\0")[0].decode(errors="replace")
-            names.append(f"{bucket.name if bucket else '(unknown bucket)'}/{file}")
+            file_name = key.partition(b"\0")[0].decode(errors="replace")
+            names.append(f"{bucket.name if bucket else '(unknown bucket)'}/{file_name}")
 
     def _is_only_copy(self, bucket_id: bytes) -> bool:
         bucket = self._buckets.get(bucket_id)
@@ -365,31 +369,31 @@ class Rebuild:
 
     def _is_in_gap(self, table: str, row: bytes) -> bool:
         gaps = self.gaps[table]
-        at = bisect_right(gaps, row, key=attrgetter("start"))
-        return at > 0 and gaps[at - 1].has(row)
+        index = bisect_right(gaps, row, key=attrgetter("start"))
+        return index > 0 and gaps[index - 1].has(row)
 
-    def _rows(self, table: str, size: int = BATCH_ROWS) -> Iterator[tuple[bytes, bytes]]:
+    def _rows(self, table: str, batch_rows: int = BATCH_ROWS) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a table of the new store, allowing commits during the iteration."""
         start = b""
-        while rows := list(islice(self.engine.view().scan(table, start), size)):
+        while rows := list(islice(self.engine.view().scan(table, start), batch_rows)):
             yield from rows
             start = rows[-1][0] + b"\x00"
 
     def _in_batches(
         self,
         rows: Iterable[tuple[bytes, bytes]],
-        work: Callable[[Transaction, bytes, bytes], None],
-        size: int = BATCH_ROWS,
+        handle_row: Callable[[Transaction, bytes, bytes], None],
+        batch_rows: int = BATCH_ROWS,
     ) -> None:
-        """Call `work` for each row, in commits of `size` rows."""
-        rest = iter(rows)
+        """Call `handle_row` for each row, in commits of `batch_rows` rows."""
+        remaining_rows = iter(rows)
 
         @frees_space
         def job(txn: Transaction) -> None:
             for row, data in batch:
-                work(txn, row, data)
+                handle_row(txn, row, data)
 
-        while batch := list(islice(rest, size)):
+        while batch := list(islice(remaining_rows, batch_rows)):
             sole_outcome(self.engine.commit([job]))
 
 
@@ -398,10 +402,10 @@ def _copy_row(table: str, txn: Transaction, row: bytes, data: bytes) -> None:
         txn.put(table, row, data)
 
 
-def _apply_changes(txn: Transaction, number: bytes, data: bytes) -> None:
+def _apply_changes(txn: Transaction, log_key: bytes, data: bytes) -> None:
     for entry in key_index.CHANGED.decode(data):
         key_index.put_rows(txn, [(key_index.index_row(entry.bucket_id, entry.key), entry)], {})
-    txn.delete(CHANGES, number)
+    txn.delete(CHANGES, log_key)
 
 
 def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
@@ -425,9 +429,9 @@ def _may_be_fact(row: bytes, data: bytes) -> bool:
     return len(row) < 32 and row.replace(b" ", b"").isalnum() and data[:1] == ROW_FORMAT
 
 
-def _entry(view: View, where: bytes) -> IndexEntry | None:
+def _entry(view: View, index_key: bytes) -> IndexEntry | None:
     try:
-        return key_index.read_row(where, view.get(PLACES, where) or b"")
+        return key_index.read_row(index_key, view.get(PLACES, index_key) or b"")
     except Corrupt:
         return None
 

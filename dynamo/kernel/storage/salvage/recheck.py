@@ -20,18 +20,18 @@ REBUILT_FROM = b"rebuilt from"
 """The row of `meta` that names the directory with this store's predecessor."""
 
 
-def recheck_lost_records(store: Path, txn: Transaction) -> int:
+def recheck_lost_records(store_dir: Path, txn: Transaction) -> int:
     """Copy intact records into their placeholders, for repair to reinstate. Return their number."""
     if not (folder := read_optional_fact(txn, REBUILT_FROM)):
         return 0
-    count = 0
-    drop_cache(path := str(store / folder.decode() / DATA_FILE))
+    restored_count = 0
+    drop_cache(path := str(store_dir / folder.decode() / DATA_FILE))
     with suppress(OSError), closing(LmdbFile(path)) as file:
         # A single meta page may describe the commit before the last one.
         trees = read_catalog(file, file.heads[0], []) if len(file.heads) == 2 else {}
         for record_id in verdicts.list_corrupt(txn):
-            kept = record_rows.look(txn, RECORDS, *record_id)
-            if kept.corrupt_bytes != b"":
+            stored = record_rows.look(txn, RECORDS, *record_id)
+            if stored.corrupt_bytes != b"":
                 continue  # This damage came after the rebuild.
             with suppress(Corrupt, KeyError):
                 data = file.find(trees[RECORDS], row := row_keys.row(*record_id))
@@ -39,8 +39,8 @@ def recheck_lost_records(store: Path, txn: Transaction) -> int:
                 for body_row, _ in bodies.stored_apart(RECORDS, row, record):
                     BODY.unseal(body_row, body := file.find(trees[bodies.BODIES], body_row))
                     txn.put(bodies.BODIES, body_row, body)
-                placeholder = CorruptedRow(kept.record, data)
+                placeholder = CorruptedRow(stored.record, data)
                 txn.put(RECORDS, row, CORRUPTED_ROWS[RECORDS].encode(row, placeholder))
                 chunk_references.restore_references(txn, record)
-                count += 1
-    return count
+                restored_count += 1
+    return restored_count

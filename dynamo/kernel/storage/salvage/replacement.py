@@ -89,125 +89,129 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     Return the report for the operator, and whether data may be permanently lost. After a
     `StorageFault` or `OSError`, the store is unchanged.
     """
-    data = folder / DATA_FILE
-    work = folder / WORK_FOLDER
-    aside = next(path for n in count(1) if not exists(path := folder / f"{DAMAGED}{n}"))
-    facts = inputs.facts | {REBUILT_FROM: aside.name.encode()}
-    shutil.rmtree(work, ignore_errors=True)
+    data_file = folder / DATA_FILE
+    work_dir = folder / WORK_FOLDER
+    archive_dir = next(path for n in count(1) if not exists(path := folder / f"{DAMAGED}{n}"))
+    facts = inputs.facts | {REBUILT_FROM: archive_dir.name.encode()}
+    shutil.rmtree(work_dir, ignore_errors=True)
     try:
-        losses = _rebuild(data, work, attrs.evolve(inputs, facts=facts))
-        report, is_loss = _summary(losses, inputs, aside, exists(data))
-        aside.mkdir()
-        write_file(str(aside / REPORT), f"{report}\n".encode(), sync=True)
+        outcome = _rebuild(data_file, work_dir, attrs.evolve(inputs, facts=facts))
+        report, is_loss = _summary(outcome, inputs, archive_dir, exists(data_file))
+        archive_dir.mkdir()
+        write_file(str(archive_dir / REPORT), f"{report}\n".encode(), sync=True)
         if is_loss:
-            write_file(str(aside / LOST_FILES), _names(losses).encode(), sync=True)
-        _swap(data, work / DATA_FILE, aside / DATA_FILE)
+            write_file(str(archive_dir / LOST_FILES), _names(outcome).encode(), sync=True)
+        _swap(data_file, work_dir / DATA_FILE, archive_dir / DATA_FILE)
     except (StorageFull, OSError) as error:
         if isinstance(error, OSError) and not is_full(error.errno):
             raise
-        shutil.rmtree(work, ignore_errors=True)
-        size = data.stat().st_size if exists(data) else 0
+        shutil.rmtree(work_dir, ignore_errors=True)
+        size = data_file.stat().st_size if exists(data_file) else 0
         raise StorageFull(
-            f"{data} is damaged: {inputs.damage}. This node can rebuild it, but needs up to "
+            f"{data_file} is damaged: {inputs.damage}. This node can rebuild it, but needs up to "
             f"{format_size(size + (1 << 20))} for that, and {format_size(bytes_free(str(folder)))} "
             "are free. Free up space, or copy the data directory to a larger disk."
         ) from error
     finally:
-        shutil.rmtree(work, ignore_errors=True)
+        shutil.rmtree(work_dir, ignore_errors=True)
     return report, is_loss
 
 
-def _rebuild(data: Path, work: Path, inputs: RebuildInputs) -> RebuildOutcome:
+def _rebuild(data_file: Path, work_dir: Path, inputs: RebuildInputs) -> RebuildOutcome:
     with ExitStack() as stack:
-        file = stack.enter_context(closing(LmdbFile(str(data)))) if exists(data) else None
-        engine = stack.enter_context(closing(LmdbEngine(work)))
-        rebuild = Rebuild(file, engine, inputs.is_alone, inputs.copies)
-        rebuild.copy_tables()
-        finish_store(rebuild, inputs)
-        return rebuild.losses
+        file = stack.enter_context(closing(LmdbFile(str(data_file)))) if exists(data_file) else None
+        engine = stack.enter_context(closing(LmdbEngine(work_dir)))
+        rebuilder = Rebuild(file, engine, inputs.is_alone, inputs.copies)
+        rebuilder.copy_tables()
+        finish_store(rebuilder, inputs)
+        return rebuilder.losses
 
 
-def finish_store(rebuild: Rebuild, inputs: RebuildInputs) -> None:
+def finish_store(rebuilder: Rebuild, inputs: RebuildInputs) -> None:
     """Complete a rebuild whose tables are copied, so that a node can start from the result."""
-    rebuild.complete()
-    sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, inputs))]))
+    rebuilder.complete()
+    sole_outcome(rebuilder.engine.commit([frees_space(partial(_write_state, rebuilder, inputs))]))
 
 
-def _write_state(rebuild: Rebuild, inputs: RebuildInputs, txn: Transaction) -> None:
+def _write_state(rebuilder: Rebuild, inputs: RebuildInputs, txn: Transaction) -> None:
     """Write the node's metadata. If any of it is lost, the node rejoins with a new identity."""
-    found = dict([*rebuild.stray_meta, *rebuild.meta.items()])
-    number = store_format.format_in(found)
-    store_format.check_format(number, [])
+    meta_rows = dict([*rebuilder.stray_meta, *rebuilder.meta.items()])
+    format_version = store_format.format_in(meta_rows)
+    store_format.check_format(format_version, [])
     # If the format number is lost, assume the newest format of this release.
-    store_format.raise_format(txn, max(number or max(store_format.FORMATS), store_format.USUAL))
-    for name in rebuild.retaining:
+    store_format.raise_format(
+        txn, max(format_version or max(store_format.FORMATS), store_format.USUAL)
+    )
+    for name in rebuilder.retaining:
         store_format.mark_retaining(txn, name, True)
     set_aside.update_barrier(txn)
     for row, value in inputs.facts.items():
         write_fact(txn, row, value)
-    is_whole = not rebuild.gaps["meta"]
-    for row, data in found.items():
-        if (is_whole and not row.startswith(DERIVED)) or row.startswith(hints.TARGET_PREFIX):
+    is_meta_intact = not rebuilder.gaps["meta"]
+    for row, data in meta_rows.items():
+        if (is_meta_intact and not row.startswith(DERIVED)) or row.startswith(hints.TARGET_PREFIX):
             txn.put("meta", row, data)
-        elif row in HARMLESS and (row in rebuild.meta or row not in inputs.facts):
+        elif row in HARMLESS and (row in rebuilder.meta or row not in inputs.facts):
             with suppress(Corrupt):
                 write_fact(txn, row, bytes(META.unseal(row, data)))
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
     for barrier in (store_format.PLACEMENT_BARRIER, store_format.EVICTION_BARRIER):
-        if barrier in found:
+        if barrier in meta_rows:
             txn.put("meta", barrier, ROW_FORMAT)
     if layout is not None and not inputs.is_alone:
         write_fact(txn, node_state.REFILL, ROW_FORMAT)
         layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
 
 
-def _swap(data: Path, new: Path, kept: Path) -> None:
-    if exists(data):
+def _swap(data_file: Path, new_file: Path, archived_file: Path) -> None:
+    if exists(data_file):
         try:
-            os.link(data, kept)
+            os.link(data_file, archived_file)
         except OSError:
-            data.rename(kept)  # Some file systems lack hard links.
-    sync_directory(str(kept.parent))
-    sync_directory(str(data.parent))
-    new.replace(data)
-    sync_directory(str(data.parent))
+            data_file.rename(archived_file)  # Some file systems lack hard links.
+    sync_directory(str(archived_file.parent))
+    sync_directory(str(data_file.parent))
+    new_file.replace(data_file)
+    sync_directory(str(data_file.parent))
 
 
 def _summary(
-    losses: RebuildOutcome, inputs: RebuildInputs, aside: Path, is_kept: bool
+    outcome: RebuildOutcome, inputs: RebuildInputs, archive_dir: Path, is_archived: bool
 ) -> tuple[str, bool]:
     """Return the report on a rebuild, and whether data may be permanently lost."""
     report = [
-        f"{aside.parent / DATA_FILE} was damaged: {inputs.damage}.",
-        f"The node has built a new store, with {format_count(losses.records, 'record')} of files.",
+        f"{archive_dir.parent / DATA_FILE} was damaged: {inputs.damage}.",
+        f"The node has built a new store, with {format_count(outcome.records, 'record')} of files.",
     ]
-    bad = []
-    if losses.lost:
-        bad.append(f"It has lost the only copy of {format_count(losses.lost, 'file')}.")
-    if losses.uncertain:
-        bad.append(
-            f"It has found {format_count(losses.uncertain, 'file')} only in orphaned pages. Such a "
-            "file may be outdated, or may have been deleted."
+    loss_notes = []
+    if outcome.lost:
+        loss_notes.append(f"It has lost the only copy of {format_count(outcome.lost, 'file')}.")
+    if outcome.uncertain:
+        loss_notes.append(
+            f"It has found {format_count(outcome.uncertain, 'file')} only in orphaned pages. "
+            "Such a file may be outdated, or may have been deleted."
         )
-    if losses.lost or losses.uncertain:
-        bad.append(f"{aside / LOST_FILES} lists their names.")
-    if losses.has_unknown and (inputs.is_alone or inputs.copies == 1):
-        bad.append("Other files or their latest changes may be lost, whose names are not known.")
-    if losses.has_lost_buckets and inputs.is_alone:
-        bad.append(
+    if outcome.lost or outcome.uncertain:
+        loss_notes.append(f"{archive_dir / LOST_FILES} lists their names.")
+    if outcome.has_unknown and (inputs.is_alone or inputs.copies == 1):
+        loss_notes.append(
+            "Other files or their latest changes may be lost, whose names are not known."
+        )
+    if outcome.has_lost_buckets and inputs.is_alone:
+        loss_notes.append(
             "Buckets and access keys may be lost or in an earlier state, so check them. A bucket "
             "that is recreated may regain its files."
         )
     if not inputs.is_alone:
         report.append("It recovers missing files from the other members, if they have a replica.")
-    elif not bad:
+    elif not loss_notes:
         report.append("No file is lost.")
-    kept = [f"The damaged file is kept in {aside}."] if is_kept else []
-    return " ".join([*report, *bad, *kept]), bool(bad)
+    archive_notes = [f"The damaged file is kept in {archive_dir}."] if is_archived else []
+    return " ".join([*report, *loss_notes, *archive_notes]), bool(loss_notes)
 
 
-def _names(losses: RebuildOutcome) -> str:
-    lines = [f"lost\t{name}\n" for name in dict.fromkeys(losses.lost_names)]
-    lines += [f"uncertain\t{name}\n" for name in dict.fromkeys(losses.uncertain_names)]
+def _names(outcome: RebuildOutcome) -> str:
+    lines = [f"lost\t{name}\n" for name in dict.fromkeys(outcome.lost_names)]
+    lines += [f"uncertain\t{name}\n" for name in dict.fromkeys(outcome.uncertain_names)]
     return "".join(lines)

@@ -72,13 +72,13 @@ class DotReserver:
     def reserve(
         self,
         record_id: RecordId,
-        write: bytes,
+        write_id: bytes,
         context: Context | None,
         *,
         more: Record | None = None,
         latest: bool = False,
     ) -> ReserveReply:
-        """Reserve a dot for a write. An empty `write` id means a delete, which needs no dot.
+        """Reserve a dot for a write. An empty `write_id` means a delete, which needs no dot.
 
         `context` is the client's causal context, or None to supersede all local versions. `more` is
         the other owners' record, if this node has lost its own. Call only after `ready` has fired.
@@ -88,51 +88,59 @@ class DotReserver:
         """
         bucket_id, _ = record_id
         self.records.buckets.refuse_deleted(bucket_id)
-        held, is_lost = self.records.read_replaced(*record_id, whole=False)
+        local_record, is_lost = self.records.read_replaced(*record_id, whole=False)
         view = self.records.engine.view()
         min_counter, stamp = actor_epochs.min_dot(view, self.actor())
-        known = held.merge(more or EMPTY, latest=latest)
-        seen = context
-        if seen is None:
-            seen = join_contexts(known.context, self.reservations.claims(record_id, write))
-        stamp = max([stamp, *(version.stamp for version in known.versions)])
-        rest = known.without(seen, latest=latest)
-        made = known.version_of(write)
-        if made is not None or rest.versions:
+        known_record = local_record.merge(more or EMPTY, latest=latest)
+        write_context = context
+        if write_context is None:
+            write_context = join_contexts(
+                known_record.context, self.reservations.claims(record_id, write_id)
+            )
+        stamp = max([stamp, *(version.stamp for version in known_record.versions)])
+        survivors = known_record.without(write_context, latest=latest)
+        prior_version = known_record.version_of(write_id)
+        if prior_version is not None or survivors.versions:
             # Reread with bodies, since the reply will contain versions.
-            known = self.records.read_replaced(*record_id)[0].merge(more or EMPTY, latest=latest)
-            if made is not None and write:
+            known_record = self.records.read_replaced(*record_id)[0].merge(
+                more or EMPTY, latest=latest
+            )
+            if prior_version is not None and write_id:
                 # A late or duplicate request must not supersede anything further.
-                return ReserveReply(made.actor, made.counter, stamp, known)
-            rest = known.without(seen, latest=latest)
-        if write in known.replaced:
-            # `rest` lists only the most recently superseded writes, and may omit this one.
-            return ReserveReply("", 0, stamp, Record(replaced={write: known.replaced[write]}))
-        if not write and not is_lost:
-            return ReserveReply("", 0, stamp, rest)
-        dot = self._reserve_dot(view, record_id, write, held, context, min_counter)
-        if not write:
+                return ReserveReply(prior_version.actor, prior_version.counter, stamp, known_record)
+            survivors = known_record.without(write_context, latest=latest)
+        if write_id in known_record.replaced:
+            # `survivors` lists only the most recently superseded writes, and may omit this one.
+            return ReserveReply(
+                "", 0, stamp, Record(replaced={write_id: known_record.replaced[write_id]})
+            )
+        if not write_id and not is_lost:
+            return ReserveReply("", 0, stamp, survivors)
+        dot = self._reserve_dot(view, record_id, write_id, local_record, context, min_counter)
+        if not write_id:
             # Owners replace a lost record only with one that has causal history.
-            return ReserveReply("", 0, stamp, rest.merge(Record(dict([dot]))))
-        return ReserveReply(*dot, stamp, rest)
+            return ReserveReply("", 0, stamp, survivors.merge(Record(dict([dot]))))
+        return ReserveReply(*dot, stamp, survivors)
 
     def _reserve_dot(
         self,
         view: View,
         record_id: RecordId,
-        write: bytes,
-        held: Record,
+        write_id: bytes,
+        local_record: Record,
         context: Context | None,
         min_counter: int,
     ) -> tuple[str, int]:
         actor = self.actor()
-        self._require_issued(view, actor, min_counter, join_contexts(held.context, context or {}))
+        self._require_issued(
+            view, actor, min_counter, join_contexts(local_record.context, context or {})
+        )
         if len(self.reservations) > OPEN_MAX // 2:
             self.renew()
         dot = self.reservations.reserve(
             record_id,
-            write,
-            held,
+            write_id,
+            local_record,
             context,
             actor_epoch=actor_epochs.actor_epoch_of(view, actor),
             min_counter=min_counter,
@@ -142,18 +150,18 @@ class DotReserver:
 
     def _require_issued(self, view: View, actor: str, min_counter: int, context: Context) -> None:
         """Raise `UnissuedDot` if a context contains a dot that this node never issued."""
-        last = max(
+        max_counter = max(
             min_counter, actor_epochs.highest_counter(view, actor, context) if context else 0
         )
-        if last > self._last and last > actor_epochs.issued_bound(view):
+        if max_counter > self._last and max_counter > actor_epochs.issued_bound(view):
             raise UnissuedDot(
-                f"A request or record names version {last} of {actor}, which never existed."
+                f"A request or record names version {max_counter} of {actor}, which never existed."
             )
 
-    def settle(self, record_id: RecordId, held: Record) -> None:
-        """Release a key's reservations that its stored record `held` already contains."""
+    def settle(self, record_id: RecordId, local_record: Record) -> None:
+        """Release a key's reservations that its `local_record` already contains."""
         if self.reservations:
-            self.reservations.close_known(record_id, held)
+            self.reservations.close_known(record_id, local_record)
 
     def close(self) -> Deferred[Any]:
         """Clear the crash marker if no reservation is pending, so a restart keeps the actor
@@ -169,14 +177,14 @@ class DotReserver:
         """Record `counter` in the high-water mark of issued dots."""
         self._last = max(self._last, counter)
         if counter > actor_epochs.issued_bound(view):
-            stored = self.records.submit(
+            commit = self.records.submit(
                 lambda txn, _: actor_epochs.raise_issued_bound(txn, counter), frees_space=True
             )
-            stored.addErrback(
-                lambda f: log.error(
+            commit.addErrback(
+                lambda failure: log.error(
                     "Could not persist a reserved vector clock counter. If necessary, this node "
                     "starts a new actor epoch after its next restart: {why}",
-                    why=f.value,
+                    why=failure.value,
                 )
             )
 
@@ -185,11 +193,11 @@ class DotReserver:
 
     def renew(self) -> Deferred[Any]:
         """Start a new actor epoch and forget unused dots. The Deferred also fires if this fails."""
-        done: Deferred[Any] = Deferred()
-        self._waiting.append(done)
+        waiter: Deferred[Any] = Deferred()
+        self._waiting.append(waiter)
         if len(self._waiting) == 1:
             Deferred.fromCoroutine(self._renew())
-        return done
+        return waiter
 
     async def _renew(self) -> None:
         records = self.records
@@ -205,6 +213,6 @@ class DotReserver:
                 why=error,
             )
         finally:
-            waiting, self._waiting = self._waiting, []
-            for done in waiting:
-                done.callback(None)
+            waiters, self._waiting = self._waiting, []
+            for waiter in waiters:
+                waiter.callback(None)

@@ -79,15 +79,15 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> bool:
-            if layout.order <= (before := _layout(txn)).order:
+            if layout.order <= (old_layout := _layout(txn)).order:
                 return False
             if layout.has_secondary_members:
                 txn.put("meta", BARRIER, ROW_FORMAT)
-            elif before.has_secondary_members:
+            elif old_layout.has_secondary_members:
                 txn.delete("meta", BARRIER)
             if layout.evicted:
                 txn.put("meta", EVICTION_BARRIER, ROW_FORMAT)
-            elif before.evicted:
+            elif old_layout.evicted:
                 txn.delete("meta", EVICTION_BARRIER)
             if layout.balances_fragments:
                 txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
@@ -112,15 +112,15 @@ class LayoutStore:
                     self.forgot_until = max(self.forgot_until, layout.version + 1)
             return is_newer
 
-        def landed(outcome: Any) -> Any:
+        def on_committed(outcome: Any) -> Any:
             self.node_state.refills_coming -= refill
             return outcome
 
         self.node_state.refills_coming += refill
-        # The caller gets a Deferred of its own, because cancelling must not run `landed` early.
-        result: Deferred[bool] = Deferred()
-        self.committer.submit(job, apply).addBoth(landed).chainDeferred(result)
-        return result
+        # The caller gets its own Deferred, because cancelling must not run `on_committed` early.
+        deferred: Deferred[bool] = Deferred()
+        self.committer.submit(job, apply).addBoth(on_committed).chainDeferred(deferred)
+        return deferred
 
     def forget(self) -> Deferred[None]:
         """Record that this node may have lost its vote on the next layout."""
@@ -136,9 +136,9 @@ class LayoutStore:
         return self.committer.submit(job, apply)
 
     def vote(
-        self, version: int, change: Callable[[AcceptorState], AcceptorState | None]
+        self, version: int, transition: Callable[[AcceptorState], AcceptorState | None]
     ) -> Deferred[tuple[AcceptorState, bool, bool]]:
-        """Update the acceptor state for the next layout version; `change` returns None to reject.
+        """Update the acceptor state for the next layout; `transition` returns None to reject.
 
         Votes on other versions are rejected. The result is (state, whether it changed, whether an
         earlier vote may have been lost).
@@ -146,11 +146,11 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> tuple[AcceptorState, bool, bool]:
-            was = _vote(txn).about(version)
-            new = change(was) if version == _layout(txn).version + 1 else None
-            if new is not None:
-                write_fact(txn, PROMISE_ROW, PROMISE.encode(new))
-            return new or was, new is not None, version <= _forgot(txn)
+            old_state = _vote(txn).about(version)
+            new_state = transition(old_state) if version == _layout(txn).version + 1 else None
+            if new_state is not None:
+                write_fact(txn, PROMISE_ROW, PROMISE.encode(new_state))
+            return new_state or old_state, new_state is not None, version <= _forgot(txn)
 
         return self.committer.submit(job)
 

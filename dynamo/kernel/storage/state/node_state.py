@@ -124,10 +124,10 @@ class NodeState:
         identity is damaged.
         """
         view = self.engine.view()
-        number = format_of(view)
+        format_version = format_of(view)
         facts = [(row, data) for row in (ACTOR, IDENTITY) if (data := view.get("meta", row))]
-        check_format(number, facts)
-        if 0 < number < USUAL:
+        check_format(format_version, facts)
+        if 0 < format_version < USUAL:
             sole_outcome(self.engine.commit([frees_space(lambda txn: raise_format(txn, USUAL))]))
         try:
             self._read(self.engine.view())
@@ -139,9 +139,9 @@ class NodeState:
     def _read(self, view: View) -> None:
         self.actor = (read_fact(view, ACTOR) or b"").decode()
         self.cluster = (read_fact(view, CLUSTER) or b"").decode()
-        held = read_fact(view, ACTORS_KEY)
-        if held is not None:
-            self.actors = ACTORS.decode(held)
+        encoded_actors = read_fact(view, ACTORS_KEY)
+        if encoded_actors is not None:
+            self.actors = ACTORS.decode(encoded_actors)
         self.number = int.from_bytes(read_fact(view, IDENTITY) or b"")
         self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
         epoch = read_optional_fact(view, STORE_EPOCH)
@@ -155,16 +155,16 @@ class NodeState:
         # If this is corrupt, the node must not start.
         read_fact(view, actor_epochs.ACTOR_EPOCH)
         try:
-            if known := read_fact(view, REMEMBERED_KEY):
-                self.remembered = REMEMBERED.decode(known)
-            if addresses := read_fact(view, ADDRESSES_KEY):
-                self.addresses = ADDRESSES.decode(addresses)
+            if encoded_members := read_fact(view, REMEMBERED_KEY):
+                self.remembered = REMEMBERED.decode(encoded_members)
+            if encoded_addresses := read_fact(view, ADDRESSES_KEY):
+                self.addresses = ADDRESSES.decode(encoded_addresses)
         except Corrupt as error:
             log.error(
                 "The stored list of members is corrupt; using the seeds instead: {e}", e=error
             )
 
-    def save_incarnation(self, number: int, incarnation: int) -> Deferred[None]:
+    def save_incarnation(self, directory_id: int, incarnation: int) -> Deferred[None]:
         """Persist the directory id and the SWIM incarnation.
 
         Works on a full disk, because the node cannot gossip until this succeeds.
@@ -173,13 +173,13 @@ class NodeState:
         @frees_space
         def job(txn: Transaction) -> None:
             index.renew(txn, int.from_bytes(read_optional_fact(txn, INCARNATION)), incarnation)
-            self._write_fact(txn, IDENTITY, number.to_bytes(4))
+            self._write_fact(txn, IDENTITY, directory_id.to_bytes(4))
             self._write_fact(txn, INCARNATION, incarnation.to_bytes(8))
             self._write_fact(txn, BOOT, self.boot.encode())
             self._write_store_epoch(txn)
 
         def apply(_: None) -> None:
-            self.number = number
+            self.number = directory_id
             self.incarnation = incarnation
 
         return self.committer.submit(job, apply)
@@ -247,8 +247,8 @@ class NodeState:
 
     def is_new_actor(self, actor: str) -> bool:
         """Return True if the actor belongs to an epoch that this process has started."""
-        is_own = node_of(actor) == node_of(self.actor)
-        return is_own and any(descends_from(actor, epoch) for epoch in self._started_epochs)
+        is_this_node = node_of(actor) == node_of(self.actor)
+        return is_this_node and any(descends_from(actor, epoch) for epoch in self._started_epochs)
 
     def renew_store_epoch(self, nonce: str) -> Deferred[None]:
         """Start a new store epoch. No other process may use the same `nonce`."""

@@ -61,26 +61,26 @@ class ProtocolStore:
         A corrupt row is treated as missing, since both can be relearned from other members.
         """
         read = partial(read_optional_fact, self.engine.view())
-        known = KnownVersions()
-        if members := read(MEMBERS_ROW):
-            known = KNOWN.decode(members)
+        known_versions = KnownVersions()
+        if data := read(MEMBERS_ROW):
+            known_versions = KNOWN.decode(data)
         elif read(RELEASE) in (b"", b"0.1.0") and read(FILE):
             # Release 0.1.0 has used this store. The first release never wrote the `FILE` row.
-            known = KnownVersions(met=(RESERVED_DOTS,))
-        return int.from_bytes(read(OLDEST_ROW)), known
+            known_versions = KnownVersions(met=(RESERVED_DOTS,))
+        return int.from_bytes(read(OLDEST_ROW)), known_versions
 
     def save_oldest(self, version: int) -> Deferred[None]:
         """Persist the minimum protocol version, unless a higher one is already stored."""
 
         @frees_space
         def job(txn: Transaction) -> None:
-            stored = int.from_bytes(read_optional_fact(txn, OLDEST_ROW))
-            write_fact(txn, OLDEST_ROW, max(stored, version).to_bytes(4))
+            stored_version = int.from_bytes(read_optional_fact(txn, OLDEST_ROW))
+            write_fact(txn, OLDEST_ROW, max(stored_version, version).to_bytes(4))
             if version in STORE_FORMATS:
                 raise_format(txn, STORE_FORMATS[version])
 
         return self.committer.submit(job)
 
-    def save_members(self, known: KnownVersions) -> Deferred[None]:
-        data = KNOWN.encode(known)
+    def save_members(self, known_versions: KnownVersions) -> Deferred[None]:
+        data = KNOWN.encode(known_versions)
         return self.committer.submit(frees_space(lambda txn: write_fact(txn, MEMBERS_ROW, data)))

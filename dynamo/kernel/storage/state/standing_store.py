@@ -25,11 +25,11 @@ class StandingStore:
     A corrupt row counts as generation 0, so the node verifies its records.
     """
 
-    def __init__(self, layouts: LayoutStore) -> None:
-        self._layouts = layouts
-        view = layouts.engine.view()
-        row = read_optional_fact(view, STANDING_ROW)
-        self._standing = STANDING.decode(row) if row else Standing()
+    def __init__(self, layout_store: LayoutStore) -> None:
+        self._layouts = layout_store
+        view = layout_store.engine.view()
+        data = read_optional_fact(view, STANDING_ROW)
+        self._standing = STANDING.decode(data) if data else Standing()
         self.successor = read_optional_fact(view, SUCCESSOR_ROW).decode()
         """The address of the node that has replaced this directory, or ""."""
 

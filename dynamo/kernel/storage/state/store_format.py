@@ -66,16 +66,16 @@ _BARRIERS = (BARRIER, RETENTION_BARRIER, PLACEMENT_BARRIER, SET_ASIDE_BARRIER, E
 _REMEMBERED = "store format"
 
 
-def row_of(number: int) -> bytes:
+def row_of(version: int) -> bytes:
     """Return the `meta` key for a format version."""
-    return PREFIX if number == 1 else b"%b %d" % (PREFIX, number)
+    return PREFIX if version == 1 else b"%b %d" % (PREFIX, version)
 
 
 def format_in(rows: Iterable[bytes]) -> int:
     """Return the highest format version among these `meta` keys, or 0 if none."""
-    named = [row for row in rows if row.startswith(PREFIX) and row not in _BARRIERS]
-    ends = [row.removeprefix(PREFIX).strip() or b"1" for row in named]
-    return max((int(end) for end in ends if end.isdigit()), default=0)
+    format_rows = [row for row in rows if row.startswith(PREFIX) and row not in _BARRIERS]
+    suffixes = [row.removeprefix(PREFIX).strip() or b"1" for row in format_rows]
+    return max((int(suffix) for suffix in suffixes if suffix.isdigit()), default=0)
 
 
 def format_of(view: View) -> int:
@@ -83,18 +83,18 @@ def format_of(view: View) -> int:
     return format_in(_rows(view))
 
 
-def raise_format(txn: Transaction, number: int) -> None:
-    """Raise the store's format to at least `number`, locking out older releases. Cheap to
+def raise_format(txn: Transaction, version: int) -> None:
+    """Raise the store's format to at least `version`, locking out older releases. Cheap to
     repeat."""
-    if number not in FORMATS:
-        raise ValueError(f"format {number} has no line in FORMATS")
-    if txn.remembered.get(_REMEMBERED, 0) >= number:
+    if version not in FORMATS:
+        raise ValueError(f"format {version} has no line in FORMATS")
+    if txn.remembered.get(_REMEMBERED, 0) >= version:
         return
-    if format_of(txn) < number:
+    if format_of(txn) < version:
         for row in _rows(txn):
             txn.delete("meta", row)
-        txn.put("meta", row_of(number), ROW_FORMAT)
-    txn.remembered[_REMEMBERED] = number
+        txn.put("meta", row_of(version), ROW_FORMAT)
+    txn.remembered[_REMEMBERED] = version
 
 
 def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
@@ -108,24 +108,25 @@ def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
         txn.delete("meta", RETENTION_BARRIER)
 
 
-def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
-    """Raise `StorageFault` if this release cannot read format `number`.
+def check_format(version: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
+    """Raise `StorageFault` if this release cannot read format `version`.
 
     `facts` are the node's identity rows in `meta`. A new store has none.
     """
-    if number == COMPRESSED_CHUNKS and not HAS_ZSTD:
+    if version == COMPRESSED_CHUNKS and not HAS_ZSTD:
         raise StorageFault(
             "The data directory holds compressed files, and this Python has no zstd module. "
             "Use a Python that was built with libzstd. The data is unchanged."
         )
-    found = list(facts)
-    if number in FORMATS or not (number or found):
+    identity_rows = list(facts)
+    if version in FORMATS or not (version or identity_rows):
         return
-    if number or all(_is_sealed(*fact) for fact in found):
-        has = f"format {number}" if number else "an unknown format"
+    if version or all(_is_sealed(*fact) for fact in identity_rows):
+        format_name = f"format {version}" if version else "an unknown format"
         raise StorageFault(
             "The data directory was written by a later release, use that one. The store has "
-            f"{has}, and this release reads formats up to {max(FORMATS)}. The data is unchanged."
+            f"{format_name}, and this release reads formats up to {max(FORMATS)}. "
+            "The data is unchanged."
         )
     raise StorageFault(
         "The data directory was written by a development build from before the first release, and "
