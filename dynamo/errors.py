@@ -123,14 +123,14 @@ class BucketExists(CallersFault):
 class TooManyBuckets(CallersFault):
     """Creating a bucket would exceed the setting `limits.NAME`.
 
-    `whose` begins the message, such as "The cluster has".
+    `owner_phrase` begins the message, such as "The cluster has".
     """
 
     code = "too_many_buckets"
 
-    def __init__(self, whose: str, limit: int, name: str) -> None:
+    def __init__(self, owner_phrase: str, limit: int, name: str) -> None:
         super().__init__(
-            f"{whose} {limit} buckets already, which is the limit. Delete one, or ask the "
+            f"{owner_phrase} {limit} buckets already, which is the limit. Delete one, or ask the "
             f"operator to raise limits.{name}."
         )
 
@@ -138,16 +138,17 @@ class TooManyBuckets(CallersFault):
 class SettingsFull(CallersFault):
     """A new bucket, grant or bucket setting would exceed `limits.settings_bytes`.
 
-    `whose` qualifies the buckets in the message, such as "of the cluster".
+    `owner_phrase` qualifies the buckets in the message, such as "of the cluster".
     """
 
     code = "settings_full"
     http_status = 507
 
-    def __init__(self, whose: str) -> None:
+    def __init__(self, owner_phrase: str) -> None:
         super().__init__(
-            f"The buckets {whose}, with their settings and permissions, have reached their memory "
-            "limit on each node. Delete some, or ask the operator to raise limits.settings_bytes."
+            f"The buckets {owner_phrase}, with their settings and permissions, have reached their "
+            "memory limit on each node. Delete some, or ask the operator to raise "
+            "limits.settings_bytes."
         )
 
 
@@ -200,13 +201,13 @@ class Refused(CallersFault):
 
 
 class TooLarge(CallersFault):
-    """A body, a field or a batch, named by `what`, with more than `limit` bytes."""
+    """A body, a field or a batch, named by `label`, with more than `limit` bytes."""
 
     code = "too_large"
     http_status = 413
 
-    def __init__(self, what: str, limit: int) -> None:
-        super().__init__(f"The {what} is larger than the {limit} bytes this node accepts.")
+    def __init__(self, label: str, limit: int) -> None:
+        super().__init__(f"The {label} is larger than the {limit} bytes this node accepts.")
 
 
 class TooManyVersions(CallersFault):
@@ -241,16 +242,16 @@ class QuorumNotMet(Unavailable):
 
     code = "quorum_not_met"
 
-    def __init__(self, operation: str, answered: int, needed: int, why: str = "") -> None:
-        tail = f" ({why})" if why else ""
+    def __init__(self, operation: str, responded: int, needed: int, reason: str = "") -> None:
+        suffix = f" ({reason})" if reason else ""
         # With too few nodes up, no request may have been sent at all.
-        got = f"only {answered} answered in time" if answered else "too few are available"
+        shortfall = f"only {responded} answered in time" if responded else "too few are available"
         replicas = "1 replica" if needed == 1 else f"{needed} replicas"
-        super().__init__(f"The {operation} needs {replicas}, but {got}{tail}.")
+        super().__init__(f"The {operation} needs {replicas}, but {shortfall}{suffix}.")
         self.operation = operation
-        self.answered = answered
+        self.answered = responded
         self.needed = needed
-        self.why = why
+        self.why = reason
 
 
 class Overloaded(Unavailable):

@@ -64,18 +64,18 @@ def write_error() -> str:
     return _fault or _relay_fault
 
 
-def record_relay_error(why: str) -> None:
+def record_relay_error(reason: str) -> None:
     """Record the write error of the supervisor that relays this log. "" clears it."""
     global _relay_fault
-    _relay_fault = why
+    _relay_fault = reason
 
 
 class LogOutput(io.TextIOBase):
-    """A log output that writes to the file descriptor `handle`. Any thread may use it."""
+    """A log output that writes to the file descriptor `fd`. Any thread may use it."""
 
-    def __init__(self, handle: int) -> None:
+    def __init__(self, fd: int) -> None:
         super().__init__()
-        self._handle = handle
+        self._handle = fd
         self._missing = 0
         self._lock = threading.RLock()  # `write` holds it while `_prepare` calls `reopen`.
 
@@ -99,9 +99,11 @@ class LogOutput(io.TextIOBase):
 
     def is_private(self) -> bool:
         """Return True for a terminal, and for a file that only this user can read."""
-        found = os.fstat(self._handle)
-        is_own = found.st_uid == os.geteuid() and not found.st_mode & (stat.S_IRGRP | stat.S_IROTH)
-        return os.isatty(self._handle) or (stat.S_ISREG(found.st_mode) and is_own)
+        file_stat = os.fstat(self._handle)
+        is_owner_only = file_stat.st_uid == os.geteuid() and not file_stat.st_mode & (
+            stat.S_IRGRP | stat.S_IROTH
+        )
+        return os.isatty(self._handle) or (stat.S_ISREG(file_stat.st_mode) and is_owner_only)
 
     def _prepare(self, size: int) -> None:
         """Called before writing `size` bytes. Subclasses may rotate the file here."""
@@ -110,21 +112,21 @@ class LogOutput(io.TextIOBase):
         if error.errno in (errno.EPIPE, errno.EIO):
             # The pipe or terminal is permanently closed. Redirect to /dev/null, so that later
             # writes and Python's flush at exit succeed.
-            nowhere = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
-            os.dup2(nowhere, self._handle)
-            os.close(nowhere)
+            null_fd = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
+            os.dup2(null_fd, self._handle)
+            os.close(null_fd)
 
     def _put(self, data: bytes) -> None:
-        left = memoryview(data)
-        while left:
-            left = left[os.write(self._handle, left) :]
+        unwritten = memoryview(data)
+        while unwritten:
+            unwritten = unwritten[os.write(self._handle, unwritten) :]
 
 
 class LogPipe(LogOutput):
     """A log output to another process, whose own log may be private."""
 
-    def __init__(self, handle: int, *, is_private: bool) -> None:
-        super().__init__(handle)
+    def __init__(self, fd: int, *, is_private: bool) -> None:
+        super().__init__(fd)
         self._is_private = is_private
 
     def is_private(self) -> bool:
@@ -146,9 +148,9 @@ class LogFile(LogOutput):
     def reopen(self) -> None:
         """Open the path again, for a log rotator that has moved the file."""
         with self._lock:
-            handle = self._open()
+            fd = self._open()
             os.close(self._handle)
-            self._handle = handle
+            self._handle = fd
 
     def rotate(self) -> None:
         """Rename the file to `path.1`, unless it was already moved, and open a new one."""
@@ -206,20 +208,20 @@ wrapper would name all loggers after this module."""
 class FaultLog:
     """Logs the failures of a retried operation, suppressing repeats of the same error.
 
-    `text` is the log format string, with a `why` field.
+    `log_format` has a `why` field.
     """
 
-    def __init__(self, logger: Any, text: str) -> None:
+    def __init__(self, logger: Any, log_format: str) -> None:
         self._logger = logger
-        self._text = text
+        self._text = log_format
         self.why = ""
         """The error of the last attempt, or "" if it succeeded."""
 
     def failed(self, failure: Failure) -> None:
-        why = failure.getErrorMessage()
-        if why != self.why:
-            self._logger.error(self._text, why=why)
-        self.why = why
+        reason = failure.getErrorMessage()
+        if reason != self.why:
+            self._logger.error(self._text, why=reason)
+        self.why = reason
 
     def succeeded(self) -> None:
         self.why = ""
@@ -265,24 +267,25 @@ def observer(out: IO[Any] | TextIOBase, format: Format, level: str) -> ILogObser
     global _is_private
     _is_private = isinstance(out, LogOutput) and out.is_private()
     set_level(level)  # Events that are dropped by the logger cost less than filtered ones.
-    least = LogLevel.debug if level == "trace" else LogLevel.lookupByName(level)
-    predicate = LogLevelFilterPredicate(defaultLogLevel=least)
-    if least == LogLevel.info:
+    min_level = LogLevel.debug if level == "trace" else LogLevel.lookupByName(level)
+    predicate = LogLevelFilterPredicate(defaultLogLevel=min_level)
+    if min_level == LogLevel.info:
         for namespace in _PER_REQUEST:
             predicate.setLogLevelForNamespace(namespace, LogLevel.warn)
-    write = as_json if format == "json" else as_text
+    format_event = as_json if format == "json" else as_text
     predicates: list[Any] = [predicate]
-    if least >= LogLevel.info:
+    if min_level >= LogLevel.info:
         predicates.append(_without_routine)
     return cast(
-        ILogObserver, FilteringLogObserver(FileLogObserver(cast(IO[Any], out), write), predicates)
+        ILogObserver,
+        FilteringLogObserver(FileLogObserver(cast(IO[Any], out), format_event), predicates),
     )
 
 
 def _without_routine(event: LogEvent) -> Any:
     """Filter out Twisted's routine startup and shutdown messages."""
-    of_twisted = str(event.get("log_namespace", "")).startswith(("log_legacy", "twisted."))
-    if of_twisted and not event.get("isError") and _OF_TWISTED.match(formatEvent(event)):
+    is_from_twisted = str(event.get("log_namespace", "")).startswith(("log_legacy", "twisted."))
+    if is_from_twisted and not event.get("isError") and _OF_TWISTED.match(formatEvent(event)):
         return PredicateResult.no
     return PredicateResult.maybe
 
@@ -306,8 +309,8 @@ def as_text(event: LogEvent) -> str:
     """Return one event as a line of text. Commands and a traceback follow on indented lines."""
     line = f"{_time(event)} {_level(event):<8} {_message(event).translate(_ESCAPES)}\n"
     rows = (*event.get("commands", ()), *_traceback(event).splitlines())
-    more = "".join(f"    {row.translate(_ESCAPES)}\n" for row in rows)
-    return (line + more).encode("utf-8", "backslashreplace").decode("utf-8")
+    continuation = "".join(f"    {row.translate(_ESCAPES)}\n" for row in rows)
+    return (line + continuation).encode("utf-8", "backslashreplace").decode("utf-8")
 
 
 def as_json(event: LogEvent) -> str:

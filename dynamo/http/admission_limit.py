@@ -79,9 +79,15 @@ class AdmissionLimit:
 
     def _remove_completed(self, now: float, is_lagging: bool) -> None:
         stuck_s = REQUEST_S if is_lagging else STUCK_S
-        recent = [each for each in self._started if each[1] > now - stuck_s]
-        self._started = [each for each in recent if self._is_in_progress(each[0](), is_lagging)]
-        self._completions.extend([now] * (len(recent) - len(self._started)))
+        recent_admissions = [
+            admission for admission in self._started if admission[1] > now - stuck_s
+        ]
+        self._started = [
+            admission
+            for admission in recent_admissions
+            if self._is_in_progress(admission[0](), is_lagging)
+        ]
+        self._completions.extend([now] * (len(recent_admissions) - len(self._started)))
 
     def _is_in_progress(self, request: Request | None, is_lagging: bool) -> bool:
         if request is None or request not in self._running or request.startedWriting:

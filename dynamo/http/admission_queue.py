@@ -85,12 +85,12 @@ class AdmissionQueue:
     def add(self, request: Request, start: Start) -> None:
         """Call `start(request)` in a later reactor iteration, or refuse the request."""
         wait_s = self.wait_s
-        tier = request.header(b"x-backlog")
-        if tier != "resent":  # Otherwise its first attempt has counted.
+        backlog_mode = request.header(b"x-backlog")
+        if backlog_mode != "resent":  # Otherwise its first attempt has counted.
             self._detector.count_arrival(
-                request.begun, len(self.waiting) + 1, wait_s, is_paced=tier == "return"
+                request.begun, len(self.waiting) + 1, wait_s, is_paced=backlog_mode == "return"
             )
-        if tier == "return":
+        if backlog_mode == "return":
             if wait_s > SHORT_QUEUE_S:
                 request.answer_result(_RETURNED)
                 return
@@ -107,22 +107,22 @@ class AdmissionQueue:
         now = self._clock.seconds()
         if now - due_at > CHECK_S:
             self._limit.lagged_at = now
-        free = self._limit.count_free(now)
+        free_slots = self._limit.count_free(now)
         try:
             self._drop_expired(now)
             self._return_delayed(now)
-            for _ in range(min(len(self.waiting), free, TURN_REQUESTS_MAX)):
+            for _ in range(min(len(self.waiting), free_slots, TURN_REQUESTS_MAX)):
                 self._start_next(now)
                 if self._clock.seconds() - now >= TURN_S and self._is_busy():
                     break
         finally:
             self._is_scheduled = bool(self.waiting)
             if self._is_scheduled:
-                self._schedule_turn(0 if free else CHECK_S)
+                self._schedule_turn(0 if free_slots else CHECK_S)
 
     def _drop_expired(self, now: float) -> None:
-        oldest = now - self._detector.wait_max_s(now)
-        while self.waiting and next(iter(self.waiting)).begun < oldest:
+        cutoff = now - self._detector.wait_max_s(now)
+        while self.waiting and next(iter(self.waiting)).begun < cutoff:
             request, _ = self._pop_oldest()
             self._detector.count_refusal(now)
             self._refuse(request)

@@ -47,87 +47,87 @@ class ChunkedBody:
             data = self._buffered + data
             self._buffered = b""
         pieces: list[bytes] = []
-        at = 0
+        offset = 0
         if self._state != SIZE:
-            at = self._resume_chunk(data, pieces)
+            offset = self._resume_chunk(data, pieces)
         while self._state == SIZE:
-            at = _decode_small_chunks(data, at, pieces)
-            line = _SIZE.match(data, at, at + LINE_MAX)
+            offset = _decode_small_chunks(data, offset, pieces)
+            line = _SIZE.match(data, offset, offset + LINE_MAX)
             if line is None:
-                self._buffer_size_line(data, at)
+                self._buffer_size_line(data, offset)
                 return pieces, None
             size = int(line[1], 16)
             start = line.end()
             stop = start + size
             if size and data[stop : stop + 2] == b"\r\n":
                 pieces.append(data[start:stop])
-                at = stop + 2
+                offset = stop + 2
                 continue
             self._state, self.coming = (DATA, size) if size else (TRAILERS, 0)
-            at = start + self._resume_chunk(data[start:], pieces)
+            offset = start + self._resume_chunk(data[start:], pieces)
         if self._state == TRAILERS:
-            return pieces, self._end(data, at)
+            return pieces, self._end(data, offset)
         return pieces, None
 
     def _resume_chunk(self, data: bytes, pieces: list[bytes]) -> int:
         """Decode the rest of a partially received chunk. Return the offset of the next line."""
-        at = 0
+        offset = 0
         if self._state == DATA:
             piece = data[: self.coming]
-            at = len(piece)
-            self.coming -= at
+            offset = len(piece)
+            self.coming -= offset
             if piece:
                 pieces.append(piece)
             if self.coming:
-                return at
+                return offset
             self._state = END
         if self._state == END:
-            if data[at : at + 2] == b"\r\n":
+            if data[offset : offset + 2] == b"\r\n":
                 self._state = SIZE
-                return at + 2
-            self._buffered = data[at:]
+                return offset + 2
+            self._buffered = data[offset:]
             if len(self._buffered) > 1 or self._buffered not in (b"", b"\r"):
                 raise _bad()
-        return at
+        return offset
 
-    def _buffer_size_line(self, data: bytes, at: int) -> None:
+    def _buffer_size_line(self, data: bytes, offset: int) -> None:
         """Buffer an incomplete chunk-size line. Raise `BadRequest` if it is already invalid."""
-        self._buffered = data[at : at + LINE_MAX + 1]
+        self._buffered = data[offset : offset + LINE_MAX + 1]
         if len(self._buffered) >= LINE_MAX or b"\n" in self._buffered:
             raise _bad()
-        rest = b"\n" if self._buffered.endswith(b"\r") else b";\r\n"
-        if self._buffered and _SIZE.match(self._buffered + rest) is None:
+        line_end = b"\n" if self._buffered.endswith(b"\r") else b";\r\n"
+        if self._buffered and _SIZE.match(self._buffered + line_end) is None:
             raise _bad()
 
-    def _end(self, data: bytes, at: int) -> bytes | None:
+    def _end(self, data: bytes, offset: int) -> bytes | None:
         """Skip the trailers. Return the bytes after them, or None if they are incomplete."""
-        while (end := data.find(b"\r\n", at)) != at:
+        while (end := data.find(b"\r\n", offset)) != offset:
             stop = len(data) if end < 0 else end + 2
-            if self._trailers + stop - at > TRAILERS_MAX:
+            if self._trailers + stop - offset > TRAILERS_MAX:
                 raise _bad()
             if end < 0:
-                self._buffered = data[at:]
+                self._buffered = data[offset:]
                 return None
-            self._trailers += stop - at
-            at = stop
-        return data[at + 2 :]
+            self._trailers += stop - offset
+            offset = stop
+        return data[offset + 2 :]
 
 
-def _decode_small_chunks(data: bytes, at: int, pieces: list[bytes]) -> int:
-    """Fast path: decode small chunks from offset `at` into `pieces`. Return the new offset."""
+def _decode_small_chunks(data: bytes, offset: int, pieces: list[bytes]) -> int:
+    """Fast path: decode small chunks from `offset` into `pieces`. Return the new offset."""
     find = data.find
-    known = _SMALL.get
+    lookup_size = _SMALL.get
     append = pieces.append
-    while (end := find(b"\r\n", at, at + 5)) > 0:
-        size = known(data[at:end])
+    while (end := find(b"\r\n", offset, offset + 5)) > 0:
+        size = lookup_size(data[offset:end])
         if size is None:
             break
         stop = end + 2 + size
         if data[stop : stop + 2] != b"\r\n":
             break
         append(data[end + 2 : stop])
-        at = stop + 2
-    return at
+        offset = stop + 2
+    return offset
 
 
 def _bad() -> BadRequest:
@@ -148,6 +148,7 @@ class Framing:
         self.has_tiny_chunks = False
         """True if the client sends tiny chunks, which decode slowly and call for small reads."""
         self._left = length or 0
+        self._decoded_bytes = 0
         self._limit = limit
         self._chunks = ChunkedBody() if length is None else None
 
@@ -163,14 +164,14 @@ class Framing:
             return data, None
         return data[: self._left], data[self._left :]
 
-    def _receive_chunks(self, chunks: ChunkedBody, data: bytes) -> tuple[bytes, bytes | None]:
-        pieces, rest = chunks.receive(data)
+    def _receive_chunks(self, decoder: ChunkedBody, data: bytes) -> tuple[bytes, bytes | None]:
+        pieces, excess = decoder.receive(data)
         self.has_tiny_chunks = self.has_tiny_chunks or len(pieces) > TINY_CHUNKS_MIN
         body = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-        self._left += len(body)
-        if self._left + chunks.coming > self._limit:
+        self._decoded_bytes += len(body)
+        if self._decoded_bytes + decoder.coming > self._limit:
             raise TooLarge("body", self._limit)
-        return body, rest
+        return body, excess
 
 
 NEVER = float("inf")
@@ -197,11 +198,11 @@ class Deadline:
         return self._at
 
     def expire_in(self, seconds: float) -> None:
-        self._at = at = self._reactor.seconds() + seconds
-        if at < self._armed_for:
+        self._at = expires_at = self._reactor.seconds() + seconds
+        if expires_at < self._armed_for:
             if self._timer is not None:
                 self._timer.cancel()
-            self._armed_for = at
+            self._armed_for = expires_at
             self._timer = self._reactor.callLater(seconds, self._tick)
 
     def clear(self) -> None:
@@ -219,8 +220,8 @@ class Deadline:
         self._armed_for = NEVER
         if self._at == NEVER:
             return
-        left = self._at - self._reactor.seconds()
-        if left > 0:
-            self.expire_in(left)
+        remaining_s = self._at - self._reactor.seconds()
+        if remaining_s > 0:
+            self.expire_in(remaining_s)
         else:
             self._on_expiry()

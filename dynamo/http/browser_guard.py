@@ -56,59 +56,59 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
 
     `other_ports` lists the S3 ports, in the form `:9001`.
     """
-    known = frozenset(_without_dot(name.lower()) for name in names)
+    host_names = frozenset(_without_dot(name.lower()) for name in names)
 
     @lru_cache(maxsize=HOSTS_MAX)
-    def require_own(sent: bytes) -> None:
-        host = _text(sent)
+    def require_own_host(host_header: bytes) -> None:
+        host = _text(host_header)
         _require_port(host, other_ports)
-        if host and not is_own_host(host, known):
+        if host and not is_own_host(host, host_names):
             raise _misdirected(host)
 
-    def check(head: RequestHead) -> None:
-        sent = head.fields.get(b"host", b"")
-        require_own(sent)
+    def check_head(head: RequestHead) -> None:
+        host_header = head.fields.get(b"host", b"")
+        require_own_host(host_header)
         if head.method in SAFE_METHODS or _UNTRUSTED_SOURCE_HEADERS.isdisjoint(head.fields):
             return
         _reject_delivery(head)
-        if _is_cross_site(head.fields, sent, known):
+        if _is_cross_site(head.fields, host_header, host_names):
             raise BadRequest(
                 "other_site", "Cross-site write requests from browsers are not allowed.", 403
             )
 
-    return check
+    return check_head
 
 
 def guard_s3(
     names: Iterable[str],
     other_ports: Container[str] = (),
-    is_visit: Callable[[RequestHead], bool] = lambda head: False,
+    is_website_request: Callable[[RequestHead], bool] = lambda head: False,
 ) -> Guard:
     """Return the guard for the S3 port of a node with these host names.
 
     `other_ports` lists the ports of the other APIs, in the form `:8001`. Virtual-hosted-style names
-    are accepted, as are custom domains in website requests (`is_visit`). Cross-origin requests are
-    left to each bucket's CORS rules.
+    are accepted, as are custom domains in website requests. Cross-origin requests are left to
+    each bucket's CORS rules.
     """
-    known = frozenset(_without_dot(name.lower()) for name in names)
+    host_names = frozenset(_without_dot(name.lower()) for name in names)
 
     @lru_cache(maxsize=HOSTS_MAX)
-    def require_own(sent: bytes) -> None:
-        host = _text(sent)
+    def require_own_host(host_header: bytes) -> None:
+        host = _text(host_header)
         _require_port(host, other_ports)
-        parents = _without_dot(_PORT.sub("", host)).split(".")
-        is_bucket = any(".".join(parents[at:]) in known for at in range(1, len(parents)))
-        if host and not is_bucket and not is_own_host(host, known):
+        labels = _without_dot(_PORT.sub("", host)).split(".")
+        is_bucket = any(".".join(labels[index:]) in host_names for index in range(1, len(labels)))
+        if host and not is_bucket and not is_own_host(host, host_names):
             raise _misdirected(host)
 
-    def check(head: RequestHead) -> None:
+    def check_head(head: RequestHead) -> None:
         try:
-            require_own(head.fields.get(b"host", b""))
+            require_own_host(head.fields.get(b"host", b""))
         except BadRequest:
-            if not is_visit(head):
+            if not is_website_request(head):
                 raise
 
-    return check
+    return check_head
 
 
 @lru_cache(maxsize=HOSTS_MAX)
@@ -119,7 +119,7 @@ def name_before(header: bytes, host_names: frozenset[str]) -> str:
         return ""
     labels = host.split(".")
     # Bucket names may contain dots, and one host name may be a suffix of another.
-    starts = (at for at in range(1, len(labels)) if ".".join(labels[at:]) in host_names)
+    starts = (index for index in range(1, len(labels)) if ".".join(labels[index:]) in host_names)
     return ".".join(labels[: next(starts, 0)])
 
 
@@ -165,9 +165,9 @@ def require_json(fields: Mapping[bytes, bytes]) -> None:
     Pages may send types such as `text/plain` to any site. JSON requires a CORS preflight, which the
     node never grants.
     """
-    kind = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
+    content_type = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
     from_browser = not FROM_PAGES.isdisjoint(fields)
-    if from_browser and kind != b"application/json":
+    if from_browser and content_type != b"application/json":
         raise BadRequest("bad_content_type", "Send JSON with Content-Type: application/json.", 415)
 
 
@@ -180,7 +180,9 @@ def is_own_host(host: str, names: frozenset[str]) -> bool:
     return is_local or name in names or _ENDS_IN_NUMBER.fullmatch(name) is not None
 
 
-def _is_cross_site(fields: Mapping[bytes, bytes], sent: bytes, names: frozenset[str]) -> bool:
+def _is_cross_site(
+    fields: Mapping[bytes, bytes], host_header: bytes, names: frozenset[str]
+) -> bool:
     if fields.get(b"sec-fetch-site", b"none").strip().lower() not in _OWN_SITE:
         return True
     if b"origin" not in fields:
@@ -191,7 +193,9 @@ def _is_cross_site(fields: Mapping[bytes, bytes], sent: bytes, names: frozenset[
         return True
     # A reverse proxy may have replaced the Host header. The origin then still has the name that the
     # browser used, which the configuration lists.
-    return origin.removesuffix(port) != _text(sent).removesuffix(port) and origin not in names
+    return (
+        origin.removesuffix(port) != _text(host_header).removesuffix(port) and origin not in names
+    )
 
 
 def _without_dot(name: str) -> str:

@@ -64,9 +64,9 @@ class IssuedCertificate:
 
     def renew(self) -> None:
         """Issue a new certificate for future connections."""
-        made = self._issue()
+        chain = self._issue()
         self._issued = self._seconds()
-        self._context, self.expires, _ = _make_context(made.certificate, made.key)
+        self._context, self.expires, _ = _make_context(chain.certificate, chain.key)
 
 
 @implementer(IOpenSSLContextFactory)
@@ -147,11 +147,11 @@ def load_for_clients(cert: Path, key: Path) -> Loaded:
         return _make_context(pair.certificate, pair.key)
 
 
-def read_pem_file(setting: str, path: Path, read: Callable[[bytes], str]) -> bytes:
-    """Parse a configured file with `read`, and return PEM. Raise `BadCertificate`."""
+def read_pem_file(setting: str, path: Path, parse: Callable[[bytes], str]) -> bytes:
+    """Parse a configured file with `parse`, and return PEM. Raise `BadCertificate`."""
     try:
         with path.open("rb") as file:
-            return read(file.read(FILE_BYTES_MAX)).encode()
+            return parse(file.read(FILE_BYTES_MAX)).encode()
     except OSError as error:
         raise BadCertificate(f"{setting}: {path} cannot be read: {error.strerror}.") from None
     except ValueError as error:
@@ -190,21 +190,23 @@ def _read_key(data: bytes) -> str:
 def read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
     """Load a configuration section's `cert` and `key`, sorting the leaf certificate first."""
     chain = x509.load_pem_x509_certificates(read_pem_file(f"{section}.cert", cert, read_chain))
-    private = read_pem_file(f"{section}.key", key, _read_key)
-    public = load_pem_private_key(private, None).public_key()
+    private_pem = read_pem_file(f"{section}.key", key, _read_key)
+    public_key = load_pem_private_key(private_pem, None).public_key()
 
-    def is_own(certificate: x509.Certificate) -> bool:
+    def matches_key(certificate: x509.Certificate) -> bool:
         with suppress(UnsupportedAlgorithm, ValueError):
-            return certificate.public_key() == public
+            return certificate.public_key() == public_key
         return False
 
-    if not any(map(is_own, chain)):
+    if not any(map(matches_key, chain)):
         raise BadCertificate(
             f"{section}.key: The key in {key} does not belong to the certificate in {cert}, which "
             f"is for {chain[0].subject.rfc4514_string()!r}. Use the key from its CSR."
         )
-    chain.sort(key=is_own, reverse=True)
-    return CertificateWithKey(b"".join(each.public_bytes(Encoding.PEM) for each in chain), private)
+    chain.sort(key=matches_key, reverse=True)
+    return CertificateWithKey(
+        b"".join(certificate.public_bytes(Encoding.PEM) for certificate in chain), private_pem
+    )
 
 
 @contextmanager
@@ -214,28 +216,30 @@ def explain_refusal(section: str) -> Iterator[None]:
         yield
     except (SSL.Error, TypeError, ValueError) as error:
         reason = error.args[0][-1][-1] if isinstance(error, SSL.Error) and error.args[0] else error
-        why = next((why for word, why in _WEAKNESSES.items() if word in str(reason)), "")
+        advice = next(
+            (advice for phrase, advice in _WEAKNESSES.items() if phrase in str(reason)), ""
+        )
         raise BadCertificate(
             f"{section}.cert: OpenSSL rejects the certificate ({reason}). "
-            f"{why or 'Use a certificate with an RSA, P-256 or Ed25519 key.'}"
+            f"{advice or 'Use a certificate with an RSA, P-256 or Ed25519 key.'}"
         ) from None
 
 
 def _make_context(certificates: bytes, key: bytes) -> Loaded:
     """Build the TLS context for client ports from PEM. Raise `ValueError` without a certificate."""
-    own, *chain = x509.load_pem_x509_certificates(certificates)
+    leaf, *chain = x509.load_pem_x509_certificates(certificates)
     # pyOpenSSL accepts `cryptography` objects, although Twisted's annotations do not.
     options: Any = {
         "privateKey": load_pem_private_key(key, None),
-        "certificate": own,
+        "certificate": leaf,
         "extraCertChain": chain,
     }
     context = CertificateOptions(**options).getContext()
     context.set_alpn_select_callback(_choose_protocol)
     encrypt_in_steps(context)
-    return context, own.not_valid_after_utc.timestamp(), b""
+    return context, leaf.not_valid_after_utc.timestamp(), b""
 
 
-def _choose_protocol(connection: SSL.Connection, offered: list[bytes]) -> bytes:
+def _choose_protocol(connection: SSL.Connection, client_protocols: list[bytes]) -> bytes:
     """Select an HTTP version by ALPN (RFC 7301). The handshake fails if none matches."""
-    return next((name for name in (b"http/1.1", b"http/1.0") if name in offered), b"")
+    return next((name for name in (b"http/1.1", b"http/1.0") if name in client_protocols), b"")

@@ -68,8 +68,8 @@ def report_request(request: Request, audit: Audit | None) -> None:
     site = request.site
     if site.observe is not None:
         method = request.method.decode()
-        seconds = site.reactor.seconds() - request.started
-        site.observe(request.route or "none", method, request.code, seconds, request.operation)
+        duration_s = site.reactor.seconds() - request.started
+        site.observe(request.route or "none", method, request.code, duration_s, request.operation)
     if audit is not None:
         audit(request)
 
@@ -126,7 +126,7 @@ class Channel(ResponseChannel):
         self.guest = not self.site.connections.add(self)
 
     def dataReceived(self, data: bytes) -> None:
-        began = self.site.reactor.seconds()
+        started_at = self.site.reactor.seconds()
         state = self._state
         if self._partial is not None and state is ChannelState.HEAD:
             self._continue_head(self._partial, data)
@@ -141,10 +141,10 @@ class Channel(ResponseChannel):
             self._body_data(data)
         elif state is ChannelState.DRAIN:
             self._drain(data)
-        took = self.site.reactor.seconds() - began
-        if took > COSTLY_S:
+        elapsed_s = self.site.reactor.seconds() - started_at
+        if elapsed_s > COSTLY_S:
             route = self._last_route if self._request is None else self._request.route
-            stalls.watch.note(route or "Channel.dataReceived", took)
+            stalls.watch.note(route or "Channel.dataReceived", elapsed_s)
             if not self.site.for_peers:
                 self._yield_to_others()
 
@@ -351,15 +351,15 @@ class Channel(ResponseChannel):
             return
         self._begin(head)
 
-    def _continue_head(self, partial: heads.Partial, data: bytes) -> None:
+    def _continue_head(self, partial_head: heads.Partial, data: bytes) -> None:
         try:
-            complete = partial.feed(data)
+            is_complete = partial_head.feed(data)
         except BadRequest as error:
-            self._reject_malformed(error, bytes(partial.data))
+            self._reject_malformed(error, bytes(partial_head.data))
             return
-        if complete:
+        if is_complete:
             self._partial = None
-            self._buffer = bytes(partial.data)
+            self._buffer = bytes(partial_head.data)
             self._parse_head()
         self._count()
 
@@ -368,8 +368,8 @@ class Channel(ResponseChannel):
 
         `block` holds the bytes received so far; the path in it selects the error format.
         """
-        answer = self.site.describe_error(error, heads.target(block))
-        self.send(self.site.response_bytes(answer, b"Connection: close\r\n"))
+        response = self.site.describe_error(error, heads.target(block))
+        self.send(self.site.response_bytes(response, b"Connection: close\r\n"))
         self._release_buffers()
         self._framing = None
         self._begin_drain()
@@ -384,8 +384,8 @@ class Channel(ResponseChannel):
         self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
         length = head.length
         buffer = self._buffer
-        streamed = length is None or length > COLLECT_MAX or head.expects_continue
-        if length is not None and len(buffer) >= length and (length == 0 or not streamed):
+        is_streamed = length is None or length > COLLECT_MAX or head.expects_continue
+        if length is not None and len(buffer) >= length and (length == 0 or not is_streamed):
             self._state = _HANDLING  # As `_enter`, without reading the clock.
             self._deadline.clear()
             if head.expects_continue:
@@ -399,9 +399,9 @@ class Channel(ResponseChannel):
                 self._count()
             self._serve(request)
             return
-        self._enter(ChannelState.QUEUED if streamed else ChannelState.BODY)
+        self._enter(ChannelState.QUEUED if is_streamed else ChannelState.BODY)
         self._buffer = b""
-        self._body_bytes = STREAM_BYTES if streamed else length or 0
+        self._body_bytes = STREAM_BYTES if is_streamed else length or 0
         self._waiting_since = self._progressed_at = self.site.reactor.seconds()
         self._count()
         limit = self.site.body_limit
@@ -410,7 +410,7 @@ class Channel(ResponseChannel):
         self._collected = None
         if length is not None and length > limit:
             request.answer_error(TooLarge("body", limit))
-        elif streamed:
+        elif is_streamed:
             request.body = StreamingBody(length, self, self.site.budget, self.site.spool)
         else:
             self._collected = []
@@ -420,18 +420,18 @@ class Channel(ResponseChannel):
             self._body_data(buffer)
         elif self._state is ChannelState.DRAIN and buffer:
             self._drain(buffer)
-        if streamed and not request.finished:
+        if is_streamed and not request.finished:
             self._serve(request)
 
     def _body_data(self, data: bytes) -> None:
         """Append received bytes to the body, and buffer any excess for the next request."""
         self._enter(self._state)
-        framing = self._framing
+        decoder = self._framing
         request = self._request
-        if framing is None or request is None:
+        if decoder is None or request is None:
             return
         try:
-            piece, rest = framing.receive(data)
+            piece, excess = decoder.receive(data)
         except (BadRequest, TooLarge) as error:
             self._fail_body(error)
             return
@@ -439,17 +439,17 @@ class Channel(ResponseChannel):
         if self._bytes_since_progress >= PROGRESS_BYTES:
             self._bytes_since_progress = 0
             self._progressed_at = self.site.reactor.seconds()
-        if rest is not None:
+        if excess is not None:
             if self._collected is not None:
                 self.set_read_size(self.read_bytes)
             # Set the state first. The new bytes wake the handler, which may respond at once.
             self._enter(_HANDLING)
-            self._buffer = rest
-            if rest:
+            self._buffer = excess
+            if excess:
                 self._count()
         if self._collected is not None:
             self._collected.append(piece)
-            if rest is not None:
+            if excess is not None:
                 request.body = BufferedBody(b"".join(self._collected))
                 self._collected = None
                 self._serve(request)
@@ -457,7 +457,7 @@ class Channel(ResponseChannel):
             body = request.body
             if piece:
                 body.feed(piece)
-            if rest is not None:
+            if excess is not None:
                 body.end()
 
     def _fail_body(self, error: DynamoError) -> None:
@@ -481,9 +481,9 @@ class Channel(ResponseChannel):
         if self._partial is not None:
             size += len(self._partial.data)
         if size != self.counted:
-            change = size - self.counted
+            delta_bytes = size - self.counted
             self.counted = size
-            self.site.budget.add(change)
+            self.site.budget.add(delta_bytes)
 
     def _release_buffers(self) -> None:
         self._buffer = b""
@@ -496,17 +496,17 @@ class Channel(ResponseChannel):
         if self._end_of_input or self._state is ChannelState.CLOSED:
             return
         state = self._state
-        wanted = not (
+        should_read = not (
             self._awaits_turn
             or state is ChannelState.PAUSED
             or (len(self._buffer) > PIPELINED_MAX and state in (*BETWEEN_REQUESTS, *RESPONDING))
             or (state in BETWEEN_REQUESTS and self.blocked)
         )
-        if wanted is self._reading:
+        if should_read is self._reading:
             return
-        self._reading = wanted
+        self._reading = should_read
         transport: Any = self.transport
-        if wanted:
+        if should_read:
             transport.resumeProducing()
         else:
             transport.pauseProducing()
@@ -531,24 +531,24 @@ class Channel(ResponseChannel):
         """
         if self._state in (ChannelState.DRAIN, ChannelState.CLOSED):
             # Allow the client a moment to read the response.
-            unused = self.site.reactor.seconds() - self._progressed_at >= STALLED_S
+            is_unused = self.site.reactor.seconds() - self._progressed_at >= STALLED_S
         else:
-            unused = self._state is _IDLE and not self._buffer
-        return self._deadline.expire_at - self.site.idle if unused and not self.blocked else None
+            is_unused = self._state is _IDLE and not self._buffer
+        return self._deadline.expire_at - self.site.idle if is_unused and not self.blocked else None
 
-    def stalled_since(self, slow: bool) -> float | None:
+    def stalled_since(self, include_slow: bool) -> float | None:
         """Return the time of the client's last progress, or None if not waiting for the client.
 
-        If `slow`, return when the wait began, regardless of progress.
+        If `include_slow`, return when the wait began, regardless of progress.
         """
         if self._state in RECEIVING and self._request is not None:
             body = self._request.body
-            waits = body.is_awaited if isinstance(body, StreamingBody) else True
+            is_waiting = body.is_awaited if isinstance(body, StreamingBody) else True
         else:
-            waits = self.blocked or self._partial is not None
-        if not waits:
+            is_waiting = self.blocked or self._partial is not None
+        if not is_waiting:
             return None
-        return self._waiting_since if slow else self._progressed_at
+        return self._waiting_since if include_slow else self._progressed_at
 
     def give_up(self) -> None:
         """Disconnect a stalled client, responding with `Overloaded` if it is still sending."""
@@ -578,13 +578,13 @@ class Channel(ResponseChannel):
     def _drain(self, data: bytes) -> None:
         """Discard bytes. Close the connection at the end of the body, or if there are too many."""
         self._drained += len(data)
-        ended = self._drained > self.site.drain_bytes
+        has_ended = self._drained > self.site.drain_bytes
         if self._framing is not None:
             try:
-                ended = ended or self._framing.receive(data)[1] is not None
+                has_ended = has_ended or self._framing.receive(data)[1] is not None
             except (BadRequest, TooLarge):
-                ended = True
-        if ended:
+                has_ended = True
+        if has_ended:
             self._close()
 
     def _close(self) -> None:
@@ -599,13 +599,13 @@ class Channel(ResponseChannel):
 
     def _act_on_deadline(self) -> None:
         """Handle a timeout according to the connection's state."""
-        silence = BadRequest(
+        timeout_error = BadRequest(
             "request_timeout", "Timed out waiting for the rest of the request.", 408
         )
         if self._state is ChannelState.HEAD:
-            self._reject_malformed(silence)
+            self._reject_malformed(timeout_error)
         elif self._state is ChannelState.BODY:
-            self._fail_body(silence)
+            self._fail_body(timeout_error)
         elif self._state is ChannelState.HALF_CLOSED:
             self._check_client()
         elif self._state in (_IDLE, ChannelState.DRAIN):

@@ -52,5 +52,5 @@ class ClientPorts:
     async def finish(self, seconds: float) -> None:
         """Close the ports and all connections, allowing in-flight requests `seconds` to finish."""
         await self.close()
-        finishing = [finish_site(site, seconds, self.reactor) for _, site in self.sites]
-        await gatherResults([Deferred.fromCoroutine(each) for each in finishing])
+        shutdowns = [finish_site(site, seconds, self.reactor) for _, site in self.sites]
+        await gatherResults([Deferred.fromCoroutine(shutdown) for shutdown in shutdowns])

@@ -58,7 +58,7 @@ class Connection(Protocol):
     def idle_since(self) -> float | None:
         """Return when the connection became idle, or None if it is in use."""
 
-    def stalled_since(self, slow: bool) -> float | None:
+    def stalled_since(self, include_slow: bool) -> float | None:
         """Return the time of the client's last progress, or None if not waiting for the client."""
 
     def is_client_ahead(self) -> bool:
@@ -132,26 +132,26 @@ class Connections:
         self.open.pop(channel, None)
         self.assign(channel, "")
         if not self.open and self._emptied:
-            emptied, self._emptied = self._emptied, []
-            for waiting in emptied:
-                waiting.callback(None)
+            waiters, self._emptied = self._emptied, []
+            for waiter in waiters:
+                waiter.callback(None)
 
     def when_empty(self) -> Deferred[None]:
         """Return a Deferred that fires when no connection is open."""
-        emptied: Deferred[None] = Deferred()
+        waiter: Deferred[None] = Deferred()
         if self.open:
-            self._emptied.append(emptied)
+            self._emptied.append(waiter)
         else:
-            emptied.callback(None)
-        return emptied
+            waiter.callback(None)
+        return waiter
 
     def assign(self, channel: Connection, key_id: str) -> None:
         """Attribute a connection to an authenticated access key, or to none if `key_id` is ""."""
         if channel.key_id == key_id:
             return
-        before = self._by_key.get(channel.key_id, {})
-        before.pop(channel, None)
-        if not before:
+        previous_channels = self._by_key.get(channel.key_id, {})
+        previous_channels.pop(channel, None)
+        if not previous_channels:
             self._by_key.pop(channel.key_id, None)
         channel.key_id = key_id
         if key_id:
@@ -163,60 +163,61 @@ class Connections:
     def enforce_key_limit(self, key_id: str, key_limit: int) -> bool:
         """Close an idle connection if an access key is over its limit. Return False if none is
         idle."""
-        held = self.of_key(key_id)
-        if len(held) <= key_limit:
+        channels = self.of_key(key_id)
+        if len(channels) <= key_limit:
             return True
-        idle = next((channel for channel in held if channel.idle_since() is not None), None)
-        if idle is None:
+        idle_channel = next(
+            (channel for channel in channels if channel.idle_since() is not None), None
+        )
+        if idle_channel is None:
             return False
-        self.remove(idle)
-        idle.close_now()
+        self.remove(idle_channel)
+        idle_channel.close_now()
         self.closed_idle += 1
         return True
 
     def relieve(self, size: int, harsh: bool) -> None:
-        """Disconnect stalled clients to free `size` bytes. With `harsh`, fall back to slow
-        clients."""
+        """Disconnect stalled clients to free `size` bytes. With `harsh`, also slow ones."""
         now = self._clock.seconds()
         if not self._evict_stalled(size, now) and harsh:
             self._evict_stalled(size, now, slow=True)
 
     def _close_idle(self, newcomer: Connection) -> bool:
         """Close the connections that have been idle longest. Return False if none is idle."""
-        idle = [
+        idle_channels = [
             (since, channel)
             for channel in self.open
             if (since := channel.idle_since()) is not None and channel is not newcomer
         ]
-        found = nsmallest(max(1, self.limit // IDLE_PART), idle, key=itemgetter(0))
-        for _, channel in found:
+        longest_idle = nsmallest(max(1, self.limit // IDLE_PART), idle_channels, key=itemgetter(0))
+        for _, channel in longest_idle:
             self.remove(channel)
             channel.close_now()
-        self.closed_idle += len(found)
-        return bool(found)
+        self.closed_idle += len(longest_idle)
+        return bool(longest_idle)
 
     def _evict_stalled(self, size: int, now: float, slow: bool = False) -> bool:
         """Disconnect up to `EVICTIONS_MAX` clients, longest stall first, to free `size` bytes.
 
         If `slow`, include clients that are making progress. Return True if any was disconnected.
         """
-        latest = now - (SLOW_S if slow else STALLED_S)
+        cutoff = now - (SLOW_S if slow else STALLED_S)
         if not self._stalled and now >= self._search_at[slow]:
             self._search_at[slow] = now + SCAN_INTERVAL_S
-            found = [
+            stalled_channels = [
                 (since, channel)
                 for channel in self.open
-                if (since := channel.stalled_since(slow)) is not None and since <= latest
+                if (since := channel.stalled_since(slow)) is not None and since <= cutoff
             ]
-            found.sort(key=itemgetter(0))
-            self._stalled.extend(channel for _, channel in found)
-        freed = broken = 0
-        while self._stalled and freed < size and broken < EVICTIONS_MAX:
+            stalled_channels.sort(key=itemgetter(0))
+            self._stalled.extend(channel for _, channel in stalled_channels)
+        freed_bytes = evicted_count = 0
+        while self._stalled and freed_bytes < size and evicted_count < EVICTIONS_MAX:
             channel = self._stalled.popleft()
             since = channel.stalled_since(slow) if channel in self.open else None
-            if since is not None and since <= latest and not channel.is_client_ahead():
-                freed += channel.counted + (LARGE_READ if channel.is_busy else 0)
-                broken += 1
+            if since is not None and since <= cutoff and not channel.is_client_ahead():
+                freed_bytes += channel.counted + (LARGE_READ if channel.is_busy else 0)
+                evicted_count += 1
                 channel.give_up()
-        self.broken_off += broken
-        return broken > 0
+        self.broken_off += evicted_count
+        return evicted_count > 0

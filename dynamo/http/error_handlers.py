@@ -45,8 +45,8 @@ def describe(request: Request, failure: Failure) -> Answer:
     describe_error = request.site.describe_error
     if request.access.kind not in ("everybody", "nobody"):
         describe_error = request.site.describe_authenticated_error or describe_error
-    answer: Answer = describe_error(failure.value, request.path)
-    return answer
+    response: Answer = describe_error(failure.value, request.path)
+    return response
 
 
 def log_if_unexpected(request: Request, failure: Failure) -> None:

@@ -126,5 +126,5 @@ def is_under_v1(path: bytes) -> bool:
 
 def error_headers(error: BaseException, status: int) -> list[tuple[bytes, bytes]]:
     """Return an error's API-independent response headers, such as Retry-After."""
-    own = error.http_headers if isinstance(error, DynamoError) else ()
-    return [*own, RETRY_AFTER] if status == 503 else list(own)
+    headers = error.http_headers if isinstance(error, DynamoError) else ()
+    return [*headers, RETRY_AFTER] if status == 503 else list(headers)

@@ -28,9 +28,9 @@ class FairQueue:
         self._batch_size = BATCH_MAX
         self._last: float | None = None
 
-    def run_later(self, act: Callable[[], None]) -> None:
-        """Queue `act` for a later reactor iteration."""
-        self._waiting.append(act)
+    def run_later(self, call: Callable[[], None]) -> None:
+        """Queue `call` for a later reactor iteration."""
+        self._waiting.append(call)
         if len(self._waiting) == 1 and self._last is None:
             self._last = self._clock.seconds()
             self._clock.callLater(0, self._run)

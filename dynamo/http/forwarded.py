@@ -43,7 +43,7 @@ class TrustedProxies:
     """The addresses and networks whose `X-Forwarded-*` headers are believed."""
 
     def __init__(self, networks: Iterable[str] = ()) -> None:
-        self._networks = [ip_network(each) for each in networks]
+        self._networks = [ip_network(network) for network in networks]
 
     def find_source(self, peer: str, is_tls: bool, fields: Mapping[bytes, bytes]) -> RequestSource:
         """Return the source of a request with the headers `fields` on a connection from `peer`."""
@@ -81,7 +81,7 @@ def _split_entries(fields: Mapping[bytes, bytes], name: bytes) -> list[str]:
     value = fields.get(name)
     if not value:
         return []
-    return [each.strip() for each in value.lower().decode("latin-1").split(",")[-HOPS_MAX:]]
+    return [entry.strip() for entry in value.lower().decode("latin-1").split(",")[-HOPS_MAX:]]
 
 
 def _select_entry(entries: list[str], hops: int) -> str:

@@ -41,6 +41,6 @@ async def finish_site(site: Site, seconds: float, reactor: Any) -> None:
     site.abort()
 
 
-async def within(done: Deferred[None], seconds: float, reactor: Any) -> None:
-    """Wait up to `seconds` for `done`. A timeout is not an error."""
-    await done.addTimeout(seconds, reactor, lambda result, seconds: None)
+async def within(deferred: Deferred[None], seconds: float, reactor: Any) -> None:
+    """Wait up to `seconds` for `deferred`. A timeout is not an error."""
+    await deferred.addTimeout(seconds, reactor, lambda result, seconds: None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import attrs
 from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLContextFactory, IProtocolFactory
 from twisted.internet.protocol import Factory, Protocol
@@ -32,27 +33,20 @@ FIRST_BYTE_TIMEOUT_S = 20.0
 """Timeout for the first byte of a connection."""
 
 
+@attrs.define(eq=False, slots=False)
 class OptionalTls(Factory):
-    """Wraps the factory `inside` to accept TLS, and also plaintext while `accepts_plaintext()`.
+    """Wraps a factory to accept TLS, and also plaintext while `accepts_plaintext()`.
 
     Connections count toward the limit in `connections` even before their first byte.
     """
 
-    noisy = False
+    inside: IProtocolFactory
+    tls: IOpenSSLContextFactory
+    clock: Any
+    accepts_plaintext: Callable[[], bool]
+    connections: Connections
 
-    def __init__(
-        self,
-        inside: IProtocolFactory,
-        tls: IOpenSSLContextFactory,
-        clock: Any,
-        accepts_plaintext: Callable[[], bool],
-        connections: Connections,
-    ) -> None:
-        self.inside = inside
-        self.clock = clock
-        self.accepts_plaintext = accepts_plaintext
-        self.tls = tls
-        self.connections = connections
+    noisy = False
 
     def doStart(self) -> None:
         """Also start the wrapped factory, which has its own timers."""
@@ -106,10 +100,10 @@ class _FirstByte(Protocol):
     # Methods for `Connections`.
 
     def idle_since(self) -> float | None:
-        at: float = self._timer.getTime() - FIRST_BYTE_TIMEOUT_S
-        return at
+        connected_at: float = self._timer.getTime() - FIRST_BYTE_TIMEOUT_S
+        return connected_at
 
-    def stalled_since(self, slow: bool) -> float | None:
+    def stalled_since(self, include_slow: bool) -> float | None:
         return None
 
     def is_client_ahead(self) -> bool:

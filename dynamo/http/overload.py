@@ -66,7 +66,7 @@ class OverloadDetector:
         return max(SHORT_WAIT_S, self._initial_wait_s * decay)
 
     def count_arrival(
-        self, now: float, waiting: int, longest_wait_s: float, *, is_paced: bool = False
+        self, now: float, queue_length: int, longest_wait_s: float, *, is_paced: bool = False
     ) -> None:
         """Count a new request, given the queue's length and the age of its head.
 
@@ -76,7 +76,7 @@ class OverloadDetector:
         if now - self._current.began >= PERIOD_S:
             self._end_period(now)
             backlog_s = self._queue_s if is_paced else self._backlog_s
-            if now >= self._overloaded_until and self._is_overloaded(now, waiting, backlog_s):
+            if now >= self._overloaded_until and self._is_overloaded(now, queue_length, backlog_s):
                 self._overloaded_since = now
                 self._overloaded_until = now + RECOVERY_S
                 self._initial_wait_s = longest_wait_s
@@ -100,10 +100,10 @@ class OverloadDetector:
             self._history.append(self._current)
         self._current = Period(now)
 
-    def _is_overloaded(self, now: float, waiting: int, backlog_s: float) -> bool:
+    def _is_overloaded(self, now: float, queue_length: int, backlog_s: float) -> bool:
         history = self._history
         if sum(period.arrived > GROWTH * period.started for period in history) < GROWING_PERIODS:
             return False
-        rate = sum(period.started for period in history) / (now - history[0].began)
-        abandoned = sum(period.abandoned for period in history)
-        return waiting > rate * backlog_s or abandoned > rate * ABANDONED_S
+        start_rate = sum(period.started for period in history) / (now - history[0].began)
+        abandoned_count = sum(period.abandoned for period in history)
+        return queue_length > start_rate * backlog_s or abandoned_count > start_rate * ABANDONED_S

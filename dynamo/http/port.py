@@ -115,9 +115,9 @@ class Port:
             self._lines[status] = b"HTTP/1.1 %d %s\r\nServer: %s\r\nDate: %s\r\n" % parts
         return self._lines[status]
 
-    def response_bytes(self, answer: Answer, more: bytes = b"") -> bytes:
-        """Serialize a response without a `Request`. `more` holds extra CRLF-terminated headers."""
-        fields = b"".join(b"%s: %s\r\n" % field for field in answer.headers)
-        body = b"" if answer.status in NO_BODY else answer.body
-        length = b"Content-Length: %d\r\n\r\n" % len(body)
-        return self.status_line(answer.status) + fields + more + length + body
+    def response_bytes(self, response: Answer, extra_headers: bytes = b"") -> bytes:
+        """Serialize a response without a `Request`. `extra_headers` each end in CRLF."""
+        fields = b"".join(b"%s: %s\r\n" % field for field in response.headers)
+        body = b"" if response.status in NO_BODY else response.body
+        length_header = b"Content-Length: %d\r\n\r\n" % len(body)
+        return self.status_line(response.status) + fields + extra_headers + length_header + body

@@ -24,9 +24,9 @@ def parse_query(query: bytes) -> Parameters:
 
 
 @lru_cache(maxsize=REPEATED_MAX)
-def _parse_parameter(piece: bytes) -> tuple[bytes, bytes]:
-    name, _, value = piece.partition(b"=")
-    if b"%" in piece or b"+" in piece:
+def _parse_parameter(parameter: bytes) -> tuple[bytes, bytes]:
+    name, _, value = parameter.partition(b"=")
+    if b"%" in parameter or b"+" in parameter:
         return unquote_to_bytes(name), decode_value(value)
     return name, value
 
@@ -49,4 +49,4 @@ def count_parameters(query: bytes) -> int:
 
 
 def find_values(query: bytes, name: bytes) -> list[bytes]:
-    return [value for given, value in parse_query(query) if given == name]
+    return [value for parameter_name, value in parse_query(query) if parameter_name == name]

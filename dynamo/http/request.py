@@ -166,10 +166,10 @@ class Request(WebRequest):
 
     @cached_property
     def args(self) -> dict[bytes, list[bytes]]:  # type: ignore[override]
-        found: dict[bytes, list[bytes]] = {}
+        arguments: dict[bytes, list[bytes]] = {}
         for name, value in parse_query(self.head.query):
-            found.setdefault(name, []).append(value)
-        return found
+            arguments.setdefault(name, []).append(value)
+        return arguments
 
     @property
     def age_s(self) -> float:
@@ -205,7 +205,7 @@ class Request(WebRequest):
         host = getattr(self.client, "host", "")
         return host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")
 
-    def has_client_left(self, age: float = FRESH_S) -> bool:
+    def has_client_left(self, age_s: float = FRESH_S) -> bool:
         """Return True if the client has disconnected; see `ResponseChannel.has_client_left`.
 
         Handlers call this just before a write, so it also rechecks authorization and may raise
@@ -213,7 +213,7 @@ class Request(WebRequest):
         """
         if self.access.is_provisional:
             self.access.confirm()
-        return self.is_disconnected or self.channel.has_client_left(age)
+        return self.is_disconnected or self.channel.has_client_left(age_s)
 
     def deleting(self, bucket: str, key: str, version_id: str = "") -> Deletion:
         """Return a context manager that records a file deletion for the audit log."""
@@ -223,15 +223,15 @@ class Request(WebRequest):
 
     # Responding.
 
-    def answer(self, answer: Answer) -> None:
+    def answer(self, response: Answer) -> None:
         """Send a whole response in one write."""
-        status = answer.status
-        body = answer.body
+        status = response.status
+        body = response.body
         if status in NO_BODY:
-            data = self.make_head(status, answer.headers)
+            data = self.make_head(status, response.headers)
         else:
-            length = (b"Content-Length", b"%d" % len(body))
-            data = self.make_head(status, [*answer.headers, length])
+            length_header = (b"Content-Length", b"%d" % len(body))
+            data = self.make_head(status, [*response.headers, length_header])
             if self.method != b"HEAD":
                 data += body
         self.channel.send(data)
@@ -242,14 +242,14 @@ class Request(WebRequest):
         self.channel.send(self.make_head(status, headers))
 
     def begin_endless(
-        self, status: int, headers: list[tuple[bytes, bytes]], unheard_s: float
+        self, status: int, headers: list[tuple[bytes, bytes]], ack_timeout_s: float
     ) -> None:
         """Send the headers of a response that lasts until the connection closes.
 
-        The client is disconnected if it acknowledges no data for `unheard_s`.
+        The client is disconnected if it acknowledges no data for `ack_timeout_s`.
         """
         self.channel.persistent = False
-        self.channel.expect_acknowledgements(unheard_s)
+        self.channel.expect_acknowledgements(ack_timeout_s)
         self.begin(status, headers)
 
     def offer(self, piece: bytes) -> bool:
@@ -261,11 +261,11 @@ class Request(WebRequest):
 
     async def send(self, piece: bytes, head: bytes = b"") -> None:
         """Send body data with backpressure. `head` holds response headers to send first."""
-        for at in range(0, len(piece) or bool(head), SEND_BYTES):
+        for offset in range(0, len(piece) or bool(head), SEND_BYTES):
             if self.is_disconnected:
                 return
             channel = self.channel
-            channel.send(head + piece[at : at + SEND_BYTES])  # No copy for a whole piece.
+            channel.send(head + piece[offset : offset + SEND_BYTES])  # No copy for a whole piece.
             head = b""
             if channel.blocked:
                 await waiting_for(CLIENT, channel.when_writable())
@@ -291,7 +291,9 @@ class Request(WebRequest):
             return
         if not self.startedWriting:
             fields = self.responseHeaders
-            headers = [(name, value) for name, each in fields.getAllRawHeaders() for value in each]
+            headers = [
+                (name, value) for name, values in fields.getAllRawHeaders() for value in values
+            ]
             if not fields.hasHeader(b"Content-Length"):
                 self.channel.persistent = False
             self.begin(self.code, headers)
@@ -335,12 +337,13 @@ class Request(WebRequest):
 
     def connectionLost(self, reason: Failure) -> None:
         """Cancel the handler, because the client has disconnected."""
-        self.is_disconnected, is_unfinished = True, self.running is not None
+        self.is_disconnected = True
+        is_unfinished = self.running is not None
         super().connectionLost(reason)
         if isinstance(self.body, StreamingBody):
             self.body.fail(incomplete())
-        running, self.running = self.running, None
-        if running is not None:
-            running.cancel()
+        handler_result, self.running = self.running, None
+        if handler_result is not None:
+            handler_result.cancel()
         if is_unfinished and self.site.audit is not None:
             self.site.audit(self)  # The handler may have partially completed.

@@ -209,15 +209,15 @@ class StreamingBody:
         if pieces and len(pieces[0]) == size:
             self._held -= size
             return pieces.popleft()
-        taken: list[bytes | memoryview] = []
+        parts: list[bytes | memoryview] = []
         while size and pieces:
             piece = pieces.popleft()
             if len(piece) > size:
                 pieces.appendleft(piece[size:])
-            taken.append(memoryview(piece)[:size] if len(piece) > size else piece)
-            size -= len(taken[-1])
-            self._held -= len(taken[-1])
-        return b"".join(taken)
+            parts.append(memoryview(piece)[:size] if len(piece) > size else piece)
+            size -= len(parts[-1])
+            self._held -= len(parts[-1])
+        return b"".join(parts)
 
     def _wake(self) -> None:
         waiter = self._waiter
@@ -241,11 +241,11 @@ def incomplete() -> BadRequest:
     return BadRequest("incomplete_body", "The body ended before all announced bytes had arrived.")
 
 
-async def read_all(body: ByteSource, limit: int, what: str = "body") -> bytes:
-    """Read a whole body. Raise `TooLarge`, labelled with `what`, above `limit` bytes."""
+async def read_all(body: ByteSource, limit: int, label: str = "body") -> bytes:
+    """Read a whole body. Raise `TooLarge`, with `label`, above `limit` bytes."""
     if body.length is not None and body.length > limit:
-        raise TooLarge(what, limit)
+        raise TooLarge(label, limit)
     data = await body.read(limit + 1)
     if len(data) > limit:
-        raise TooLarge(what, limit)
+        raise TooLarge(label, limit)
     return data

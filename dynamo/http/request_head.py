@@ -108,9 +108,9 @@ class _Seen:
                 "headers_too_large", f"The request has more than {FIELDS_MAX} header lines.", 431
             )
         name = name.lower()
-        earlier = self.fields.get(name)
+        previous_value = self.fields.get(name)
         # Join repeated headers with commas (RFC 9110 §5.3), as S3 signatures also do.
-        self.fields[name] = value if earlier is None else earlier + b"," + value
+        self.fields[name] = value if previous_value is None else previous_value + b"," + value
 
 
 def parse(block: bytes) -> RequestHead:
@@ -118,14 +118,14 @@ def parse(block: bytes) -> RequestHead:
 
     Raise `BadHead`, or another `BadRequest` if there are too many headers.
     """
-    seen = _Seen()
-    parser = HttpRequestParser(seen)
+    collector = _Seen()
+    parser = HttpRequestParser(collector)
     if not block.isascii():
-        line, end, rest = block.partition(b"\r\n")
-        block = _escaped(line) + end + rest
+        request_line, separator, header_lines = block.partition(b"\r\n")
+        block = _escaped(request_line) + separator + header_lines
     _feed(parser, block + END)
-    target = seen.target
-    fields = seen.fields
+    target = collector.target
+    fields = collector.fields
     version = parser.get_http_version()
     if not target or not version.startswith("1."):
         raise BadHead(BAD_LINE)
@@ -145,7 +145,8 @@ def parse(block: bytes) -> RequestHead:
         # In an absolute-form target, the host overrides the Host header (RFC 9112 §3.2.2).
         if not url["host"] or not is_host(url["host"]):
             raise BadHead("The URL must have one host, with or without a port, and no user name.")
-        fields[b"host"], target = url["host"], b"/" + url["rest"]
+        fields[b"host"] = url["host"]
+        target = b"/" + url["rest"]
     try:
         length = int(fields.get(b"content-length", 0)) if encoding is None else None
     except ValueError:
@@ -192,12 +193,12 @@ class Partial:
         self._parser = HttpRequestParser(_Seen())
         self._in_target = True
 
-    def feed(self, more: bytes) -> bool:
+    def feed(self, piece: bytes) -> bool:
         """Append bytes. Return True once the headers are complete; raise `BadHead` if invalid."""
         data = self.data
-        searched = max(0, len(data) - len(END) + 1)
-        data += more
-        if data.find(END, searched, BYTES_MAX + len(END)) >= 0:
+        search_start = max(0, len(data) - len(END) + 1)
+        data += piece
+        if data.find(END, search_start, BYTES_MAX + len(END)) >= 0:
             return True
         if len(data) > BYTES_MAX:
             if data.find(b"\r\n", 0, BYTES_MAX) < 0:
@@ -205,10 +206,10 @@ class Partial:
             detail = f"The request headers are larger than {BYTES_MAX} bytes."
             raise BadRequest("headers_too_large", detail, 431)
         if self._in_target:
-            line, end, rest = more.partition(b"\r")
-            self._in_target = not end
-            more = _escaped(line) + end + rest
-        _feed(self._parser, more)
+            line, separator, rest = piece.partition(b"\r")
+            self._in_target = not separator
+            piece = _escaped(line) + separator + rest
+        _feed(self._parser, piece)
         return False
 
 
@@ -231,5 +232,5 @@ def _feed(parser: HttpRequestParser, data: bytes) -> None:
     except HttpParserError as error:
         if isinstance(error.__context__, BadRequest):
             raise error.__context__ from None  # Raised by `on_header`.
-        found = (reason for pattern, reason in REASONS if re.search(pattern, str(error).lower()))
-        raise BadHead(next(found, BAD_LINE)) from None
+        reasons = (reason for pattern, reason in REASONS if re.search(pattern, str(error).lower()))
+        raise BadHead(next(reasons, BAD_LINE)) from None

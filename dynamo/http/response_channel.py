@@ -45,11 +45,11 @@ TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 TCP_ESTABLISHED = 1
 
 
-def has_ended(handle: socket.socket) -> bool:
+def has_ended(sock: socket.socket) -> bool:
     """Return True if either side has closed a TCP connection, even with unread data. Linux only."""
     if sys.platform != "linux":
         return False
-    return handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
 
 
 def close_now(tcp: Connection) -> None:
@@ -158,9 +158,9 @@ class ResponseChannel(Protocol):
         A close and a half-close look alike, but only a closed socket responds to data with a reset.
         """
         if self._tcp is not None and not self._is_first_byte_sent:
-            silent_at = self.silent_at
+            earliest_sent_at = self.silent_at
             self.send(b"H")
-            self.silent_at = silent_at
+            self.silent_at = earliest_sent_at
             self._is_first_byte_sent = True
 
     def is_reset(self) -> bool:
@@ -175,9 +175,9 @@ class ResponseChannel(Protocol):
     def expect_acknowledgements(self, seconds: float) -> None:
         """Set TCP_USER_TIMEOUT. By default, Linux retransmits for about 15 minutes."""
         if self._tcp is not None and sys.platform == "linux":
-            number = socket.TCP_USER_TIMEOUT
-            value = int(seconds * 1000)
-            self._tcp.socket.setsockopt(socket.IPPROTO_TCP, number, value)
+            option = socket.TCP_USER_TIMEOUT
+            timeout_ms = int(seconds * 1000)
+            self._tcp.socket.setsockopt(socket.IPPROTO_TCP, option, timeout_ms)
 
     def stays_open(self) -> bool:
         """Return True if another request may follow on this connection."""
@@ -209,10 +209,10 @@ class ResponseChannel(Protocol):
         """
         if sys.platform != "linux":
             return
-        handle = self.find_socket()
-        if handle is not None:
+        sock = self.find_socket()
+        if sock is not None:
             with suppress(OSError):
-                handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
     def takes_direct_writes(self) -> bool:
         """Return True if the caller may bypass this channel and write directly to the socket."""
@@ -220,25 +220,25 @@ class ResponseChannel(Protocol):
 
     def find_socket(self) -> Any:
         """Return the socket, or None in tests without one."""
-        handle = getattr(tcp_below(self.transport), "getHandle", None)
-        return None if handle is None else handle()
+        get_handle = getattr(tcp_below(self.transport), "getHandle", None)
+        return None if get_handle is None else get_handle()
 
-    def has_client_left(self, age: float = FRESH_S) -> bool:
-        """Return True if the request may be `age` seconds old and its client has disconnected.
+    def has_client_left(self, age_s: float = FRESH_S) -> bool:
+        """Return True if the request may be `age_s` seconds old and its client has disconnected.
 
         After a process or network stall, the socket may hold both the request and the FIN. The
         reactor delivers the request first, so peek at the socket. A half-close also counts.
         """
-        if self.site.reactor.seconds() - self.silent_at < age:
+        if self.site.reactor.seconds() - self.silent_at < age_s:
             return False
-        handle = self.find_socket()
-        if handle is None:
+        sock = self.find_socket()
+        if sock is None:
             return False
         try:
             if (self._is_secure or self._tcp is not None) and sys.platform == "linux":
                 # Peeking would find an unread body or the TLS close_notify instead of EOF.
-                return has_ended(handle)
-            return not handle.recv(1, socket.MSG_PEEK)
+                return has_ended(sock)
+            return not sock.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
             return False
         except OSError:
@@ -246,15 +246,15 @@ class ResponseChannel(Protocol):
 
     def is_client_ahead(self) -> bool:
         """Return True if the socket is ready, but the reactor has not serviced it yet."""
-        handle = self.find_socket()
-        if handle is None or handle.fileno() < 0:
+        sock = self.find_socket()
+        if sock is None or sock.fileno() < 0:
             return False
         if self.blocked:
             poll = select.poll()
-            poll.register(handle, select.POLLOUT)
+            poll.register(sock, select.POLLOUT)
             return [events for _, events in poll.poll(0)] == [select.POLLOUT]
-        unread = fcntl.ioctl(handle, termios.FIONREAD, bytes(4))
-        return int.from_bytes(unread, sys.byteorder) >= AHEAD_BYTES
+        unread_count = fcntl.ioctl(sock, termios.FIONREAD, bytes(4))
+        return int.from_bytes(unread_count, sys.byteorder) >= AHEAD_BYTES
 
     def when_writable(self) -> Deferred[None]:
         """Return a Deferred that fires when writing may resume, or is cancelled on disconnect."""
@@ -270,9 +270,9 @@ class ResponseChannel(Protocol):
         self.blocked = False
         self.unsent = 0
         self.blocked_changed()
-        unblocked, self._unblocked = self._unblocked, None
-        if unblocked is not None:
-            unblocked.callback(None)
+        waiter, self._unblocked = self._unblocked, None
+        if waiter is not None:
+            waiter.callback(None)
 
     def stopProducing(self) -> None:
         """Do nothing, because `connectionLost` follows."""
@@ -282,9 +282,9 @@ class ResponseChannel(Protocol):
 
     def release(self) -> None:
         """Cancel any pending `when_writable` after a disconnect."""
-        unblocked, self._unblocked = self._unblocked, None
-        if unblocked is not None:
-            unblocked.cancel()
+        waiter, self._unblocked = self._unblocked, None
+        if waiter is not None:
+            waiter.cancel()
 
     def _forget(self, _: Deferred[None]) -> None:
         self._unblocked = None

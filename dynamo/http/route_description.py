@@ -45,9 +45,9 @@ _ATTRIBUTE = "operation"
 _NONE: Named = MappingProxyType({})
 
 
-def about(kind: Any, text: str, **limits: Any) -> Any:
+def about(annotation: Any, description: str, **constraints: Any) -> Any:
     """Annotate a type with a description and `msgspec.Meta` constraints, such as `ge=1`."""
-    return Annotated[kind, Meta(description=text, **limits)]
+    return Annotated[annotation, Meta(description=description, **constraints)]
 
 
 @attrs.frozen
@@ -59,9 +59,10 @@ class Returned:
     headers: Named = _NONE
 
 
-def _as_returned(answers: Mapping[int, type | Returned]) -> dict[int, Returned]:
+def _as_returned(responses: Mapping[int, type | Returned]) -> dict[int, Returned]:
     return {
-        s: each if isinstance(each, Returned) else Returned(each) for s, each in answers.items()
+        status: spec if isinstance(spec, Returned) else Returned(spec)
+        for status, spec in responses.items()
     }
 
 

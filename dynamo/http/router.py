@@ -113,21 +113,21 @@ class Router:
         result: Any
         if not site.for_peers:
             request.timeline = timeline.Timeline(site.reactor.seconds, request.begun)
-        outer = timeline.current.set(request.timeline)
+        context_token = timeline.current.set(request.timeline)
         try:
             site.guard(request.head)
-            found = self._fixed.get((request.method, request.path)) or self._match(request)
-            app, endpoint, arguments, request.route, request.description = found
-            checked = self._admit(request, arguments)
+            route_match = self._fixed.get((request.method, request.path)) or self._match(request)
+            app, endpoint, arguments, request.route, request.description = route_match
+            authorization = self._admit(request, arguments)
             execute: Callable[..., Any] = app.execute_endpoint
-            if checked is None:
+            if authorization is None:
                 result = execute(endpoint, request, **arguments)
             else:
-                run = partial(execute, endpoint, request, **arguments)
-                result = Deferred.fromCoroutine(_run_after(checked, run))
+                run_handler = partial(execute, endpoint, request, **arguments)
+                result = Deferred.fromCoroutine(_run_after(authorization, run_handler))
         except Exception:
             result = Failure()
-        timeline.current.reset(outer)
+        timeline.current.reset(context_token)
         _answer(result, request, _handlers_of(app))
 
     def _match(self, request: Request) -> Match:
@@ -141,10 +141,10 @@ class Router:
         rule, arguments = self._routes.match(path, method, return_rule=True)
         index, endpoint = rule.endpoint
         app = self._apps[index]
-        found = app, endpoint, arguments, rule.rule, description_of(app.endpoints[endpoint])
+        route_match = app, endpoint, arguments, rule.rule, description_of(app.endpoints[endpoint])
         if not arguments and rule.rule == path and rule.methods is not None:
-            self._fixed[request.method, request.path] = found
-        return found
+            self._fixed[request.method, request.path] = route_match
+        return route_match
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
         """Reject stale writes, then return the result of `Gate.check`."""
@@ -160,11 +160,11 @@ class Router:
             raise
 
 
-async def _run_after(checked: Awaitable[None], run: Callable[[], Any]) -> Any:
+async def _run_after(authorization: Awaitable[None], run_handler: Callable[[], Any]) -> Any:
     """Run a handler after asynchronous authorization."""
     with rejecting():
-        await checked
-    result = run()
+        await authorization
+    result = run_handler()
     return await result if isinstance(result, Deferred) else result
 
 
@@ -216,7 +216,7 @@ def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
 
     Werkzeug takes milliseconds to compile a route, so simulated nodes share the cached result.
     """
-    joined = Map(
+    url_map = Map(
         strict_slashes=False,
         merge_slashes=False,
         redirect_defaults=False,
@@ -227,5 +227,5 @@ def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
             copy = rule.empty()
             copy.strict_slashes = copy.merge_slashes = False
             copy.endpoint = (index, rule.endpoint)
-            joined.add(copy)
-    return joined.bind("node", "")
+            url_map.add(copy)
+    return url_map.bind("node", "")

@@ -33,34 +33,34 @@ class ApiRoutes(Klein):
         self.error_handlers: list[tuple[tuple[type[Exception], ...], Any]] = []
 
     def __get__(self, instance: Any, owner: object) -> ApiRoutes:
-        bound = super().__get__(instance, owner)
-        assert isinstance(bound, ApiRoutes)
-        bound.error_handlers = self.error_handlers
-        return bound
+        bound_app = super().__get__(instance, owner)
+        assert isinstance(bound_app, ApiRoutes)
+        bound_app.error_handlers = self.error_handlers
+        return bound_app
 
-    def handle_errors(self, first: Any, *more: type[Exception]) -> Any:  # type: ignore[override]
+    def handle_errors(self, handler_or_type: Any, *more_types: type[Exception]) -> Any:  # type: ignore[override]
         """Register an error handler for all exceptions or for some kinds, as Klein does."""
-        register = super().handle_errors(first, *more)
-        if not isinstance(first, type):
+        register = super().handle_errors(handler_or_type, *more_types)
+        if not isinstance(handler_or_type, type):
             return register  # Klein has called this method again, with `Exception`.
 
-        def register_here(handler: Any) -> Any:
+        def register_and_record(handler: Any) -> Any:
             wrapped = register(handler)
-            self.error_handlers.append(((first, *more), wrapped))
+            self.error_handlers.append(((handler_or_type, *more_types), wrapped))
             return wrapped
 
-        return register_here
+        return register_and_record
 
     def bound_error_handlers(self) -> Iterator[Callable[[Any, Failure], Any]]:
         """Yield the error handlers in order. Each passes through failures that it does not
         handle."""
-        for kinds, handler in self.error_handlers:
-            yield partial(self._handle_error, kinds, handler)
+        for error_types, handler in self.error_handlers:
+            yield partial(self._handle_error, error_types, handler)
 
     def _handle_error(
-        self, kinds: tuple[type[Exception], ...], handler: Any, request: Any, failure: Failure
+        self, error_types: tuple[type[Exception], ...], handler: Any, request: Any, failure: Failure
     ) -> Any:
-        if not isinstance(failure.value, kinds):
+        if not isinstance(failure.value, error_types):
             return failure
         return self.execute_error_handler(handler, request, failure)
 

@@ -22,54 +22,58 @@ class SharedPage:
     Rendering always starts after a request arrives, so results are never stale.
     """
 
-    def __init__(self, clock: Any, pieces: Callable[[], Iterable[bytes]]) -> None:
+    def __init__(self, clock: Any, render: Callable[[], Iterable[bytes]]) -> None:
         self._clock = clock
-        self._pieces = pieces
+        self._pieces = render
         self._waiters: list[Deferred[bytes]] = []
         self._busy = False
         self._cooldown_until = 0.0
 
     def get(self) -> Deferred[bytes]:
-        asked: Deferred[bytes] = Deferred()
-        self._waiters.append(asked)
+        waiter: Deferred[bytes] = Deferred()
+        self._waiters.append(waiter)
         if not self._busy:
             self._busy = True
             self._begin()
-        return asked
+        return waiter
 
     @timed
     def _begin(self) -> None:
-        rest = self._cooldown_until - self._clock.seconds()
-        if rest > 0:
-            self._clock.callLater(rest, self._begin)
+        cooldown_s = self._cooldown_until - self._clock.seconds()
+        if cooldown_s > 0:
+            self._clock.callLater(cooldown_s, self._begin)
             return
-        asked, self._waiters = self._waiters, []
-        self._render_slice(iter(self._pieces()), [], asked, 0.0)
+        waiters, self._waiters = self._waiters, []
+        self._render_slice(iter(self._pieces()), [], waiters, 0.0)
 
     @timed
     def _render_slice(
-        self, left: Iterator[bytes], done: list[bytes], asked: list[Deferred[bytes]], cost: float
+        self,
+        pieces: Iterator[bytes],
+        rendered: list[bytes],
+        waiters: list[Deferred[bytes]],
+        spent_s: float,
     ) -> None:
-        """Render for one time slice. When the page is complete, fire the Deferreds in `asked`."""
-        began = now = self._clock.seconds()
+        """Render for one time slice. When the page is complete, fire the Deferreds in `waiters`."""
+        started_at = now = self._clock.seconds()
         result: bytes | Failure
         try:
-            for piece in left:
-                done.append(piece)
+            for piece in pieces:
+                rendered.append(piece)
                 now = self._clock.seconds()
-                if now - began > SLICE_S:
+                if now - started_at > SLICE_S:
                     self._clock.callLater(
-                        0, self._render_slice, left, done, asked, cost + now - began
+                        0, self._render_slice, pieces, rendered, waiters, spent_s + now - started_at
                     )
                     return
-            result = b"".join(done)
+            result = b"".join(rendered)
         except Exception:
             result = Failure()
         now = self._clock.seconds()
-        self._cooldown_until = now + COOLDOWN_FACTOR * (cost + now - began)
+        self._cooldown_until = now + COOLDOWN_FACTOR * (spent_s + now - started_at)
         self._busy = bool(self._waiters)
         if self._busy:
             self._clock.callLater(0, self._begin)
-        for waiting in asked:
-            if not waiting.called:
-                waiting.callback(result)
+        for waiter in waiters:
+            if not waiter.called:
+                waiter.callback(result)

@@ -46,16 +46,20 @@ class Slot:
 
 
 class Spool:
-    """A temporary file for stalled uploads. `spare` is the disk space to leave free, in bytes."""
+    """A temporary file for stalled uploads. `spare_bytes` is the disk space to leave free."""
 
     def __init__(
-        self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes], spare: int = 0
+        self,
+        folder: Path,
+        in_thread: Run,
+        random_bytes: Callable[[int], bytes],
+        spare_bytes: int = 0,
     ) -> None:
         self._folder = folder
         self._in_thread = in_thread
         self._random_bytes = random_bytes
         self._file: IO[bytes] | None = None
-        self._spare = spare
+        self._spare = spare_bytes
         # Allocate low offsets first, because some file systems lack sparse files.
         self._free = list(reversed(range(SLOTS_MAX)))
 
@@ -107,15 +111,15 @@ class Spool:
         Otherwise a late write could overwrite another upload's data.
         """
         assert self._file is not None
-        file = self._file.fileno()
+        fd = self._file.fileno()
         result: Deferred[T] = Deferred()
 
-        def end(outcome: T | Failure) -> None:
+        def finish(outcome: T | Failure) -> None:
             self.free(slot)
             result.callback(outcome)
 
         slot.users += 1
-        self._in_thread(lambda: call(file)).addBoth(end)
+        self._in_thread(lambda: call(fd)).addBoth(finish)
         return result
 
 
@@ -124,19 +128,20 @@ def _crypt(slot: Slot, data: bytes) -> bytes:
     return Cipher(algorithms.AES(slot.key), modes.CTR(bytes(16))).encryptor().update(data)
 
 
-def _write(file: int, slot: Slot, pieces: Sequence[bytes], spare: int) -> None:
-    disk = os.fstatvfs(file)
-    if disk.f_bavail * disk.f_frsize < spare + SLOT_BYTES:
+def _write(fd: int, slot: Slot, pieces: Sequence[bytes], spare_bytes: int) -> None:
+    disk = os.fstatvfs(fd)
+    if disk.f_bavail * disk.f_frsize < spare_bytes + SLOT_BYTES:
         raise OSError("The disk is nearly full.")
     data = _crypt(slot, b"".join(pieces))
-    slot.size, slot.digest = len(data), blake3(data).digest()
-    if os.pwrite(file, data, slot.number * SLOT_BYTES) < len(data):
+    slot.size = len(data)
+    slot.digest = blake3(data).digest()
+    if os.pwrite(fd, data, slot.number * SLOT_BYTES) < len(data):
         raise OSError("The disk is full.")
 
 
-def _read(file: int, slot: Slot) -> bytes | None:
+def _read(fd: int, slot: Slot) -> bytes | None:
     try:
-        data = os.pread(file, slot.size, slot.number * SLOT_BYTES)
+        data = os.pread(fd, slot.size, slot.number * SLOT_BYTES)
     except OSError:
         return None
     return _crypt(slot, data) if blake3(data).digest() == slot.digest else None

@@ -129,18 +129,18 @@ class TlsTransport(Protocol):
     def _receive(self, data: bytes) -> None:
         """Deliver the plaintext of all complete records, then handle TLS alerts and errors."""
         records: list[bytes] = []
-        is_over = is_done = False
+        has_close_notify = is_plain_record = False
         try:
             if self._is_established and _is_one_record(data):
-                is_done = self._decrypt_one(data, records)
+                is_plain_record = self._decrypt_one(data, records)
             elif len(data) <= STEP_BYTES:
                 self._decrypt(data, records)
             else:
                 view = memoryview(data)
-                for at in range(0, len(data), STEP_BYTES):
-                    self._decrypt(view[at : at + STEP_BYTES], records)
+                for offset in range(0, len(data), STEP_BYTES):
+                    self._decrypt(view[offset : offset + STEP_BYTES], records)
         except SSL.ZeroReturnError:
-            is_over = True
+            has_close_notify = True
         except SSL.Error:
             self._error = Failure()
         if records and not self.disconnecting:
@@ -150,9 +150,9 @@ class TlsTransport(Protocol):
         if self._error is not None:
             self._close()
             return
-        if not is_done:
+        if not is_plain_record:
             self._send(self._take_output())
-        if is_over:
+        if has_close_notify:
             self._end_input()
         elif self._unsent:
             self._flush()
@@ -229,14 +229,14 @@ class TlsTransport(Protocol):
         while unsent and size < SEND_BYTES:
             data = unsent[0]
             try:
-                taken = self._tls.send(memoryview(data)[:STEP_BYTES])
+                accepted_bytes = self._tls.send(memoryview(data)[:STEP_BYTES])
             except SSL.WantReadError:
                 break  # The peer is renegotiating.
-            if taken < len(data):
-                unsent[0] = memoryview(data)[taken:]
+            if accepted_bytes < len(data):
+                unsent[0] = memoryview(data)[accepted_bytes:]
             else:
                 unsent.popleft()
-            size += taken
+            size += accepted_bytes
             output.append(self._tls.bio_read(_OUTPUT_BYTES))
             if len(output[-1]) == _OUTPUT_BYTES:
                 output += self._take_output()  # The peer negotiated small records.

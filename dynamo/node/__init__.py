@@ -78,7 +78,7 @@ def makeNode(
 def open_data_directory(
     config: Config,
     reactor: Any,
-    on_damage: Callable[[str], object] = lambda why: None,
+    on_damage: Callable[[str], object] = lambda reason: None,
     host: Preparation | None = None,
 ) -> LocalDisk:
     """Open `node.data_dir`, after recording what later starts must know about its settings."""

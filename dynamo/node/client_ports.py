@@ -35,7 +35,7 @@ def build_client_ports(
     """Build the ports without opening them. `gate` is None without access control, and `s3` without
     an S3 port. `inherited_access` guards a new node that may yet have to require keys."""
     settings = kernel.settings
-    serve = kernel.limits.serve_clients
+    make_site = kernel.limits.serve_clients
     reactor = kernel.env.reactor
     listen = settings.listen
     (api_guard, s3_guard) = _guards(kernel)
@@ -44,17 +44,17 @@ def build_client_ports(
     describe_api_error = partial(describe_error_elsewhere, node=node if gate is None else "")
     gate = gate or inherited_access
     if listen.admin is not None:
-        sites.append((listen.admin, serve(apps, api_guard, gate, describe_api_error)))
+        sites.append((listen.admin, make_site(apps, api_guard, gate, describe_api_error)))
         gate = NoAdminRoutes(gate)
-    sites.append((listen.api, serve(apps, api_guard, gate, describe_api_error)))
+    sites.append((listen.api, make_site(apps, api_guard, gate, describe_api_error)))
     for _, site in sites:
         site.describe_authenticated_error = partial(describe_error_elsewhere, node=node)
     if listen.s3 is not None and s3 is not None:
-        sites.append((listen.s3, serve([s3], s3_guard, inherited_access, describe_error)))
+        sites.append((listen.s3, make_site([s3], s3_guard, inherited_access, describe_error)))
     for _, site in sites:
         site.trusted_proxies = TrustedProxies(trusted_proxies)
 
-    def factory_of(site: Site) -> Any:
+    def make_factory(site: Site) -> Any:
         if certificate is None:
             return site
         # Plain HTTP is allowed for local clients, such as health checks, and when access control is
@@ -62,7 +62,7 @@ def build_client_ports(
         accepts_plaintext = settings.tls.cert is None or not settings.tls.required
         return OptionalTls(site, certificate, reactor, lambda: accepts_plaintext, site.connections)
 
-    return ClientPorts(reactor, sites, factory_of)
+    return ClientPorts(reactor, sites, make_factory)
 
 
 def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
@@ -71,10 +71,12 @@ def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
     listen = settings.listen
     advertise = settings.advertise
     names = settings.host_names
-    apis = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
-    s3 = {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
-    sites = site_hosts(kernel)
-    return guard_clients(names, s3 - apis), guard_s3(names, apis - s3, sites.is_visit)
+    api_ports = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
+    s3_ports = {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
+    websites = site_hosts(kernel)
+    return guard_clients(names, s3_ports - api_ports), guard_s3(
+        names, api_ports - s3_ports, websites.is_visit
+    )
 
 
 def site_hosts(kernel: Kernel) -> SiteHosts:

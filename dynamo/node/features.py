@@ -113,13 +113,13 @@ def build_seams(config: Config, env: Environment) -> ExtensionPoints:
 def _build_coordinator_seams(
     config: Config, env: Environment, replicas: Replicas
 ) -> CoordinatorExtensions:
-    sealing = SealingKeys(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
+    sealing_keys = SealingKeys(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
     return CoordinatorExtensions(
         versioned=VersionedFiles(replicas),
         conditional=ConditionalWriter(replicas),
         quotas=Quotas(replicas.totals),
         locks=BucketLocks(),
-        cipher=Encryption(sealing, env.random_bytes),
+        cipher=Encryption(sealing_keys, env.random_bytes),
         coded=build_downloads(replicas, env),
     )
 
@@ -135,8 +135,8 @@ class Features:
         assert isinstance(coordinator.extensions.cipher, Encryption)
         self.encryption = coordinator.extensions.cipher
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
-        forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
-        kernel.replica.local.handlers.update(forwarded.handlers())
+        legacy_requests = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
+        kernel.replica.local.handlers.update(legacy_requests.handlers())
         self.audit = _add_observers(kernel).audit
         day_s = config.lifecycle.day_seconds
         kernel.background.add(
@@ -145,27 +145,29 @@ class Features:
         self.feed = _add_feed(kernel, config)
         self.changes = self.feed.reader
         self.acceptor = _add_conditions(kernel)
-        sealing = self.encryption.sealing
-        self.webhooks = WebhookRegistry(config.events.webhooks, coordinator.buckets, sealing)
+        sealing_keys = self.encryption.sealing
+        self.webhooks = WebhookRegistry(config.events.webhooks, coordinator.buckets, sealing_keys)
         own_ports = OwnPorts(config, kernel.cluster.view)
-        http = HttpClients(kernel.env.reactor, own_ports, config.proxies)
+        http_clients = HttpClients(kernel.env.reactor, own_ports, config.proxies)
         self.mirrors, self.deliveries = _add_deliveries(
-            kernel, config, self.changes, self.encryption, self.webhooks, http
+            kernel, config, self.changes, self.encryption, self.webhooks, http_clients
         )
         kernel.env.metrics.add_gauges(partial(backup_readings, coordinator))
         self.erasure_coding = ErasureCoding(kernel)
         _add_scrub(kernel, self.erasure_coding)
         self.processes = _add_processes(kernel)
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
-        self.access = AccessControl(kernel, preparation, sealing)
+        self.access = AccessControl(kernel, preparation, sealing_keys)
         kernel.replica.local.handlers.update(self.access.setup.handlers())
-        self.identity = IdentityService(self.access, http)
+        self.identity = IdentityService(self.access, http_clients)
         self.salvage = DiskSalvage(kernel, self.erasure_coding.rebalance)
         kernel.replica.local.handlers.update(self.salvage.handlers())
         self.bootstrap = Bootstrap(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
         )
-        self.secret = SecretChanges(kernel, OwnSecrets(kernel, preparation, sealing), sealing)
+        self.secret = SecretChanges(
+            kernel, OwnSecrets(kernel, preparation, sealing_keys), sealing_keys
+        )
         kernel.replica.local.handlers.update(self.secret.handlers())
         obstacles = LocalObstacles(kernel, preparation, self.access.keys.table)
         kernel.replica.local.handlers[ObstaclesRead] = obstacles.answer
@@ -283,7 +285,7 @@ def _add_observers(kernel: Kernel) -> RequestObservers:
     observers = kernel.extensions.audit
     handlers = kernel.replica.local.handlers
     assert isinstance(observers, RequestObservers)
-    handlers[AuditSearch] = lambda asked: Deferred.fromCoroutine(observers.audit.search(asked))
+    handlers[AuditSearch] = lambda query: Deferred.fromCoroutine(observers.audit.search(query))
     handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
     return observers
 
@@ -334,14 +336,16 @@ def _add_deliveries(
     feed: FeedReader,
     encryption: Encryption,
     registry: WebhookRegistry,
-    http: HttpClients,
+    http_clients: HttpClients,
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
     events = config.events
     coordinator = kernel.coordinator
-    webhooks = Webhooks(registry, http, kernel.cluster.agreed_clock.wall_ms)
-    mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
-    service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)
+    webhooks = Webhooks(registry, http_clients, kernel.cluster.agreed_clock.wall_ms)
+    mirrors = Mirrors(coordinator, encryption, http_clients, events.keep_seconds)
+    service = DeliveryService(
+        coordinator, feed, http_clients, (webhooks, mirrors), events.keep_seconds
+    )
     kernel.replica.local.handlers.update(service.handlers())
     kernel.background.add(tombstone_keepers=[CopiedDeletes(kernel.storage.buckets)])
     kernel.env.metrics.add_gauges(partial(delivery_readings, service))

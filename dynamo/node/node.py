@@ -65,11 +65,11 @@ class Node(Service):
             if not is_supervised:
                 self.client_ports.open()
         except (CannotListenError, OSError) as error:
-            why = str(error)
+            reason = str(error)
             if isinstance(error, OSError) and error.filename:
-                why = f"{error.filename} cannot be used ({error.strerror}). "
-                why += f"{remedy(error.errno).capitalize()}."
-            raise DynamoError(why) from None
+                reason = f"{error.filename} cannot be used ({error.strerror}). "
+                reason += f"{remedy(error.errno).capitalize()}."
+            raise DynamoError(reason) from None
         if self.config.node.process == 0:  # Only the primary process logs this.
             greet(self.config, asks_for_keys=self.features.access.asks_for_keys)
         self.features.start()

@@ -52,15 +52,15 @@ class Ops:
         cluster = kernel.cluster
         store = UsageStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
-        self._codes = codes = features.erasure_coding.forecasts
+        self._codes = forecasts = features.erasure_coding.forecasts
         totals = kernel.coordinator.totals
-        room = CapacityWatch(store, totals, storage.buckets, storage.node_state, codes)
+        capacity = CapacityWatch(store, totals, storage.buckets, storage.node_state, forecasts)
         examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)
         redundancy = RedundancyWatch(kernel.redundancy, env.reactor)
         self.self_check = SelfCheck(
             kernel,
             examiner,
-            room,
+            capacity,
             redundancy,
             features.processes,
             [IdentityProblems(cluster.view), *features.problem_sources],
@@ -70,10 +70,12 @@ class Ops:
         view = cluster.view
         name = config.cluster.name
         self._notices = notices = ClusterNotices(view, env.reactor)
-        watch = ClusterWatch(notices.events, view, self._problems, notices.hear, env.reactor)
+        cluster_watch = ClusterWatch(
+            notices.events, view, self._problems, notices.hear, env.reactor
+        )
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
-        boot = cluster.identity.boot
-        self.streams = EventStreams(notices.events, watch.look, env.reactor, boot, hello)
+        boot_id = cluster.identity.boot
+        self.streams = EventStreams(notices.events, cluster_watch.look, env.reactor, boot_id, hello)
         env.metrics.add_gauges(partial(readings, kernel))
         env.metrics.add_gauges(self.self_check.readings)
 
@@ -81,27 +83,27 @@ class Ops:
         """Yield the web applications for operators."""
         kernel = self._kernel
         config = self._config
-        check = self.self_check
+        self_check = self.self_check
         env = kernel.env
         view = kernel.cluster.view
-        changes = kernel.cluster.ring_changes
+        ring_changes = kernel.cluster.ring_changes
         notices = self._notices
-        underway = partial(change_progress, kernel)
-        yield OperatorApi(kernel, config, check, asks_for_keys=self._asks_for_keys).app
-        n = config.replication.n
+        read_progress = partial(change_progress, kernel)
+        yield OperatorApi(kernel, config, self_check, asks_for_keys=self._asks_for_keys).app
+        replica_count = config.replication.n
         yield RingApi(
             view,
-            changes,
+            ring_changes,
             kernel.redundancy,
-            underway,
+            read_progress,
             env.in_thread,
-            n,
+            replica_count,
             view.copy_counts,
             self._codes,
         ).app
-        yield RedundancyApi(check.redundancy).app
+        yield RedundancyApi(self_check.redundancy).app
         yield ProblemsApi(self._problems).app
-        yield BackgroundApi(kernel.background.runner, check.processes).app
-        yield EventsApi(notices.events, self.streams, notices.hear_all, check.processes).app
+        yield BackgroundApi(kernel.background.runner, self_check.processes).app
+        yield EventsApi(notices.events, self.streams, notices.hear_all, self_check.processes).app
         yield RingOverviewApi(view, env.reactor).app
         yield RoutingApi(view, kernel.coordinator).app

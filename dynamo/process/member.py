@@ -36,35 +36,37 @@ def run() -> None:
     """Wait for the supervisor's start message, and run the member until it is stopped."""
     collect_rarely()
     link = SupervisorLink()
-    orders = list[Any]()
-    while not orders:
-        orders += link.feed(os.read(supervisor_messages.ORDERS, 65536) or sys.exit(1))
-    start, *early = orders
+    commands = list[Any]()
+    while not commands:
+        commands += link.feed(os.read(supervisor_messages.ORDERS, 65536) or sys.exit(1))
+    start, *early_commands = commands
     if sys.platform == "linux":
         core = find_own_core(os.sched_getaffinity(0), start.host.config.node.processes, start.index)
         if core is not None and not start.disks:
             with suppress(OSError):  # A sandbox may forbid it, which only costs speed.
                 os.sched_setaffinity(0, {core})
-    out = logging.LogPipe(supervisor_messages.LOG, is_private=start.is_log_private)
-    observer = logging.observer(out, "json", start.host.config.log.level)
+    log_pipe = logging.LogPipe(supervisor_messages.LOG, is_private=start.is_log_private)
+    observer = logging.observer(log_pipe, "json", start.host.config.log.level)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)
     from twisted.internet import reactor
 
     member = _start_member(start, reactor, link)
-    for order in early:
-        member.obey(order)
+    for command in early_commands:
+        member.obey(command)
     reactor.run()  # type: ignore[attr-defined]
 
 
 def _configure(start: supervisor_messages.Start) -> Config:
     """Return this process's configuration. With a disk list, limits are split across the disks."""
-    host = start.host.config
+    host_config = start.host.config
     if start.disks:
-        count = len({0, *(disk.index for disk in start.disks)})
-        memory = max(host.limits.memory_bytes, count * MEMORY_BYTES_MIN)
-        limits = replace(host.limits, memory_bytes=memory)
-        host = replace(host, node=replace(host.node, processes=count), limits=limits)
-    config = with_free_port(host, start.index)
+        process_count = len({0, *(disk.index for disk in start.disks)})
+        memory_bytes = max(host_config.limits.memory_bytes, process_count * MEMORY_BYTES_MIN)
+        limits = replace(host_config.limits, memory_bytes=memory_bytes)
+        host_config = replace(
+            host_config, node=replace(host_config.node, processes=process_count), limits=limits
+        )
+    config = with_free_port(host_config, start.index)
     if start.own_disk is None:
         return config
     return replace(config, node=replace(config.node, data_dir=start.own_disk.folder))
@@ -80,12 +82,12 @@ def _start_member(start: supervisor_messages.Start, reactor: Any, link: Supervis
     # No command is needed, because the supervisor restarts the process.
     restarter = Restarter((), NODE_CLOCK, partial(request_integrity_check, config.node.data_dir))
 
-    def damaged(why: str) -> None:
+    def on_damage(reason: str) -> None:
         """Exit because the store is corrupt. The restarted process repairs it."""
         node.is_damaged = True
-        end = partial(restarter.restart, f"The store is damaged: {why}.")
-        reactor.callLater(RESTART_S, end)
-        reactor.addSystemEventTrigger("after", "shutdown", end)
+        restart = partial(restarter.restart, f"The store is damaged: {reason}.")
+        reactor.callLater(RESTART_S, restart)
+        reactor.addSystemEventTrigger("after", "shutdown", restart)
         reactor.stop()
 
     preparation = attrs.evolve(start.host, config=config)
@@ -93,7 +95,7 @@ def _start_member(start: supervisor_messages.Start, reactor: Any, link: Supervis
         if start.own_disk is not None:
             require_label(start.own_disk.folder, start.own_disk.id)
         disks = HostDisks(start.disks)
-        node = make_real_node(config, reactor, damaged, preparation=preparation, disks=disks)
+        node = make_real_node(config, reactor, on_damage, preparation=preparation, disks=disks)
     except DynamoError as error:
         link.refuse_start(str(error))
     member = Member(node, start, reactor, link)

@@ -30,9 +30,9 @@ def make_real_node(
     config: Config,
     reactor: Any,
     on_damage: Callable[[str], object],
-    **of_host: Any,
+    **host_options: Any,
 ) -> Node:
-    """Return a node that has not been started. `of_host` has further arguments of `makeNode`.
+    """Return a node that has not been started. `host_options` has further arguments of `makeNode`.
 
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
@@ -41,18 +41,18 @@ def make_real_node(
 
     reuse_free_memory()
     use_monotonic_time(reactor, NODE_CLOCK)
-    damaged = partial(reactor.callFromThread, on_damage)
+    report_damage = partial(reactor.callFromThread, on_damage)
     return makeNode(
         config,
         reactor=reactor,
         rng=random.Random(int.from_bytes(os.urandom(32), "big")),
         wall_clock=time.time,
         open_disk=partial(
-            open_data_directory, config, reactor, damaged, of_host.get("preparation")
+            open_data_directory, config, reactor, report_damage, host_options.get("preparation")
         ),
         aside=run_in_pool(reactor),
         open_files=limit_open_files(reactor),
-        **of_host,
+        **host_options,
     )
 
 
@@ -63,11 +63,11 @@ def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monoton
     late.
     """
     # The function is replaced on the reactor itself because twistd has already created the reactor.
-    shift = seconds() - reactor.seconds()
+    offset_s = seconds() - reactor.seconds()
     reactor.seconds = seconds
     for call in reactor.getDelayedCalls():
         # All times move by the same amount, so the reactor's heap of timers stays in order.
-        call.time += shift
+        call.time += offset_s
         call.seconds = seconds
 
 

@@ -55,8 +55,8 @@ class Restarter:
         self._prepare = prepare
         self._folder = os.getcwd()
         self._began = seconds()
-        count = os.environ.pop(VARIABLE, "")
-        self._count = int(count) if count.isdecimal() else 0
+        restart_count = os.environ.pop(VARIABLE, "")
+        self._count = int(restart_count) if restart_count.isdecimal() else 0
         self._once = threading.Lock()
         self._handler = _Handler(self._signalled)
         self.is_wanted = True
@@ -66,29 +66,31 @@ class Restarter:
         """Restart on the signals that a damaged store causes."""
         # A Python handler would run only after the faulting instruction completes, which never
         # happens. A C handler runs immediately in the faulting thread.
-        system = ctypes.CDLL(None)
-        for number in FATAL:
-            system.signal(int(number), self._handler)
+        libc = ctypes.CDLL(None)
+        for signal_number in FATAL:
+            libc.signal(int(signal_number), self._handler)
 
-    def restart(self, why: str) -> NoReturn:
+    def restart(self, reason: str) -> NoReturn:
         """Restart the process, or exit after too many consecutive restarts. Thread-safe."""
         self._once.acquire()  # Never released: other threads block until the exec.
         try:
             self._prepare()
-            count = 1 if self._seconds() - self._began > CALM_S else self._count + 1
+            restart_count = 1 if self._seconds() - self._began > CALM_S else self._count + 1
             if not self.is_wanted:
-                log.error("{why} The next start checks the whole store.", why=why)
-            elif count > RESTARTS_MAX:
+                log.error("{why} The next start checks the whole store.", why=reason)
+            elif restart_count > RESTARTS_MAX:
                 log.critical(
                     "{why} This node has restarted {n} times in a row, which did not help, so it "
                     "stops. Check the system log for disk and memory errors.",
-                    why=why,
+                    why=reason,
                     n=RESTARTS_MAX,
                 )
             else:
-                log.error("{why} This node is restarting, and will check its whole store.", why=why)
+                log.error(
+                    "{why} This node is restarting, and will check its whole store.", why=reason
+                )
                 if self._command:
-                    self._replace(count)
+                    self._replace(restart_count)
         except OSError as error:
             log.critical("This node cannot restart itself: {why}", why=error)
         finally:
@@ -105,23 +107,23 @@ class Restarter:
         finally:
             os._exit(1 if self.is_wanted else 0)
 
-    def _signalled(self, number: int) -> None:
+    def _signalled(self, signal_number: int) -> None:
         signal.alarm(HANDLER_S)
         cause = "The store's file is probably corrupt."
-        if number == signal.SIGBUS:
+        if signal_number == signal.SIGBUS:
             cause = "Part of the store is probably unreadable, or its file was truncated."
-        self.restart(f"This node received {signal.Signals(number).name}. {cause}")
+        self.restart(f"This node received {signal.Signals(signal_number).name}. {cause}")
 
-    def _replace(self, count: int) -> None:
+    def _replace(self, restart_count: int) -> None:
         os.chdir(self._folder)
         # LMDB does not set close-on-exec on its file.
         with suppress(OSError):
-            for handle in map(int, os.listdir("/dev/fd")):
+            for fd in map(int, os.listdir("/dev/fd")):
                 with suppress(OSError):
-                    os.set_inheritable(handle, handle <= 2)
+                    os.set_inheritable(fd, fd <= 2)
         signal.alarm(0)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, FATAL)
-        os.execve(sys.executable, [*self._command], {**os.environ, VARIABLE: str(count)})
+        os.execve(sys.executable, [*self._command], {**os.environ, VARIABLE: str(restart_count)})
 
 
 def end_on_signals_as_init() -> None:
@@ -131,21 +133,21 @@ def end_on_signals_as_init() -> None:
     Python hangs. After startup, Twisted installs its graceful SIGTERM handler.
     """
     if os.getpid() == 1:
-        system = ctypes.CDLL(None)
-        for number in (signal.SIGALRM, signal.SIGTERM):
-            system.signal(int(number), system["_exit"])
+        libc = ctypes.CDLL(None)
+        for signal_number in (signal.SIGALRM, signal.SIGTERM):
+            libc.signal(int(signal_number), libc["_exit"])
 
 
 def twistd_command(twistd: Mapping[str, Any]) -> list[str]:
     """Return this process's command line, adjusted so that twistd does not daemonize again."""
     arguments = sys.argv[1:]
-    before = sys.orig_argv[1 : len(sys.orig_argv) - len(arguments)]
-    if [*before, *arguments] != sys.orig_argv[1:]:
-        before = ["-c", "from twisted.scripts.twistd import run; run()"]
+    python_arguments = sys.orig_argv[1 : len(sys.orig_argv) - len(arguments)]
+    if [*python_arguments, *arguments] != sys.orig_argv[1:]:
+        python_arguments = ["-c", "from twisted.scripts.twistd import run; run()"]
     if not twistd.get("nodaemon"):
         # Preserve the daemon's log file and umask.
-        log_file = [] if twistd.get("syslog") else ["--logfile=twistd.log"]
-        arguments = ["--nodaemon", "--umask=077", *log_file, *arguments]
+        log_options = [] if twistd.get("syslog") else ["--logfile=twistd.log"]
+        arguments = ["--nodaemon", "--umask=077", *log_options, *arguments]
     if twistd.get("pidfile"):
         arguments = [f"--pidfile={os.path.join('.', twistd['pidfile'])}", *arguments]
-    return [sys.executable, *before, *arguments]
+    return [sys.executable, *python_arguments, *arguments]

@@ -25,11 +25,11 @@ class ServiceManager:
     """Notifies the socket `address` (`NOTIFY_SOCKET`). Does nothing if it is ""."""
 
     def __init__(
-        self, address: str, why_not_ready: Callable[[], Problem | None], clock: Any
+        self, address: str, readiness_problem: Callable[[], Problem | None], clock: Any
     ) -> None:
         # The names of abstract sockets begin with a NUL, which no environment variable can have.
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
-        self._why_not_ready = why_not_ready
+        self._why_not_ready = readiness_problem
         self._told = ""
         self._updates = Repeater(clock, self._update)
 
@@ -41,22 +41,22 @@ class ServiceManager:
     async def _update(self) -> float:
         return self._report()
 
-    def _report(self, before: str = "") -> float:
+    def _report(self, prefix: str = "") -> float:
         """Send the status if it has changed. Return the seconds until the next check."""
-        why = self._why_not_ready()
-        status = "Serving clients." if why is None else " ".join(why.says.splitlines())
+        problem = self._why_not_ready()
+        status = "Serving clients." if problem is None else " ".join(problem.says.splitlines())
         if status != self._told:
             self._told = status
-            self._send(f"{before}STATUS={status}")
-        return SERVING_S if why is None else LOOK_S
+            self._send(f"{prefix}STATUS={status}")
+        return SERVING_S if problem is None else LOOK_S
 
     def stop(self) -> None:
         self._updates.stop()
         if self._address:
             self._send("STOPPING=1\nSTATUS=Draining requests.")
 
-    def _send(self, text: str) -> None:
+    def _send(self, message: str) -> None:
         # A failed notification must not affect the node.
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.setblocking(False)
-            sender.sendto(text.encode(), self._address)
+            sender.sendto(message.encode(), self._address)

@@ -17,8 +17,8 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-def allow_more_stops(reactor: Any, tell: Callable[[], None]) -> None:
-    """Make `reactor.stop` call `tell` if the reactor is stopping already.
+def allow_more_stops(reactor: Any, on_repeat: Callable[[], None]) -> None:
+    """Make `reactor.stop` call `on_repeat` if the reactor is stopping already.
 
     Twisted logs a traceback instead. A process gets several reasons to stop at once if somebody
     presses Ctrl-C twice, or if a terminal is closed: the kernel and the shell both send HUP.
@@ -27,13 +27,13 @@ def allow_more_stops(reactor: Any, tell: Callable[[], None]) -> None:
     # it there.
     stop = reactor.stop
 
-    def stop_or_tell() -> None:
+    def stop_once() -> None:
         try:
             stop()
         except ReactorNotRunning:
-            tell()
+            on_repeat()
 
-    reactor.stop = stop_or_tell
+    reactor.stop = stop_once
 
 
 def install_signal_handlers(reactor: Any, reopen: Callable[[], None]) -> None:
@@ -41,10 +41,10 @@ def install_signal_handlers(reactor: Any, reopen: Callable[[], None]) -> None:
 
     A SIGHUP from a closed terminal stops the node gracefully, unless it runs under nohup.
     """
-    stays = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN or not _has_terminal()
+    survives_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN or not _has_terminal()
 
-    def hang_up() -> None:
-        if stays or _has_terminal():
+    def handle_sighup() -> None:
+        if survives_hangup or _has_terminal():
             log.info(
                 "SIGHUP: reopening the log file. To read the settings again, restart the node."
             )
@@ -53,17 +53,17 @@ def install_signal_handlers(reactor: Any, reopen: Callable[[], None]) -> None:
             log.info("The terminal was closed, so this node stops.")
             reactor.stop()
 
-    def no_use() -> None:
+    def log_ignored_signal() -> None:
         log.info("Ignored SIGUSR1 or SIGUSR2: the node does not use these signals.")
 
-    def stops_already() -> None:
+    def log_repeated_stop() -> None:
         log.info("This node is already stopping. It is finishing the requests in flight.")
 
-    allow_more_stops(reactor, stops_already)
-    signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(hang_up))
-    for number in (signal.SIGUSR1, signal.SIGUSR2):
-        if signal.getsignal(number) is signal.SIG_DFL:
-            signal.signal(number, lambda *_: reactor.callFromThread(no_use))
+    allow_more_stops(reactor, log_repeated_stop)
+    signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(handle_sighup))
+    for signal_number in (signal.SIGUSR1, signal.SIGUSR2):
+        if signal.getsignal(signal_number) is signal.SIG_DFL:
+            signal.signal(signal_number, lambda *_: reactor.callFromThread(log_ignored_signal))
 
 
 def _has_terminal() -> bool:

@@ -30,8 +30,10 @@ async def check_bucket_body(request: Request, bucket: str) -> None:
     reject_unsupported_headers(request.head.fields)
     for name, value in _read_fields(await read_small(request, BODY_BYTES_MAX)).items():
         if _changes_result(re.sub("[-_]", "", name.lower()), value, bucket):
-            why = f"The field {name[:60]!r} is not supported: this request affects a whole bucket."
-            raise BadRequest("bad_body", f"{why} Send its options in the query.")
+            reason = (
+                f"The field {name[:60]!r} is not supported: this request affects a whole bucket."
+            )
+            raise BadRequest("bad_body", f"{reason} Send its options in the query.")
         request.site.ignored.record("field", name, request.route)
     request.access.confirm()
 

@@ -49,14 +49,14 @@ def evaluate(
         if not _any_match(if_match, etag, weak=False):
             return "failed"
     elif if_unmodified_since is not None and modified_s is not None:
-        limit = parse_date(if_unmodified_since)
-        if limit is not None and modified_s > limit:
+        since_s = parse_date(if_unmodified_since)
+        if since_s is not None and modified_s > since_s:
             return "failed"
     if if_none_match is not None:
         return "not_modified" if _any_match(if_none_match, etag, weak=True) else "serve"
     if if_modified_since is not None and modified_s is not None:
-        limit = parse_date(if_modified_since)
-        if limit is not None and modified_s <= limit:
+        since_s = parse_date(if_modified_since)
+        if since_s is not None and modified_s <= since_s:
             return "not_modified"
     return "serve"
 
@@ -68,10 +68,10 @@ def is_known(request: Request, etag: str) -> bool:
 
 def is_tag_list(header: str) -> bool:
     """Return True if a header is `*` or a list of ETags in quotes."""
-    at = 0
-    while found := _TAG.match(header, at):
-        at = found.end()
-    return 0 < at == len(header)
+    offset = 0
+    while match := _TAG.match(header, offset):
+        offset = match.end()
+    return 0 < offset == len(header)
 
 
 def parse_date(text: str) -> int | None:
@@ -87,17 +87,17 @@ def parse_date(text: str) -> int | None:
 
 def _any_match(header: str, etag: str, *, weak: bool) -> bool:
     """Match `etag` against `*` or an ETag list, stopping at the first malformed item."""
-    at = 0
-    while at < len(header):
-        found = _TAG.match(header, at)
-        if found is None:
+    offset = 0
+    while offset < len(header):
+        match = _TAG.match(header, offset)
+        if match is None:
             return False
-        mark, tag = found.groups()
+        weak_prefix, tag = match.groups()
         if tag is None:
             return True
-        if (weak or mark is None) and tag == etag:
+        if (weak or weak_prefix is None) and tag == etag:
             return True
-        at = found.end()
+        offset = match.end()
     return False
 
 
@@ -145,27 +145,27 @@ def admit_condition(
     key: str,
     if_match: str | None,
     if_none_match: str | None,
-    shown: Callable[[str], str] = str,
+    visible_etag: Callable[[str], str] = str,
 ) -> Condition | None:
     """Build a write precondition, including any ownership check from access control."""
     guard = permissions_of(request).guard_of(bucket, key)
-    return with_guard(write_condition(if_match, if_none_match, shown), guard)
+    return with_guard(write_condition(if_match, if_none_match, visible_etag), guard)
 
 
 def write_condition(
-    if_match: str | None, if_none_match: str | None, shown: Callable[[str], str] = str
+    if_match: str | None, if_none_match: str | None, visible_etag: Callable[[str], str] = str
 ) -> Condition | None:
     """Build a write precondition from If-Match and If-None-Match, or return None.
 
-    `shown` maps a stored ETag to the unquoted one that clients see.
+    `visible_etag` maps a stored ETag to the unquoted one that clients see.
     """
     if if_match is None and if_none_match is None:
         return None
 
-    def condition(current: Version | None) -> Refusal | None:
-        if current is None:
+    def condition(current_version: Version | None) -> Refusal | None:
+        if current_version is None:
             return None if if_match is None else "missing"
-        etag = f'"{shown(current.etag)}"'
+        etag = f'"{visible_etag(current_version.etag)}"'
         outcome = evaluate(etag, None, if_match=if_match, if_none_match=if_none_match)
         return None if outcome == "serve" else "differs"
 
@@ -177,18 +177,20 @@ async def read_condition(request: Request, bucket: str, key: str) -> Condition |
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
         return permissions_of(request).guard_of(bucket, key)
-    given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
-    if not all(each is None or is_tag_list(each) for each in given):
+    conditions = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
+    if not all(header is None or is_tag_list(header) for header in conditions):
         raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
     if b"x-dynamo-context" in fields:
         raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
     await authorize_comparison(request, bucket, key)
-    return admit_condition(request, bucket, key, given[0], given[1])
+    return admit_condition(request, bucket, key, conditions[0], conditions[1])
 
 
-def reject_unsupported_conditions(fields: Mapping[bytes, bytes], heeded: frozenset[bytes]) -> None:
-    """Reject partial writes and preconditions not in `heeded`. Ignoring them could lose data."""
-    if not heeded.issuperset(fields.keys() & _ALL):
+def reject_unsupported_conditions(
+    fields: Mapping[bytes, bytes], supported: frozenset[bytes]
+) -> None:
+    """Reject partial writes and preconditions not in `supported`. Ignoring them could lose data."""
+    if not supported.issuperset(fields.keys() & _ALL):
         raise NotOffered(
             "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "
             "If-Match and If-None-Match."

@@ -10,25 +10,29 @@ from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.record import Context, Version
 
 
-def context_token(coordinator: Coordinator, found: ReadResult) -> str:
+def context_token(coordinator: Coordinator, read_result: ReadResult) -> str:
     """Return the causal context token for a read result."""
-    return coordinator.tokens.encode(found.record.context, found.bucket.bucket_id, found.key)
+    return coordinator.tokens.encode(
+        read_result.record.context, read_result.bucket.bucket_id, read_result.key
+    )
 
 
-def partial_context_token(coordinator: Coordinator, found: ReadResult, shown: Version) -> str:
-    """Return a token that covers none of the siblings other than `shown`.
+def partial_context_token(
+    coordinator: Coordinator, read_result: ReadResult, sibling: Version
+) -> str:
+    """Return a token that covers none of the siblings other than `sibling`.
 
-    A context has no gaps. So it leaves out `shown` too if its actor also wrote an earlier sibling.
+    A context has no gaps. So it leaves out `sibling` too if its actor also wrote an earlier one.
     """
-    context = dict(found.record.context)
-    for version in found.record.versions:
-        if version.write != shown.write:
+    context = dict(read_result.record.context)
+    for version in read_result.record.versions:
+        if version.write != sibling.write:
             context[version.actor] = min(context[version.actor], version.counter - 1)
-    covered = {actor: counter for actor, counter in context.items() if counter}
-    return coordinator.tokens.encode(covered, found.bucket.bucket_id, found.key)
+    partial_context = {actor: counter for actor, counter in context.items() if counter}
+    return coordinator.tokens.encode(partial_context, read_result.bucket.bucket_id, read_result.key)
 
 
-async def read_context(coordinator: Coordinator, token: str, bucket: str, key: str) -> Context:
+async def read_context(coordinator: Coordinator, token: str, bucket_name: str, key: str) -> Context:
     """Decode a context token. Raise `BadRequest` if it is invalid or belongs to another file."""
-    found = await coordinator.find_bucket(bucket)
-    return coordinator.tokens.decode(token, found.bucket_id, key)
+    bucket = await coordinator.find_bucket(bucket_name)
+    return coordinator.tokens.decode(token, bucket.bucket_id, key)

@@ -90,9 +90,9 @@ class CheckedBody:
             if self._pending is not None:
                 await self._wait_for_thread()
             for claim in self.claims():
-                found = self._running[claim.algorithm].digest()
-                if found != claim.digest:
-                    raise claim.refusal(claim, found)
+                actual = self._running[claim.algorithm].digest()
+                if actual != claim.digest:
+                    raise claim.refusal(claim, actual)
         return data
 
     def claims(self) -> Iterable[Claim]:
@@ -100,20 +100,20 @@ class CheckedBody:
         return self._claims
 
     async def _wait_for_thread(self) -> None:
-        pending, self._pending = self._pending, None
-        assert pending is not None
-        await pending
+        update, self._pending = self._pending, None
+        assert update is not None
+        await update
 
     def _update(self, data: bytes) -> None:
         for checksum in self._running.values():
             checksum.update(data)
 
 
-def decode_digest(text: bytes | str, size: int, *, is_hex: bool = False) -> bytes | None:
+def decode_digest(encoded: bytes | str, size: int, *, is_hex: bool = False) -> bytes | None:
     """Decode a base64 or hex digest of `size` bytes. Return None if it is invalid."""
     try:
-        plain = text.decode("ascii") if isinstance(text, bytes) else text
-        digest = bytes.fromhex(plain) if is_hex else base64.b64decode(plain, validate=True)
+        text = encoded.decode("ascii") if isinstance(encoded, bytes) else encoded
+        digest = bytes.fromhex(text) if is_hex else base64.b64decode(text, validate=True)
     except ValueError:
         return None
     return digest if len(digest) == size else None
@@ -122,10 +122,10 @@ def decode_digest(text: bytes | str, size: int, *, is_hex: bool = False) -> byte
 def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
     """Wrap a body so that it is verified against the signed X-Amz-Content-SHA256."""
     name = b"x-amz-content-sha256"
-    text = fields.get(name, UNSIGNED)
-    if text == UNSIGNED:
+    encoded = fields.get(name, UNSIGNED)
+    if encoded == UNSIGNED:
         return body
-    return CheckedBody(body, [Claim("sha256", _decode(text, True, "sha256", name), _not_signed)])
+    return CheckedBody(body, [Claim("sha256", _decode(encoded, True, "sha256", name), _not_signed)])
 
 
 def check_digests(
@@ -134,57 +134,57 @@ def check_digests(
     """Wrap a body so that all digest headers are verified. Raise `BadRequest` if they conflict."""
     if _DIGEST_HEADERS.isdisjoint(fields):
         return body
-    sent: dict[str, bytes] = {}
-    for name, algorithm, from_hex in _PLAIN_DIGESTS:
-        text = fields.get(name)
-        if text is not None and text != UNSIGNED:
-            _claim(sent, algorithm, _decode(text, from_hex, algorithm, name), name)
+    digests: dict[str, bytes] = {}
+    for name, algorithm, is_hex in _PLAIN_DIGESTS:
+        encoded = fields.get(name)
+        if encoded is not None and encoded != UNSIGNED:
+            _claim(digests, algorithm, _decode(encoded, is_hex, algorithm, name), name)
     for name in _DIGEST_LISTS:
         if name in fields:
-            _read_digest_list(sent, name, fields[name].decode("latin-1"))
-    claims = [Claim(name, sent[name], _mismatch) for name in sorted(sent)]
+            _read_digest_list(digests, name, fields[name].decode("latin-1"))
+    claims = [Claim(name, digests[name], _mismatch) for name in sorted(digests)]
     return CheckedBody(body, claims, in_thread=in_thread)
 
 
-def _not_signed(claim: Claim, found: bytes) -> BadRequest:
+def _not_signed(claim: Claim, actual: bytes) -> BadRequest:
     return BadRequest(
         "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
     )
 
 
-def _mismatch(claim: Claim, found: bytes) -> BadRequest:
+def _mismatch(claim: Claim, actual: bytes) -> BadRequest:
     return BadRequest(
         "digest_mismatch",
-        f"The body's {claim.algorithm.upper()} is {found.hex()}, "
+        f"The body's {claim.algorithm.upper()} is {actual.hex()}, "
         f"but the request says {claim.digest.hex()}. Nothing was stored.",
     )
 
 
-def _read_digest_list(claims: dict[str, bytes], name: bytes, text: str) -> None:
-    """Read a list of digests into `claims`.
+def _read_digest_list(digests: dict[str, bytes], name: bytes, header: str) -> None:
+    """Add the list in `header` to `digests`.
 
     The form is `sha-256=:BASE64:, md5=:BASE64:` (RFC 9530), or the same without colons (RFC 3230).
     """
-    found = False
-    for item in text.split(","):
+    has_digest = False
+    for item in header.split(","):
         match = _DIGEST.fullmatch(item)
         if match is not None and (algorithm := _LISTED.get(match[1].lower())):
-            found = True
-            data = _decode(match[3].encode(), False, algorithm, name)
-            _claim(claims, algorithm, data, name)
-    if not found:
+            has_digest = True
+            digest = _decode(match[3].encode(), False, algorithm, name)
+            _claim(digests, algorithm, digest, name)
+    if not has_digest:
         raise BadRequest("bad_digest", f"{title_of(name)} has no sha-256 or md5 digest.")
 
 
-def _claim(claims: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
+def _claim(digests: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
     """Record the digest from header `name`. Raise `BadRequest` if it conflicts with another."""
-    if claims.setdefault(algorithm, digest) != digest:
+    if digests.setdefault(algorithm, digest) != digest:
         raise BadRequest("digest_mismatch", f"{title_of(name)} contradicts another digest.")
 
 
-def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
+def _decode(encoded: bytes, is_hex: bool, algorithm: str, name: bytes) -> bytes:
     size = _SIZES[algorithm]
-    digest = decode_digest(text, size, is_hex=from_hex)
+    digest = decode_digest(encoded, size, is_hex=is_hex)
     if digest is None:
         raise BadRequest(
             "bad_digest", f"{title_of(name)} must be a digest of {size} bytes, encoded as text."
@@ -194,5 +194,5 @@ def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
 
 def title_of(name: bytes) -> str:
     """Return a header name in its conventional capitalization, such as Content-MD5."""
-    words = name.strip().decode("latin-1").title()
-    return words.replace("Md5", "MD5").replace("Sha256", "SHA256")
+    title = name.strip().decode("latin-1").title()
+    return title.replace("Md5", "MD5").replace("Sha256", "SHA256")

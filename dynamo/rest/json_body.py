@@ -39,47 +39,47 @@ _PLAIN_CHOICES: dict[type, list[str]] = {
 
 async def read_json(
     request: Request,
-    kind: type[T],
+    body_type: type[T],
     bytes_max: int = BODY_BYTES_MAX,
     *,
     code: str = "bad_body",
     what: str = "body",
 ) -> T:
-    """Decode the JSON body into the struct `kind`. An empty body yields the defaults.
+    """Decode the JSON body into the struct `body_type`. An empty body yields the defaults.
 
     Query parameters are rejected: an ignored `?cancel=true` would start a decommission.
     """
     read_query(request, NO_PARAMETERS)
     reject_unsupported_headers(request.head.fields)
-    data = await read_small(request, bytes_max, what)
+    body = await read_small(request, bytes_max, what)
     request.access.confirm()
-    if data:
+    if body:
         require_json(request.head.fields)
-    return decode_body(data, kind, code)
+    return decode_body(body, body_type, code)
 
 
-def decode_body(data: bytes, kind: type[T], code: str = "bad_body") -> T:
+def decode_body(body: bytes, body_type: type[T], code: str = "bad_body") -> T:
     """Decode JSON into a struct, or raise a descriptive `BadRequest` with `code`.
 
     Numbers and booleans may be quoted, and numbers may have units (`dynamo.text.values`).
     """
     with suppress(msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return msgspec.json.decode(data or b"{}", type=kind)
+        return msgspec.json.decode(body or b"{}", type=body_type)
     try:
-        sent = read_values(_parse_object(data), describe_type(kind))
+        document = read_values(_parse_object(body), describe_type(body_type))
     except Misread as error:
         raise BadRequest(code, f"{error.path}: {_shown(error.value)} {error}.") from None
     except ValueError as error:
         raise BadRequest(code, f"The body is not a JSON object. It {error}.") from None
     try:
-        return msgspec.convert(sent, kind)
+        return msgspec.convert(document, body_type)
     except msgspec.ValidationError:
-        raise BadRequest(code, _find_mistake(sent, kind)) from None
+        raise BadRequest(code, _find_mistake(document, body_type)) from None
 
 
-def _parse_object(data: bytes) -> dict[str, Any]:
+def _parse_object(body: bytes) -> dict[str, Any]:
     """Parse a JSON object, or raise `ValueError`."""
-    text = decode_text(data).strip() or "{}"
+    text = decode_text(body).strip() or "{}"
     if not isinstance(parse_json(text), dict):
         raise ValueError('has no fields; write it like {"field": "text"}')
     try:
@@ -89,41 +89,45 @@ def _parse_object(data: bytes) -> dict[str, Any]:
         raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value") from None
 
 
-def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
+def _find_mistake(value: object, annotation: Any, path: str = "") -> str:
     """Describe the first validation error in a value."""
-    kind = describe_type(annotation)
-    for choice, _ in list_choices(kind):
-        if isinstance(sent, dict) and isinstance(choice, inspect.StructType):
-            if mistake := _find_in_fields(sent, choice.cls, path):
-                return mistake
-        elif isinstance(sent, list) and isinstance(choice, inspect.CollectionType):
-            item = choice.item_type
-            for index, each in enumerate(sent):
-                if not (isinstance(each, dict) and isinstance(item, inspect.StructType)):
+    type_info = describe_type(annotation)
+    for choice, _ in list_choices(type_info):
+        if isinstance(value, dict) and isinstance(choice, inspect.StructType):
+            if message := _find_in_fields(value, choice.cls, path):
+                return message
+        elif isinstance(value, list) and isinstance(choice, inspect.CollectionType):
+            item_type = choice.item_type
+            for index, element in enumerate(value):
+                if not (isinstance(element, dict) and isinstance(item_type, inspect.StructType)):
                     break
-                if mistake := _find_in_fields(each, item.cls, f"{path}[{index}]"):
-                    return mistake
-    if isinstance(sent, str) and has_variable(sent):
-        return f"{path}: {_shown(sent)} has an unexpanded variable; write its value."
-    return f"{path or 'The body'} cannot be {_shown(sent)}. Give {_describe(kind)}."
+                if message := _find_in_fields(element, item_type.cls, f"{path}[{index}]"):
+                    return message
+    if isinstance(value, str) and has_variable(value):
+        return f"{path}: {_shown(value)} has an unexpanded variable; write its value."
+    return f"{path or 'The body'} cannot be {_shown(value)}. Give {_describe(type_info)}."
 
 
-def _find_in_fields(sent: dict[str, Any], struct: type[Any], path: str) -> str:
+def _find_in_fields(document: dict[str, Any], struct: type[Any], path: str) -> str:
     """Describe the first invalid, unknown or missing field of an object, or return ""."""
     fields = {field.encode_name: field for field in _list_fields(struct)}
-    for name, value in sent.items():
+    for name, value in document.items():
         if name not in fields:
-            close = difflib.get_close_matches(name.lower(), fields, 1)
-            advice = f"Did you mean {close[0]}?" if close else f"Valid fields: {', '.join(fields)}."
+            suggestions = difflib.get_close_matches(name.lower(), fields, 1)
+            advice = (
+                f"Did you mean {suggestions[0]}?"
+                if suggestions
+                else f"Valid fields: {', '.join(fields)}."
+            )
             return f"There is no field {_shown(join_path(path, name))}. {advice}"
         try:
             msgspec.convert(value, fields[name].type)
         except msgspec.ValidationError:
             return _find_mistake(value, fields[name].type, join_path(path, name))
     for name, field in fields.items():
-        if field.required and name not in sent:
-            wanted = _describe(describe_type(field.type))
-            return f"The field {join_path(path, name)} is missing. Give {wanted}."
+        if field.required and name not in document:
+            expected = _describe(describe_type(field.type))
+            return f"The field {join_path(path, name)} is missing. Give {expected}."
     return ""
 
 
@@ -134,26 +138,26 @@ def _shown(value: object) -> str:
     return text if len(text) <= SHOWN_CHARS_MAX else f"{text[:SHOWN_CHARS_MAX]}..."
 
 
-def _describe(kind: inspect.Type) -> str:
+def _describe(type_info: inspect.Type) -> str:
     """Describe the valid values of a type, for error messages."""
-    *others, last = _choices(kind)
-    return f"{', '.join(others)} or {last}" if others else last
+    *choices, last_choice = _choices(type_info)
+    return f"{', '.join(choices)} or {last_choice}" if choices else last_choice
 
 
-def _choices(kind: inspect.Type) -> list[str]:
-    match kind:
-        case inspect.Metadata(extra_json_schema={"description": text}):
-            return [text]
+def _choices(type_info: inspect.Type) -> list[str]:
+    match type_info:
+        case inspect.Metadata(extra_json_schema={"description": description}):
+            return [description]
         case inspect.Metadata():
-            return _choices(kind.type)
+            return _choices(type_info.type)
         case inspect.UnionType():
-            return [choice for each in kind.types for choice in _choices(each)]
+            return [choice for member_type in type_info.types for choice in _choices(member_type)]
         case inspect.LiteralType():
-            return [_shown(value) for value in kind.values]
+            return [_shown(value) for value in type_info.values]
         case inspect.IntType(ge=int(), le=int()):
-            return [f"a whole number from {kind.ge} to {kind.le}"]
+            return [f"a whole number from {type_info.ge} to {type_info.le}"]
         case inspect.IntType(ge=int()):
-            return [f"a whole number of at least {kind.ge}"]
+            return [f"a whole number of at least {type_info.ge}"]
         case inspect.StrType(max_length=int()):
-            return [f"a string of at most {kind.max_length} characters"]
-    return _PLAIN_CHOICES.get(type(kind), ["another value"])
+            return [f"a string of at most {type_info.max_length} characters"]
+    return _PLAIN_CHOICES.get(type(type_info), ["another value"])

@@ -72,14 +72,18 @@ READ_HEADERS: Named = {
 READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
 
 
-def describe_content(more: Named) -> dict[int, Returned]:
-    """Return the OpenAPI responses of `serve_version`, with the extra headers `more`."""
-    headers = {**VERSION_TAG, "Last-Modified": about(str, "The time of the write."), **more}
-    covered = {"Content-Range": about(str, "`bytes FIRST-LAST/SIZE`")}
-    whole = "The file, with the Content-Type and the other headers that were stored with it."
+def describe_content(extra_headers: Named) -> dict[int, Returned]:
+    """Return the OpenAPI responses of `serve_version`, with `extra_headers`."""
+    headers = {
+        **VERSION_TAG,
+        "Last-Modified": about(str, "The time of the write."),
+        **extra_headers,
+    }
+    range_header = {"Content-Range": about(str, "`bytes FIRST-LAST/SIZE`")}
+    description = "The file, with the Content-Type and the other headers that were stored with it."
     return {
-        200: Returned(ANY_CONTENT, whole, headers),
-        206: Returned(ANY_CONTENT, "The requested byte range.", headers | covered),
+        200: Returned(ANY_CONTENT, description, headers),
+        206: Returned(ANY_CONTENT, "The requested byte range.", headers | range_header),
         304: Returned(None, UNCHANGED.text, headers),
     }
 
@@ -98,15 +102,15 @@ class ObjectReplaced(MissingChunks):
 
 
 async def serve_despite_replacement(
-    answer: Callable[[], Awaitable[Answer | None]],
+    serve: Callable[[], Awaitable[Answer | None]],
 ) -> Answer | None:
-    """Call `answer` to look up and send a file, retrying if it is overwritten in between."""
+    """Call `serve` to look up and send a file, retrying if it is overwritten in between."""
     for _ in range(READ_ATTEMPTS_MAX - 1):
         try:
-            return await answer()
+            return await serve()
         except ObjectReplaced:
             continue
-    return await answer()
+    return await serve()
 
 
 class Presentation(msgspec.Struct, frozen=True, kw_only=True):
@@ -140,54 +144,54 @@ USUAL = Presentation()
 async def serve_version(
     request: Request,
     coordinator: Coordinator,
-    found: ReadResult,
+    read_result: ReadResult,
     version: Version,
     content_type: str,
-    more: Headers,
-    shown: Presentation = USUAL,
+    extra_headers: Headers,
+    overrides: Presentation = USUAL,
 ) -> Answer | None:
-    """Answer a GET or HEAD with `version`. `more` has further headers to send.
+    """Answer a GET or HEAD with `version`.
 
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
-    etag = f'"{shown.etag or version.etag}"'
-    stored = shown.stored
+    etag = f'"{overrides.etag or version.etag}"'
+    stored_headers = overrides.stored
     modified_s = wall_ms_of(version.stamp) // 1000
-    modified = http_date(modified_s)
+    last_modified = http_date(modified_s)
     headers = [
         (b"ETag", etag.encode()),
-        (b"Last-Modified", modified.encode()),
-        *more,
+        (b"Last-Modified", last_modified.encode()),
+        *extra_headers,
     ]
     fields = request.head.fields
     if not OF_READS.isdisjoint(fields) and _not_modified(request, etag, modified_s):
-        return Answer(304, headers + _for_caches(version, stored))
-    headers += meta_headers(version) if stored is None else stored
+        return Answer(304, headers + _for_caches(version, stored_headers))
+    headers += meta_headers(version) if stored_headers is None else stored_headers
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, NO_SNIFFING)
-    if shown.is_sandboxed:
+    if overrides.is_sandboxed:
         headers.append(SANDBOX)
     start = 0
     stop = version.size
-    status = shown.status
-    span = shown.part
-    has_range = b"range" in fields and (request.method == b"GET" or shown.head_has_ranges)
+    status = overrides.status
+    byte_range = overrides.part
+    has_range = b"range" in fields and (request.method == b"GET" or overrides.head_has_ranges)
     if has_range and applies(request.header(b"if-range"), etag):
-        span = parse_range(request.header(b"range") or "", version.size)
-    if span is not None:
-        start, stop = span
+        byte_range = parse_range(request.header(b"range") or "", version.size)
+    if byte_range is not None:
+        start, stop = byte_range
         status = 206
         if start < stop:  # No range can describe an empty part.
-            covered = b"bytes %d-%d/%d" % (start, stop - 1, version.size)
-            headers.append((b"Content-Range", covered))
+            content_range = b"bytes %d-%d/%d" % (start, stop - 1, version.size)
+            headers.append((b"Content-Range", content_range))
     if not version.stripped and not version.chunks and KEY_META not in version.meta:
-        body = version.body if span is None else version.body[start:stop]
+        body = version.body if byte_range is None else version.body[start:stop]
         return Answer(status, headers, body)
     headers.append((b"Content-Length", b"%d" % (stop - start)))
     if request.method == b"HEAD" or start == stop:
         request.begin(status, headers)
         return None
-    pieces = coordinator.stream(found, version, start, stop, shown.customer_key)
+    pieces = coordinator.stream(read_result, version, start, stop, overrides.customer_key)
     await stream_body(request, status, headers, pieces, stop - start)
     return None
 
@@ -196,28 +200,28 @@ async def stream_body(
     request: Request, status: int, headers: Headers, pieces: AsyncIterator[bytes], size: int
 ) -> None:
     """Send `size` bytes to the client. The headers go out with the first piece."""
-    left = size
-    dropped = False
+    remaining_bytes = size
+    is_closing = False
     try:
         async for piece in pieces:
-            is_first = left == size
-            left = left - len(piece)
-            if left < 0:
+            is_first = remaining_bytes == size
+            remaining_bytes = remaining_bytes - len(piece)
+            if remaining_bytes < 0:
                 break
             await request.send(piece, request.make_head(status, headers) if is_first else b"")
     except MissingChunks as error:
-        if left == size:
+        if remaining_bytes == size:
             raise ObjectReplaced(error.digests) from error
         raise
     except GeneratorExit:
         # A coroutine that is being closed cannot await, so leave `pieces` to garbage collection.
-        dropped = True
+        is_closing = True
         raise
     finally:
         close: Any = getattr(pieces, "aclose", None)
-        if close is not None and not dropped:
+        if close is not None and not is_closing:
             await close()
-    if left:
+    if remaining_bytes:
         raise QuorumNotMet("read", 0, 1, "the data read does not match the declared length")
 
 
@@ -236,11 +240,11 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
     return outcome == "not_modified"
 
 
-def _for_caches(version: Version, shown: Headers | None) -> Headers:
-    """Select the stored headers to send with a 304. `shown` overrides the version's own."""
+def _for_caches(version: Version, stored_headers: Headers | None) -> Headers:
+    """Select the stored headers for a 304. `stored_headers` overrides the version's own."""
     return [
         (name, value)
-        for name, value in (meta_headers(version) if shown is None else shown)
+        for name, value in (meta_headers(version) if stored_headers is None else stored_headers)
         if name in _WITH_304 or name.startswith(_META_PREFIX)
     ]
 
@@ -256,11 +260,11 @@ def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
     return headers
 
 
-def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:
+def found_headers(coordinator: Coordinator, read_result: ReadResult) -> Headers:
     """Return the coordinator, replica and causal context headers of a read."""
     return [
-        *node_headers(found.coordinator, found.replicas),
-        (b"X-Dynamo-Context", context_token(coordinator, found).encode()),
+        *node_headers(read_result.coordinator, read_result.replicas),
+        (b"X-Dynamo-Context", context_token(coordinator, read_result).encode()),
     ]
 
 
@@ -278,8 +282,8 @@ def http_date(seconds: int) -> str:
 
     This runs on every GET, and is several times faster than Python's or Werkzeug's formatter.
     """
-    day, rest = divmod(seconds, DAY_S)
-    return f"{_date(day)} {rest // 3600:02}:{rest // 60 % 60:02}:{rest % 60:02} GMT"
+    day, second = divmod(seconds, DAY_S)
+    return f"{_date(day)} {second // 3600:02}:{second // 60 % 60:02}:{second % 60:02} GMT"
 
 
 @lru_cache(maxsize=1000)

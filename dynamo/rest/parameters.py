@@ -111,25 +111,26 @@ def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
     query = request.head.query
     if not query:
         return {}
-    given: dict[str, str] = {}
-    is_link = b"X-Amz-Signature=" in query
+    params: dict[str, str] = {}
+    is_presigned = b"X-Amz-Signature=" in query
     for raw_name, raw_value in read_pairs(query, "bad_parameter"):
         try:
-            name, value = raw_name.decode(), raw_value.decode()
+            name = raw_name.decode()
+            value = raw_value.decode()
         except UnicodeDecodeError:
             raise _bad("The query is not valid UTF-8.") from None
-        if is_link and name.startswith("X-Amz-") and not _is_s3_option(request, name, value):
+        if is_presigned and name.startswith("X-Amz-") and not _is_s3_option(request, name, value):
             continue  # Part of a presigned URL's signature, which was already verified.
         if name not in allowed:
-            known = ", ".join(sorted(allowed)) or "none"
-            raise _bad(f"There is no parameter {name!r} here. The parameters are: {known}.")
-        if name in given:
+            allowed_names = ", ".join(sorted(allowed)) or "none"
+            raise _bad(f"There is no parameter {name!r} here. The parameters are: {allowed_names}.")
+        if name in params:
             raise _bad(f"The parameter {name!r} is given twice.")
         if "\0" in value:
             # A NUL in a prefix would expose internal records.
             raise _bad(f"The parameter {name!r} must not contain a NUL character.")
-        given[name] = value
-    return given
+        params[name] = value
+    return params
 
 
 def _is_s3_option(request: Request, name: str, value: str) -> bool:
@@ -141,23 +142,23 @@ def _is_s3_option(request: Request, name: str, value: str) -> bool:
     return request.method in (b"PUT", b"POST") and bool(_S3_OPTION.match(name))
 
 
-def read_options(given: Mapping[str, str]) -> RequestOptions:
+def read_options(params: Mapping[str, str]) -> RequestOptions:
     """Parse the `n`, `r`, `w`, `quorum` and `timeout` parameters."""
-    if not given:
+    if not params:
         return _DEFAULTS
     return RequestOptions(
-        n=None if "n" not in given else read_count("n", given["n"], REPLICAS_MAX),
-        r=_quorum_size(given, "r"),
-        w=_quorum_size(given, "w"),
-        quorum=_quorum_kind(given),
-        timeout=_timeout(given),
+        n=None if "n" not in params else read_count("n", params["n"], REPLICAS_MAX),
+        r=_quorum_size(params, "r"),
+        w=_quorum_size(params, "w"),
+        quorum=_quorum_kind(params),
+        timeout=_timeout(params),
     )
 
 
-def read_count(name: str, text: str, most: int) -> int:
-    """Parse the parameter `name` as an integer from 1 to `most`."""
-    if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= most:
-        raise _bad(f"{name} must be a whole number from 1 to {most}.")
+def read_count(name: str, text: str, maximum: int) -> int:
+    """Parse the parameter `name` as an integer from 1 to `maximum`."""
+    if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= maximum:
+        raise _bad(f"{name} must be a whole number from 1 to {maximum}.")
     return int(text)
 
 
@@ -177,30 +178,30 @@ def read_attempt(request: Request, scope: bytes = b"") -> Attempt | None:
             "bad_header",
             f"An Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters.",
         )
-    name = b"%b%b %b" % (scope, request.head.method, key)
-    write = hashlib.blake2b(name, digest_size=IDEMPOTENT_ID_BYTES).digest()
+    scoped_key = b"%b%b %b" % (scope, request.head.method, key)
+    write_id = hashlib.blake2b(scoped_key, digest_size=IDEMPOTENT_ID_BYTES).digest()
     if b"idempotency-key" in fields:
-        return Attempt(write, accepts_replaced=key.startswith(BALANCER_KEY_PREFIX))
-    numbering = fields.get(b"amz-sdk-request", b"") + b";"
-    is_first = b"attempt=1;" in numbering
+        return Attempt(write_id, accepts_replaced=key.startswith(BALANCER_KEY_PREFIX))
+    sdk_request = fields.get(b"amz-sdk-request", b"") + b";"
+    is_first = b"attempt=1;" in sdk_request
     is_proxied = may_be_resent(request)
     return Attempt(
-        write,
+        write_id,
         first=is_first and not is_proxied,
-        is_retry=not is_first and b"attempt=" in numbering,
+        is_retry=not is_first and b"attempt=" in sdk_request,
         accepts_replaced=is_proxied,
     )
 
 
-def _quorum_size(given: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:
-    text = given.get(name)
+def _quorum_size(params: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:
+    text = params.get(name)
     if text is None:
         return None
     return "quorum" if text == "quorum" else read_count(name, text, REPLICAS_MAX)
 
 
-def _quorum_kind(given: Mapping[str, str]) -> Literal["sloppy", "strict"] | None:
-    text = given.get("quorum")
+def _quorum_kind(params: Mapping[str, str]) -> Literal["sloppy", "strict"] | None:
+    text = params.get("quorum")
     if text is None:
         return None
     if text == "sloppy":
@@ -210,8 +211,8 @@ def _quorum_kind(given: Mapping[str, str]) -> Literal["sloppy", "strict"] | None
     raise _bad("quorum must be sloppy or strict.")
 
 
-def _timeout(given: Mapping[str, str]) -> float | None:
-    text = given.get("timeout")
+def _timeout(params: Mapping[str, str]) -> float | None:
+    text = params.get("timeout")
     if text is None:
         return None
     seconds = float(text) if SECONDS.fullmatch(text) else math.nan

@@ -35,15 +35,16 @@ def parse_range(header: str, size: int) -> tuple[int, int] | None:
 
     Raise `RangeNotSatisfiable` if the range is outside the file.
     """
-    found = _SINGLE.fullmatch(header)
-    if found is None:
+    match = _SINGLE.fullmatch(header)
+    if match is None:
         return None
-    first, last = map(_number, found.groups())
-    if first is None and last is not None:
-        start, stop = max(0, size - last), size  # `bytes=-N` are the last N bytes.
-    elif first is not None and (last is None or first <= last):
-        start = first
-        stop = size if last is None else min(last + 1, size)
+    first_byte, last_byte = map(_number, match.groups())
+    if first_byte is None and last_byte is not None:
+        start = max(0, size - last_byte)  # `bytes=-N` are the last N bytes.
+        stop = size
+    elif first_byte is not None and (last_byte is None or first_byte <= last_byte):
+        start = first_byte
+        stop = size if last_byte is None else min(last_byte + 1, size)
     else:
         return None
     if start >= size:

@@ -81,8 +81,8 @@ def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:
 def link_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[LinkedSibling]:
     path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}?version="
     return [
-        LinkedSibling(**msgspec.structs.asdict(each), url=path + quote(each.id, safe=""))
-        for each in list_siblings(versions)
+        LinkedSibling(**msgspec.structs.asdict(sibling), url=path + quote(sibling.id, safe=""))
+        for sibling in list_siblings(versions)
     ]
 
 
@@ -93,26 +93,26 @@ def sibling_headers(count: int) -> Headers:
 
 def is_multipart_preferred(request: Request) -> bool:
     """Return True if Accept names multipart/mixed, and does not rank JSON higher."""
-    accepted = parse_accept_header(request.header(b"accept"))
-    quality = {kind.partition(";")[0].lower(): q for kind, q in accepted}
+    media_ranges = parse_accept_header(request.header(b"accept"))
+    quality = {media_type.partition(";")[0].lower(): weight for media_type, weight in media_ranges}
     return 0 < quality.get(MIXED, 0) >= quality.get("application/json", 0)
 
 
 async def serve_multipart(
-    request: Request, coordinator: Coordinator, found: ReadResult, more: Headers
+    request: Request, coordinator: Coordinator, read_result: ReadResult, extra_headers: Headers
 ) -> None:
     """Stream all siblings, newest first, as one response with status 300 (RFC 2046 §5.1)."""
-    versions = found.record.siblings()
+    versions = read_result.record.siblings()
     for version in versions:
-        permissions_of(request).require_stored(found.bucket.name, found.key, version)
+        permissions_of(request).require_stored(read_result.bucket.name, read_result.key, version)
     # No sibling can contain the boundary, because it depends on the digests of all of them.
-    seed = context_token(coordinator, found) + "".join(version.etag for version in versions)
+    seed = context_token(coordinator, read_result) + "".join(version.etag for version in versions)
     boundary = blake2b(seed.encode(), digest_size=20).hexdigest().encode()
     parts = [(_part_head(boundary, version), version) for version in versions]
-    end = b"--%b--\r\n" % boundary
-    size = sum(len(head) + version.size + 2 for head, version in parts) + len(end)
+    closing_boundary = b"--%b--\r\n" % boundary
+    size = sum(len(head) + version.size + 2 for head, version in parts) + len(closing_boundary)
     headers = [
-        *more,
+        *extra_headers,
         (b"Content-Type", b"%b; boundary=%b" % (MIXED.encode(), boundary)),
         (b"Content-Length", b"%d" % size),
         NO_SNIFFING,
@@ -121,17 +121,22 @@ async def serve_multipart(
     if request.method == b"HEAD":
         request.begin(300, headers)
     else:
-        await stream_body(request, 300, headers, _body(coordinator, found, parts, end), size)
+        await stream_body(
+            request, 300, headers, _body(coordinator, read_result, parts, closing_boundary), size
+        )
 
 
 async def _body(
-    coordinator: Coordinator, found: ReadResult, parts: list[tuple[bytes, Version]], end: bytes
+    coordinator: Coordinator,
+    read_result: ReadResult,
+    parts: list[tuple[bytes, Version]],
+    closing_boundary: bytes,
 ) -> AsyncIterator[bytes]:
     buffer = b""
     for head, version in parts:
         buffer += head
         if version.size:
-            pieces: Any = coordinator.stream(found, version, 0, version.size)
+            pieces: Any = coordinator.stream(read_result, version, 0, version.size)
             async with aclosing(pieces):
                 async for piece in pieces:
                     buffer += piece
@@ -139,7 +144,7 @@ async def _body(
                         yield buffer
                         buffer = b""
         buffer += b"\r\n"
-    yield buffer + end
+    yield buffer + closing_boundary
 
 
 def _part_head(boundary: bytes, version: Version) -> bytes:
@@ -151,4 +156,4 @@ def _part_head(boundary: bytes, version: Version) -> bytes:
         (b"X-Dynamo-Version", header_value(version.id)),
         *meta_headers(version),
     ]
-    return b"--%b\r\n%b\r\n" % (boundary, b"".join(b"%b: %b\r\n" % each for each in headers))
+    return b"--%b\r\n%b\r\n" % (boundary, b"".join(b"%b: %b\r\n" % header for header in headers))

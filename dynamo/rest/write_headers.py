@@ -114,24 +114,24 @@ _NOT_IN_NAMES = re.compile(rb"[:\x00-\x1f]")
 """A colon would let clients forge internal metadata, such as the author."""
 
 
-def reject_unsupported_headers(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
-    """Reject a write with a significant header that is not in the supported set `heeded`.
+def reject_unsupported_headers(fields: Fields, supported: frozenset[bytes] = NOTHING) -> None:
+    """Reject a write with a significant header that is not in `supported`.
 
     An ignored precondition could lose data, and an ignored Content-Encoding makes a file
     unreadable.
     """
-    reject_unsupported_conditions(fields, heeded)
+    reject_unsupported_conditions(fields, supported)
     for name in _demands(tuple(fields)):
-        if name not in heeded:
-            _refuse(name, fields[name], heeded)
+        if name not in supported:
+            _refuse(name, fields[name], supported)
     if b"trailer" in fields:
         for name in fields[b"trailer"].lower().split(b","):
             if name.strip() in STORED or _DEMAND.match(name.strip()):
                 raise NotOffered(
                     f"{title_of(name)} is not supported as a trailer. Send it before the body."
                 )
-    in_pieces = fields.get(b"x-amz-content-sha256", b"").startswith(b"STREAMING-")
-    if in_pieces or b"aws-chunked" in fields.get(b"content-encoding", b"").lower():
+    is_aws_chunked = fields.get(b"x-amz-content-sha256", b"").startswith(b"STREAMING-")
+    if is_aws_chunked or b"aws-chunked" in fields.get(b"content-encoding", b"").lower():
         raise NotOffered("The encoding aws-chunked is not supported. Send the body as it is.")
 
 
@@ -142,17 +142,19 @@ def _demands(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
     return tuple(name for name in names if _DEMAND.match(name) and name not in harmless)
 
 
-def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
+def _refuse(name: bytes, value: bytes, supported: frozenset[bytes]) -> None:
     """Reject an unsupported header, unless it is allowed metadata or a no-op encoding."""
-    if META_PREFIX in heeded and name.startswith(META_PREFIX):
+    if META_PREFIX in supported and name.startswith(META_PREFIX):
         return
     if name == b"content-transfer-encoding" and value.lower() in _PLAIN_TRANSFER:
         return
     if name.startswith(b"x-dynamo-"):
-        known = [title_of(known) for known in sorted(heeded) if known.startswith(b"x-dynamo-")]
-        listed = ", ".join(known).replace("Meta-", "Meta-NAME") or "none"
+        titles = [
+            title_of(header) for header in sorted(supported) if header.startswith(b"x-dynamo-")
+        ]
+        title_list = ", ".join(titles).replace("Meta-", "Meta-NAME") or "none"
         raise BadRequest(
-            "bad_header", f"{title_of(name)} is not supported here. Supported are: {listed}."
+            "bad_header", f"{title_of(name)} is not supported here. Supported are: {title_list}."
         )
     if name == b"content-encoding":
         raise BadRequest(
@@ -184,9 +186,9 @@ def read_stored(fields: Fields) -> dict[str, str]:
     return meta
 
 
-async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
+async def read_small(request: Request, limit: int, label: str = "body") -> bytes:
     """Read a small body into memory, and verify its signed hash. Raise `TooLarge` above `limit`."""
-    return await read_all(check_signed(request.body, request.head.fields), limit, what)
+    return await read_all(check_signed(request.body, request.head.fields), limit, label)
 
 
 def read_text(value: bytes) -> str:
@@ -205,7 +207,7 @@ def read_meta(
     User metadata headers begin with `prefix`, which is not counted.
     """
     meta: dict[str, str] = {}
-    own_bytes = 0
+    user_bytes = 0
     for name, value in fields.items():
         if name.startswith(prefix):
             if _NOT_IN_NAMES.search(name):  # Possible in forms and presigned URLs.
@@ -213,7 +215,7 @@ def read_meta(
                     "bad_header", "A metadata name contains a colon or a control character."
                 )
             meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
-            own_bytes += len(name) - len(prefix) + len(value)
+            user_bytes += len(name) - len(prefix) + len(value)
         elif name in STORED and value:
             meta[HTTP_HEADER_PREFIX + name.decode()] = decode(value)
-    return meta, own_bytes
+    return meta, user_bytes

@@ -33,15 +33,17 @@ def replace_file(
     Of concurrent writers, the last one wins. Raise an `OSError` that names `path` on failure.
     """
     parent, name = os.path.split(os.path.abspath(path))
-    temporary = os.path.join(temporary_dir or parent, f".{name[:40]}.{os.urandom(6).hex()}.new")
+    temporary_path = os.path.join(
+        temporary_dir or parent, f".{name[:40]}.{os.urandom(6).hex()}.new"
+    )
     try:
-        _write_new(temporary, data, mode, owner_of)
-        os.replace(temporary, path)
+        _write_new(temporary_path, data, mode, owner_of)
+        os.replace(temporary_path, path)
         if sync_parent:
             sync_directory(parent, if_supported=True)
     except BaseException as error:
         with suppress(OSError):
-            os.unlink(temporary)
+            os.unlink(temporary_path)
         if isinstance(error, OSError):
             raise OSError(error.errno, error.strerror, os.fspath(path)) from error
         raise
@@ -54,35 +56,35 @@ def is_leftover(name: str) -> bool:
 
 def sync_directory(path: AnyPath, *, if_supported: bool = False) -> None:
     """Make the names in a directory durable. Some network file systems do not support this."""
-    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(handle)
+        os.fsync(fd)
     except OSError as error:
         if not (if_supported and error.errno == errno.EINVAL):
             raise
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def chown_like(model: AnyPath, path: AnyPath) -> None:
-    """If running as root, chown `path` to the owner of `model`, the user that runs the node."""
+def chown_like(reference: AnyPath, path: AnyPath) -> None:
+    """If running as root, chown `path` to the owner of `reference`, the user that runs the node."""
     if os.geteuid() == 0:
-        owner = os.stat(model)
+        owner = os.stat(reference)
         with suppress(OSError):  # Not every file system has owners.
             os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 def _write_new(path: str, data: bytes, mode: int | None, owner_of: AnyPath | None) -> None:
-    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if mode is None else mode)
-    with open(handle, "wb") as file:
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if mode is None else mode)
+    with open(fd, "wb") as file:
         if mode is not None:
             with suppress(OSError):  # Not every file system has permissions.
-                os.fchmod(handle, mode)
+                os.fchmod(fd, mode)
         if owner_of is not None:
             chown_like(owner_of, path)
         file.write(data)
         file.flush()
-        os.fsync(handle)
+        os.fsync(fd)
         if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
             # A later verification of the file must read the disk, not the page cache.
-            os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)

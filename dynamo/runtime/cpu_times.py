@@ -26,11 +26,11 @@ class CpuTimes(NamedTuple):
 
 def read_cpu_times(limited_groups: Sequence[Path]) -> CpuTimes:
     """Read the CPU counters. `limited_groups` are the cgroups that have a CPU quota."""
-    queued = throttled = 0.0
+    queued_s = throttled_s = 0.0
     with suppress(OSError, ValueError, IndexError):
-        queued = int(_SCHEDULER.read_bytes().split()[1]) / 1e9
+        queued_s = int(_SCHEDULER.read_bytes().split()[1]) / 1e9
     for group in limited_groups:
         with suppress(OSError, ValueError):
             lines = map(str.split, (group / "cpu.stat").read_text().splitlines())
-            throttled += sum(int(count) * _THROTTLED.get(name, 0) for name, count in lines)
-    return CpuTimes(time.process_time(), queued, throttled)
+            throttled_s += sum(int(count) * _THROTTLED.get(name, 0) for name, count in lines)
+    return CpuTimes(time.process_time(), queued_s, throttled_s)

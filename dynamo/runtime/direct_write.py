@@ -37,12 +37,12 @@ class DirectWriter:
         """Send data and return the number of bytes left buffered. `on_drained` fires once they are
         sent."""
         if self.is_drained:
-            sent = self._connection.writeSomeData(data)
-            if sent == len(data):
+            sent_bytes = self._connection.writeSomeData(data)
+            if sent_bytes == len(data):
                 return 0
             # A non-integer is an error, which Twisted's own write will report.
-            if isinstance(sent, int):
-                data = data[sent:]
+            if isinstance(sent_bytes, int):
+                data = data[sent_bytes:]
         return self._queue([data], on_drained)
 
     def write_all(
@@ -51,25 +51,25 @@ class DirectWriter:
         """Like `write`, but for several buffers in one vectored system call."""
         if len(pieces) == 1:
             return self.write(pieces[0], on_drained)
-        sent = 0
-        rest = []
+        sent_bytes = 0
+        unsent_pieces = []
         if self.is_drained:
             with suppress(OSError):  # Twisted's own write will report the error.
-                sent = self._connection.getHandle().sendmsg(pieces)
+                sent_bytes = self._connection.getHandle().sendmsg(pieces)
         for piece in pieces:
-            if sent < len(piece):
-                rest.append(piece[sent:])
-            sent = max(0, sent - len(piece))
-        return self._queue(rest, on_drained) if rest else 0
+            if sent_bytes < len(piece):
+                unsent_pieces.append(piece[sent_bytes:])
+            sent_bytes = max(0, sent_bytes - len(piece))
+        return self._queue(unsent_pieces, on_drained) if unsent_pieces else 0
 
-    def _queue(self, rest: list[bytes], on_drained: Callable[[], None] | None) -> int:
+    def _queue(self, unsent_pieces: list[bytes], on_drained: Callable[[], None] | None) -> int:
         """Append to Twisted's write buffer, and return the number of bytes added."""
         if self.is_drained:
             self._connection.registerProducer(self, streaming=False)
             self._is_queueing = True
         self._on_drained = on_drained
-        self._connection.writeSequence(rest)
-        return sum(map(len, rest))
+        self._connection.writeSequence(unsent_pieces)
+        return sum(map(len, unsent_pieces))
 
     def resumeProducing(self) -> None:
         """Resume direct writes. Twisted also calls this when it registers the producer."""

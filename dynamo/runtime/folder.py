@@ -38,12 +38,12 @@ class DiskFolder:
     path: Path
 
     def sizes(self) -> dict[str, int]:
-        found = {}
+        sizes = {}
         with suppress(FileNotFoundError), os.scandir(self.path) as entries:
             for entry in entries:
                 with suppress(FileNotFoundError):
-                    found[entry.name] = entry.stat().st_size
-        return found
+                    sizes[entry.name] = entry.stat().st_size
+        return sizes
 
     def read(self, name: str, start: int = 0) -> bytes:
         with suppress(FileNotFoundError), (self.path / name).open("rb") as file:
@@ -53,8 +53,8 @@ class DiskFolder:
 
     def append(self, name: str, data: bytes) -> None:
         self.path.mkdir(0o700, exist_ok=True)
-        handle = os.open(self.path / name, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        with open(handle, "ab") as file:
+        fd = os.open(self.path / name, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        with open(fd, "ab") as file:
             file.write(data)
 
     def remove(self, name: str) -> None:

@@ -9,7 +9,7 @@ The number of requests is unbounded, so a per-request limit would not protect th
   budget is reserved for it. When that is exhausted too, new requests are rejected.
 
 While streams wait, the budget reclaims chunks buffered for slow clients (`lend`), and has stalled
-clients disconnected. After `patience_s`, a waiting stream fails with the retryable `Overloaded`.
+clients disconnected. After a timeout, a waiting stream fails with the retryable `Overloaded`.
 When many clients stall, their streams release memory early (`watch`).
 """
 
@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 
+import attrs
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
@@ -66,19 +67,17 @@ def drop_frames(error: BaseException | None) -> None:
             causes += {cause.__cause__, cause.__context__}.difference(causes)
 
 
+@attrs.define(eq=False)
 class MemoryLease:
     """Bytes reserved from a budget. `free` is idempotent."""
 
-    __slots__ = ("_budget", "_size")
-
-    def __init__(self, budget: MemoryBudget, size: int) -> None:
-        self._budget = budget
-        self._size = size
+    _budget: MemoryBudget
+    _size: int
 
     def __enter__(self) -> None:
         """Hold the lease for the duration of a `with` block."""
 
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+    def __exit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
         drop_frames(error)
         self.free()
 
@@ -125,12 +124,12 @@ class MemoryBudget:
     def streams_waiting(self) -> int:
         return len(self._waiting)
 
-    def add_reliever(self, relieve: Callable[[int, bool], None]) -> None:
-        """Call `relieve(size, harsh)` whenever `size` more bytes are needed.
+    def add_reliever(self, reclaim: Callable[[int, bool], None]) -> None:
+        """Call `reclaim(size, include_slow)` whenever `size` more bytes are needed.
 
-        It should disconnect clients that stall, and if `harsh` is true also those that are slow.
+        It should disconnect clients that stall, and with `include_slow` also those that are slow.
         """
-        self._relievers.append(relieve)
+        self._relievers.append(reclaim)
 
     def add(self, size: int) -> None:
         """Charge `size` bytes without waiting, or release them if negative."""
@@ -155,25 +154,25 @@ class MemoryBudget:
         """Unregister a callback passed to `lend`, if still registered."""
         self._lent.pop(drop, None)
 
-    def watch(self, paused: Callable[[], bool], seconds: float = PAUSE_S) -> None:
-        """Call `paused` once after `seconds`, provided that many streams are waiting for clients.
+    def watch(self, on_stall: Callable[[], bool], seconds: float = PAUSE_S) -> None:
+        """Call `on_stall` once after `seconds`, provided that many streams are waiting for clients.
 
         The callback returns True if it releases memory.
         """
-        self._watched[paused] = self._clock.seconds() + seconds
+        self._watched[on_stall] = self._clock.seconds() + seconds
         if self._stall_timer is None and len(self._watched) > WATCHED_MIN:
             self._stall_timer = self._clock.callLater(PAUSE_S, self._check_stalls)
 
-    def unwatch(self, paused: Callable[[], bool]) -> None:
-        self._watched.pop(paused, None)
+    def unwatch(self, on_stall: Callable[[], bool]) -> None:
+        self._watched.pop(on_stall, None)
 
     def _check_stalls(self) -> None:
         now = self._clock.seconds()
         is_freed = False
-        for paused in list(self._watched):
-            if self._watched.get(paused, now + 1) <= now:
-                del self._watched[paused]
-                is_freed |= paused()
+        for on_stall in list(self._watched):
+            if self._watched.get(on_stall, now + 1) <= now:
+                del self._watched[on_stall]
+                is_freed |= on_stall()
         if is_freed:
             self._clock.callLater(PAUSE_S / 2, self.after_pauses)
         self._stall_timer = None
@@ -202,18 +201,18 @@ class MemoryBudget:
             self.refused += 1
             raise Overloaded("memory for bodies")
         size = min(size, self._for_streams)
-        admitted: Deferred[None] = Deferred()
-        self._waiting[admitted] = size
+        waiter: Deferred[None] = Deferred()
+        self._waiting[waiter] = size
         self._wanted += size
         self._free_memory_soon(0.0)
-        admitted.addTimeout(self._timeout_s, self._clock)
+        waiter.addTimeout(self._timeout_s, self._clock)
         try:
-            await waiting_for(MEMORY, admitted)
+            await waiting_for(MEMORY, waiter)
         except TimeoutError:
             self.refused += 1
             raise Overloaded("memory for bodies") from None
         finally:
-            if self._waiting.pop(admitted, None) is not None:
+            if self._waiting.pop(waiter, None) is not None:
                 self._wanted -= size
                 self._trampoline.call(self._admit)
         return MemoryLease(self, size)
@@ -225,16 +224,16 @@ class MemoryBudget:
         ones.
         """
         while self._waiting:
-            line = reversed(self._waiting) if self._last_first else iter(self._waiting)
-            admitted = next(line)
-            size = self._waiting[admitted]
+            waiters = reversed(self._waiting) if self._last_first else iter(self._waiting)
+            waiter = next(waiters)
+            size = self._waiting[waiter]
             if self.used + size > self._for_streams:
                 return
-            del self._waiting[admitted]
+            del self._waiting[waiter]
             self._last_first = not self._last_first
             self._wanted -= size
             self.used += size
-            admitted.callback(None)
+            waiter.callback(None)
 
     def _free_memory_soon(self, seconds: float) -> None:
         """Schedule memory reclamation, unless it is already scheduled."""
@@ -254,29 +253,29 @@ class MemoryBudget:
             if since > now - LENT_S or self._missing() <= 0:
                 break
             drop()
-        missing = self._missing()
-        if missing > 0:
-            harsh = now - self._freeing_since >= HARSH_S
-            for relieve in self._relievers:
-                relieve(missing, harsh)
+        shortfall_bytes = self._missing()
+        if shortfall_bytes > 0:
+            include_slow = now - self._freeing_since >= HARSH_S
+            for reclaim in self._relievers:
+                reclaim(shortfall_bytes, include_slow)
         self._freeing = None
-        if missing > 0:
+        if shortfall_bytes > 0:
             self._freeing = self._clock.callLater(FREE_EVERY_S, self._free_memory)
 
 
 class ReservedBudget(MemoryBudget):
-    """A budget for internal work that clients must not starve. It can borrow from `neighbour`.
+    """A budget for internal work that clients must not starve. It can borrow from `lender`.
 
     To avoid deadlock, reserve all memory for a step in one `take`, and free it before the next. A
     step larger than `limit` runs alone.
     """
 
     def __init__(
-        self, clock: IReactorTime, limit: int, patience_s: float, neighbour: MemoryBudget
+        self, clock: IReactorTime, limit: int, timeout_s: float, lender: MemoryBudget
     ) -> None:
-        super().__init__(clock, limit, patience_s)
+        super().__init__(clock, limit, timeout_s)
         self._for_streams = limit
-        self._neighbour = neighbour
+        self._neighbour = lender
 
     def try_take(self, size: int) -> MemoryLease | None:
         if size > self.limit:

@@ -14,18 +14,20 @@ T = TypeVar("T")
 async def all_results(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> list[T]:
     """Wait until all work has ended. Return the results, or raise the first error in order."""
     outcomes = await _outcomes(work)
-    for ok, result in outcomes:
-        if not ok:
+    for succeeded, result in outcomes:
+        if not succeeded:
             result.raiseException()
     return [result for _, result in outcomes]
 
 
-async def results_in_batches(work: Iterable[Coroutine[Any, Any, T]], at_once: int = 64) -> list[T]:
-    """Run coroutines in concurrent batches of `at_once`. Stop after the first batch with an
+async def results_in_batches(
+    work: Iterable[Coroutine[Any, Any, T]], batch_size: int = 64
+) -> list[T]:
+    """Run coroutines in concurrent batches of `batch_size`. Stop after the first batch with an
     error."""
-    waiting = iter(work)
+    coroutines = iter(work)
     results = []
-    while batch := list(islice(waiting, at_once)):
+    while batch := list(islice(coroutines, batch_size)):
         results += await all_results(batch)
     return results
 
@@ -38,11 +40,11 @@ async def all_outcomes(
     Unlike `DeferredList`, propagate `CancelledError`, so that the caller stops at shutdown.
     """
     outcomes = await _outcomes(work)
-    for ok, result in outcomes:
-        if not ok and result.check(CancelledError):
+    for succeeded, result in outcomes:
+        if not succeeded and result.check(CancelledError):
             result.raiseException()
     return outcomes
 
 
 def _outcomes(work: Iterable[Any]) -> Deferred[list[tuple[bool, Any]]]:
-    return DeferredList([ensureDeferred(each) for each in work], consumeErrors=True)
+    return DeferredList([ensureDeferred(task) for task in work], consumeErrors=True)

@@ -58,9 +58,9 @@ class PauseDetector:
             self._timer.cancel()
         self._late_from = float("inf")
 
-    def watch(self, resumed: Callable[[bool], None]) -> None:
-        """Call `resumed(is_long)` after each pause, as soon as it is noticed."""
-        self._watchers.append(resumed)
+    def watch(self, on_resume: Callable[[bool], None]) -> None:
+        """Call `on_resume(is_long)` after each pause, as soon as it is noticed."""
+        self._watchers.append(on_resume)
 
     def since_pause(self) -> float:
         """Check for a pause, and return the seconds since the last one, or infinity if none."""
@@ -71,8 +71,8 @@ class PauseDetector:
                 self._long_from = now + LONG_PAUSE_S
             self._late_from = min(now + PAUSE_S, self._long_from)
             self._ended_at = now
-            for resumed in self._watchers:
-                resumed(is_long)
+            for on_resume in self._watchers:
+                on_resume(is_long)
         return now - self._ended_at
 
     def oldest_arrival(self) -> float:

@@ -42,33 +42,35 @@ log = make_logger()
 
 def raise_open_files() -> int:
     """Raise the soft limit on open files to the hard limit, and return the result."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else hard
-    if soft != resource.RLIM_INFINITY and soft < wanted:
+    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    target_limit = OPEN_FILES if hard_limit == resource.RLIM_INFINITY else hard_limit
+    if soft_limit != resource.RLIM_INFINITY and soft_limit < target_limit:
         try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            return wanted
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target_limit, hard_limit))
+            return target_limit
         except (ValueError, OSError):
             pass  # Some systems enforce a lower hard limit than they report.
-    return OPEN_FILES if soft == resource.RLIM_INFINITY else soft
+    return OPEN_FILES if soft_limit == resource.RLIM_INFINITY else soft_limit
 
 
 def limit_open_files(reactor: Any) -> int:
     """Set the limit on open files to the maximum that the reactor supports, and return it."""
     if not isinstance(reactor, SelectReactor):
         return raise_open_files()
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = SELECT_FILES if hard == resource.RLIM_INFINITY else min(hard, SELECT_FILES)
-    if soft != most:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    target_limit = (
+        SELECT_FILES if hard_limit == resource.RLIM_INFINITY else min(hard_limit, SELECT_FILES)
+    )
+    if soft_limit != target_limit:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (target_limit, hard_limit))
     log.warn(
         "Twisted's `select` reactor supports only {most} file descriptors, so this node accepts "
         "only {half} client connections. "
         "To raise the limit, start it with `twistd --reactor=kqueue` on macOS.",
-        most=most,
-        half=most // 2,
+        most=target_limit,
+        half=target_limit // 2,
     )
-    return most
+    return target_limit
 
 
 def reuse_free_memory() -> None:
@@ -77,11 +79,11 @@ def reuse_free_memory() -> None:
     By default, glibc returns them to the OS, which causes page faults on each allocation, and keeps
     per-thread arenas that cannot share free memory.
     """
-    tune = getattr(ctypes.CDLL(None), "mallopt", None)
-    if tune is not None:
-        tune(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
-        tune(_M_TRIM_THRESHOLD, KEPT_BYTES)
-        tune(_M_ARENA_MAX, 1)
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None:
+        mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
+        mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def use_huge_pages() -> None:
@@ -91,17 +93,17 @@ def use_huge_pages() -> None:
     """
     with suppress(OSError):
         if "[never]" not in _HUGE_PAGES.read_text():
-            advise = ctypes.CDLL(None).madvise
+            madvise = ctypes.CDLL(None).madvise
             for start in dense_pages(Path("/proc/self/smaps").read_text(errors="replace")):
-                advise(ctypes.c_void_p(start), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
+                madvise(ctypes.c_void_p(start), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
 
 
 def dense_pages(smaps: str) -> list[int]:
     """Return the huge-page-aligned addresses within mappings that are at least half resident."""
     pages: list[int] = []
-    for first, last, used_kib in _ANONYMOUS.findall(smaps):
-        start = int(first, 16)
-        end = int(last, 16)
+    for start_hex, end_hex, used_kib in _ANONYMOUS.findall(smaps):
+        start = int(start_hex, 16)
+        end = int(end_hex, 16)
         size = HUGE_PAGE_BYTES
         if 2 * 1024 * int(used_kib) >= end - start:
             pages += range(start + -start % size, end - size + 1, size)
@@ -110,6 +112,6 @@ def dense_pages(smaps: str) -> list[int]:
 
 def return_free_memory() -> None:
     """Release free heap memory to the OS with `malloc_trim`."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None:
-        trim(0)
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is not None:
+        malloc_trim(0)

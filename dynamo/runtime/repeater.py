@@ -56,13 +56,13 @@ class Repeater:
     async def _run_once(self) -> None:
         self._is_running = True
         self._is_woken = False
-        pause_s: float | None = AFTER_FAULT_S
+        delay_s: float | None = AFTER_FAULT_S
         try:
-            pause_s = await self.run()
+            delay_s = await self.run()
         except Exception:
             log.failure("A periodic task failed and will be retried", failure=Failure())
         self._is_running = False
         if self._is_woken:
             self.wake()
-        elif pause_s is not None:
-            self.wake(pause_s)
+        elif delay_s is not None:
+            self.wake(delay_s)

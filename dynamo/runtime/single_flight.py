@@ -23,13 +23,13 @@ class SingleFlight(Generic[K, T]):
 
         Cancelling the Deferred does not affect the computation or the other callers.
         """
-        result: Deferred[T] = Deferred()
-        waiting = self._waiting.setdefault(key, [])
-        waiting.append(result)
-        if len(waiting) == 1:
+        waiter: Deferred[T] = Deferred()
+        waiters = self._waiting.setdefault(key, [])
+        waiters.append(waiter)
+        if len(waiters) == 1:
             maybeDeferred(start).addBoth(self._deliver, key)
-        return result
+        return waiter
 
     def _deliver(self, outcome: T | Failure, key: K) -> None:
-        for result in self._waiting.pop(key):
-            result.callback(outcome)
+        for waiter in self._waiting.pop(key):
+            waiter.callback(outcome)

@@ -42,23 +42,23 @@ class StallMonitor:
     def start(self, seconds: Callable[[], float]) -> None:
         self.seconds = seconds
 
-    def note(self, name: str, took: float) -> None:
-        """Record a call of `took` seconds if it was slow and not nested in a timed function."""
-        if took <= LIMIT_S or self.seconds is None or self.name:
+    def note(self, name: str, duration_s: float) -> None:
+        """Record a call if it was slow and not nested in a timed function."""
+        if duration_s <= LIMIT_S or self.seconds is None or self.name:
             return
         counts = self.counts
         now = self.seconds()
         counts[name if name in counts or len(counts) < NAMES_MAX else "others"] += 1
-        if now < self._log_from or took < LOGGED_S:
+        if now < self._log_from or duration_s < LOGGED_S:
             self._unlogged += 1
             return
         self._log_from = now + LOG_EVERY_S
-        more = f" Other slow calls since the last such message: {self._unlogged}."
+        suffix = f" Other slow calls since the last such message: {self._unlogged}."
         log.info(
             "{name} took {ms} ms, blocking all other requests.{more}",
-            ms=round(took * 1000),
+            ms=round(duration_s * 1000),
             name=name,
-            more=more if self._unlogged else "",
+            more=suffix if self._unlogged else "",
         )
         self._unlogged = 0
 
@@ -70,16 +70,17 @@ def timed(function: Callable[P, None]) -> Callable[P, None]:
     """Decorate a function to report slow calls. Only the outermost timed call is measured."""
 
     @wraps(function)
-    def timed_call(*arguments: P.args, **named: P.kwargs) -> None:
+    def timed_call(*args: P.args, **kwargs: P.kwargs) -> None:
         seconds = watch.seconds
         if seconds is None or watch.name:
-            return function(*arguments, **named)
-        watch.name, began = function.__qualname__, seconds()
+            return function(*args, **kwargs)
+        watch.name = function.__qualname__
+        started_at = seconds()
         try:
-            return function(*arguments, **named)
+            return function(*args, **kwargs)
         finally:
             name, watch.name = watch.name, ""
-            watch.note(name, seconds() - began)
+            watch.note(name, seconds() - started_at)
 
     return timed_call
 

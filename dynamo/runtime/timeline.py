@@ -1,7 +1,7 @@
 """Per-request latency breakdown.
 
 The router stores a `Timeline` in the context variable `current`, which the handler's coroutines
-inherit. Each interval is charged to one category (`place`): CPU, client, memory or members. With
+inherit. Each interval is charged to one category: CPU, client, memory or members. With
 concurrent waits, it is charged to the one that ends next, so the parts add up to the total.
 """
 
@@ -37,9 +37,9 @@ class Timeline:
 
     __slots__ = ("_seconds", "_since", "_spent", "_waits")
 
-    def __init__(self, seconds: Callable[[], float], began: float) -> None:
+    def __init__(self, seconds: Callable[[], float], started_at: float) -> None:
         self._seconds = seconds
-        self._since = began
+        self._since = started_at
         self._spent: dict[str, float] = {}
         self._waits: list[Wait] = []
 
@@ -52,11 +52,11 @@ class Timeline:
         self._waits.remove(wait)
         self.charge(wait.place)
 
-    def charge(self, place: str) -> None:
-        """Charge the time since the last call to the category `place`."""
+    def charge(self, category: str) -> None:
+        """Charge the time since the last call to `category`."""
         now = self._seconds()
-        spent = self._spent
-        spent[place] = spent.get(place, 0.0) + now - self._since
+        spent_s = self._spent
+        spent_s[category] = spent_s.get(category, 0.0) + now - self._since
         self._since = now
 
     @property
@@ -66,8 +66,11 @@ class Timeline:
 
     def spent(self) -> dict[str, float]:
         """Return the seconds spent so far, by category."""
-        place = self.place
-        return {**self._spent, place: self._spent.get(place, 0.0) + self._seconds() - self._since}
+        category = self.place
+        return {
+            **self._spent,
+            category: self._spent.get(category, 0.0) + self._seconds() - self._since,
+        }
 
 
 current: ContextVar[Timeline | None] = ContextVar("timeline", default=None)
@@ -83,11 +86,11 @@ class _NamedWait:
         return result
 
 
-def waiting_for(place: str, result: Deferred[T]) -> Deferred[T]:
-    """Return `result`, charging the wait for it to the category `place` of the current request."""
+def waiting_for(category: str, deferred: Deferred[T]) -> Deferred[T]:
+    """Return `deferred`, charging the wait for it to `category` of the current request."""
     timeline = current.get()
     if timeline is not None:
-        wait = _NamedWait(place, timeline)
+        wait = _NamedWait(category, timeline)
         timeline.begin(wait)
-        result.addBoth(wait.end)
-    return result
+        deferred.addBoth(wait.end)
+    return deferred

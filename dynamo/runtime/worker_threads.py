@@ -67,9 +67,9 @@ class WorkerThreads:
             self._threads.append(thread)
             thread.start()
         self._open += 1
-        answer: Deferred[T] = Deferred()
-        self._calls.put((answer, call))
-        return answer
+        deferred: Deferred[T] = Deferred()
+        self._calls.put((deferred, call))
+        return deferred
 
     def stop(self) -> Deferred[None]:
         """Reject new calls. The Deferred fires once the queue is drained and all threads exit."""
@@ -85,16 +85,16 @@ class WorkerThreads:
 
     def _work(self) -> None:
         """Run the queued calls. This is the body of each thread."""
-        while (item := self._calls.get()) is not None:
-            answer, call = item
+        while (job := self._calls.get()) is not None:
+            deferred, call = job
             result: Any
             try:
                 result = call()
             except BaseException:
                 result = Failure()
-            self._ended.append((answer, result))
+            self._ended.append((deferred, result))
             # Do not retain the call's data while the thread is idle.
-            del item, answer, call, result
+            del job, deferred, call, result
             # `_deliver` clears the flag before it reads `_ended`, so it cannot miss this result.
             if not self._waking:
                 self._waking = True
@@ -105,9 +105,9 @@ class WorkerThreads:
     def _deliver(self) -> None:
         self._waking = False
         while self._ended:
-            answer, result = self._ended.popleft()
+            deferred, result = self._ended.popleft()
             self._open -= 1
-            answer.callback(result)  # A `Failure` goes to the errbacks.
+            deferred.callback(result)  # A `Failure` goes to the errbacks.
 
     def _end(self, thread: threading.Thread) -> None:
         self._deliver()

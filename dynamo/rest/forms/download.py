@@ -71,38 +71,42 @@ class FileDownload:
     )
     async def download_file(self, request: Request, bucket: str, key: str) -> Answer | None:
         """Download a file. With siblings, return the newest; its context excludes the others."""
-        name = decode_bucket(bucket)
-        path = decode_key(key)
+        bucket_name = decode_bucket(bucket)
+        object_key = decode_key(key)
         reject_v1_query(request)
         request.foreground = True
-        return await serve_despite_replacement(lambda: self._serve(request, name, path))
+        return await serve_despite_replacement(
+            lambda: self._serve(request, bucket_name, object_key)
+        )
 
-    async def _serve(self, request: Request, name: str, path: str) -> Answer | None:
-        found = await self.coordinator.get(name, path, options=_OPTIONS)
-        live = found.record.siblings()
-        if not live:
-            raise NoSuchFile(name, path)
-        newest = live[0]
-        if len(live) == 1:
-            headers = found_headers(self.coordinator, found)
+    async def _serve(self, request: Request, bucket: str, key: str) -> Answer | None:
+        read_result = await self.coordinator.get(bucket, key, options=_OPTIONS)
+        siblings = read_result.record.siblings()
+        if not siblings:
+            raise NoSuchFile(bucket, key)
+        newest = siblings[0]
+        if len(siblings) == 1:
+            headers = found_headers(self.coordinator, read_result)
         elif is_multipart_preferred(request):
-            headers = found_headers(self.coordinator, found) + sibling_headers(len(live))
-            await serve_multipart(request, self.coordinator, found, headers)
+            headers = found_headers(self.coordinator, read_result) + sibling_headers(len(siblings))
+            await serve_multipart(request, self.coordinator, read_result, headers)
             return None
         else:
-            context = partial_context_token(self.coordinator, found, newest)
+            context = partial_context_token(self.coordinator, read_result, newest)
             headers = [
-                *node_headers(found.coordinator, found.replicas),
+                *node_headers(read_result.coordinator, read_result.replicas),
                 (b"X-Dynamo-Context", context.encode()),
-                *sibling_headers(len(live)),
+                *sibling_headers(len(siblings)),
             ]
-        permissions_of(request).require_stored(name, path, newest)
-        kind = newest.content_type
-        if not kind or kind == UNTYPED:
-            kind = _guess_type(
-                path.rpartition("/")[2], newest.meta.get(CONTENT_ENCODING, "").lower()
+        permissions_of(request).require_stored(bucket, key, newest)
+        content_type = newest.content_type
+        if not content_type or content_type == UNTYPED:
+            content_type = _guess_type(
+                key.rpartition("/")[2], newest.meta.get(CONTENT_ENCODING, "").lower()
             )
-        return await serve_version(request, self.coordinator, found, newest, kind, headers)
+        return await serve_version(
+            request, self.coordinator, read_result, newest, content_type, headers
+        )
 
 
 def _guess_type(name: str, encoding: str) -> str:
@@ -110,7 +114,7 @@ def _guess_type(name: str, encoding: str) -> str:
 
     `a.tar.gz` is a tar file with `Content-Encoding: gzip`, and a gzip file without it.
     """
-    kind, packed = guess_media_type(name)
-    if packed is not None and packed != encoding:
-        return _PACKED.get(packed, UNTYPED)
-    return kind or UNTYPED
+    content_type, compression = guess_media_type(name)
+    if compression is not None and compression != encoding:
+        return _PACKED.get(compression, UNTYPED)
+    return content_type or UNTYPED

@@ -57,8 +57,8 @@ def bucket_in(fields: Fields, field: str) -> str:
 
 
 def missing(field: str) -> BadRequest:
-    kind = "as a file with a file name" if field == "file" else "and not empty"
-    return BadRequest("missing_field", f"The form field {field!r} must be sent, {kind}.")
+    requirement = "as a file with a file name" if field == "file" else "and not empty"
+    return BadRequest("missing_field", f"The form field {field!r} must be sent, {requirement}.")
 
 
 def answer(content: object) -> Answer:

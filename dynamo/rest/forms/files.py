@@ -134,7 +134,7 @@ class FileForms:
         request.foreground = True
         context = await self._context(fields, bucket, key)
         with request.deleting(bucket, key):
-            written = await self.coordinator.delete(
+            write_result = await self.coordinator.delete(
                 bucket,
                 key,
                 context=context,
@@ -145,7 +145,7 @@ class FileForms:
                 client_left=request.has_client_left,
                 author=permissions_of(request).author(),
             )
-        return answer(Success("Success", host_of(written.coordinator)))
+        return answer(Success("Success", host_of(write_result.coordinator)))
 
     @app.route("/read/file/", methods=["POST"])
     @describe(
@@ -161,19 +161,19 @@ class FileForms:
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
         await permissions_of(request).load_and_require("read", bucket, key)
         request.foreground = True
-        found = await self.coordinator.get(bucket, key, options=_OPTIONS)
-        live = found.record.siblings()
-        if not live:
+        read_result = await self.coordinator.get(bucket, key, options=_OPTIONS)
+        siblings = read_result.record.siblings()
+        if not siblings:
             raise NoSuchFile(bucket, key)
-        for version in live:
+        for version in siblings:
             permissions_of(request).require_stored(bucket, key, version)
         content = _FoundFile(
             status="Success",
-            node=host_of(found.coordinator),
+            node=host_of(read_result.coordinator),
             url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
-            context=context_token(self.coordinator, found),
-            vector_clocks=_vector_clocks(found.clocks),
-            siblings=link_siblings(bucket, key, live) if len(live) > 1 else msgspec.UNSET,
+            context=context_token(self.coordinator, read_result),
+            vector_clocks=_vector_clocks(read_result.clocks),
+            siblings=link_siblings(bucket, key, siblings) if len(siblings) > 1 else msgspec.UNSET,
         )
         return answer(content)
 
@@ -185,7 +185,7 @@ class FileForms:
             bucket, key = bucket_and_key(fields)
             request.audit_note = AuditNote(target=f"{bucket}/{key}")
             await permissions_of(request).load_and_require("write", bucket, key)
-            written = await self.coordinator.put(
+            write_result = await self.coordinator.put(
                 bucket,
                 key,
                 upload,
@@ -198,8 +198,8 @@ class FileForms:
                 client_left=request.has_client_left,
                 author=permissions_of(request).author(),
             )
-        clocks = _vector_clocks(written.clocks)
-        return answer(_Written("Success", host_of(written.coordinator), clocks))
+        clocks = _vector_clocks(write_result.clocks)
+        return answer(_Written("Success", host_of(write_result.coordinator), clocks))
 
     async def _context(self, fields: Fields, bucket: str, key: str) -> Context | None:
         token = fields.get("context", b"").decode("latin-1")

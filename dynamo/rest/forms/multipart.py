@@ -60,15 +60,15 @@ class FormPart:
     _ended: bool = attrs.field(default=False, init=False)
 
     async def read(self, size: int) -> bytes:
-        room = await self._form.make_room(size)
+        lease = await self._form.make_room(size)
         try:
             return await self._read(size)
         finally:
-            if room is not None:
-                room.free()
+            if lease is not None:
+                lease.free()
 
     async def _read(self, size: int) -> bytes:
-        taken: list[bytes] = []
+        pieces: list[bytes] = []
         while size:
             if not self._held and not await self._more():
                 break
@@ -76,9 +76,9 @@ class FormPart:
             if len(piece) > size:
                 self._held.appendleft(piece[size:])
                 piece = piece[:size]
-            taken.append(piece)
+            pieces.append(piece)
             size -= len(piece)
-        return b"".join(taken)
+        return b"".join(pieces)
 
     async def skip(self) -> None:
         self._held.clear()
@@ -106,18 +106,18 @@ class Form:
         body: ByteSource,
         boundary: str,
         parts_max: int = PARTS_MAX,
-        heeded: frozenset[bytes] = FILE,
+        supported: frozenset[bytes] = FILE,
         signed_in: Mapping[bytes, bytes] = {},
     ) -> None:
-        """`heeded` lists the supported part headers (see `reject_unsupported_headers`).
+        """`supported` lists the headers that a part may have (see `reject_unsupported_headers`).
 
-        If the request headers `signed_in` have a signed SHA-256, a mismatch fails the final read.
+        If `signed_in` have a signed SHA-256, a mismatch fails the final read.
         """
         self._body = body
         self._checked = check_signed(body, signed_in)
         self._events: deque[MultipartSegment | bytes | None] = deque()
         self._finished = False
-        self._heeded = heeded
+        self._heeded = supported
         try:
             self._parser = PushMultipartParser(boundary, max_segment_count=parts_max)
         except MultipartError:
@@ -165,8 +165,8 @@ class Form:
 
 def multipart_boundary(request: Request) -> str | None:
     """Return the boundary of a multipart form, or None if the request has another type."""
-    kind, options = parse_options_header(request.header(b"content-type") or "")
-    if kind != "multipart/form-data":
+    content_type, options = parse_options_header(request.header(b"content-type") or "")
+    if content_type != "multipart/form-data":
         return None
     boundary = options.get("boundary", "")
     if not boundary or len(boundary) > BOUNDARY_CHARS_MAX:
@@ -189,13 +189,13 @@ async def read_fields(request: Request) -> dict[str, bytes]:
             if part.filename is None:
                 add_field(fields, part.name, await read_field(part))
         return fields
-    data = await read_small(request, URLENCODED_BYTES_MAX, "form")
-    kind, _ = parse_options_header(request.header(b"content-type") or "")
-    if data and kind != "application/x-www-form-urlencoded":
+    body = await read_small(request, URLENCODED_BYTES_MAX, "form")
+    content_type, _ = parse_options_header(request.header(b"content-type") or "")
+    if body and content_type != "application/x-www-form-urlencoded":
         raise BadRequest(
             "bad_form", "Send multipart/form-data or application/x-www-form-urlencoded."
         )
-    for name, value in read_pairs(data, "bad_form"):
+    for name, value in read_pairs(body, "bad_form"):
         if len(value) > FIELD_BYTES_MAX:
             raise TooLarge("form field", FIELD_BYTES_MAX)
         add_field(fields, name.decode("utf-8", "replace"), value)

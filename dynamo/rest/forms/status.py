@@ -31,6 +31,8 @@ class StatusForm:
     )
     async def get_status(self, request: Request) -> Answer:
         """List the nodes and whether they are up."""
-        members = {member.name: member.liveness for member in self.view.members()}
-        up = {host_of(name) for name in members if members[name] in ("alive", "suspect")}
-        return answer({host: "Live" if host in up else "Down" for host in by_host(members)})
+        liveness = {member.name: member.liveness for member in self.view.members()}
+        live_hosts = {host_of(name) for name in liveness if liveness[name] in ("alive", "suspect")}
+        return answer(
+            {host: "Live" if host in live_hosts else "Down" for host in by_host(liveness)}
+        )

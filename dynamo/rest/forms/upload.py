@@ -59,8 +59,8 @@ async def read_upload_form(
             raise missing("file")
         elif isinstance(request.body, BufferedBody):
             # The whole form is in memory already, so staging the file would only cost time.
-            whole = BufferedBody(await part.read(request.body.length or 0))
-            upload = _upload(request, part, whole)
+            body = BufferedBody(await part.read(request.body.length or 0))
+            upload = _upload(request, part, body)
         elif "name" in fields and "bucket" in fields:
             return fields, _upload(request, part, _UntilFormEnds(part, form, fields))
         else:
@@ -119,9 +119,11 @@ def _upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
     content_type = part.fields.get(b"content-type", b"").decode()
     if len(content_type) > CONTENT_TYPE_CHARS_MAX:
         raise BadRequest("bad_form", "The file's Content-Type is too long.")
-    fields = {k: v for k, v in request.head.fields.items() if k.startswith(META_PREFIX)}
+    meta_headers = {
+        name: value for name, value in request.head.fields.items() if name.startswith(META_PREFIX)
+    }
     body = check_digests(body, part.fields)
-    meta = read_stored({**fields, **part.fields})
+    meta = read_stored({**meta_headers, **part.fields})
     return Upload(body=body, content_type=content_type, meta=meta)
 
 

@@ -99,14 +99,14 @@ class Security(Protocol):
 
 
 def build_document(
-    apps: Iterable[Klein], security: Security | None, more_errors: MoreErrors
+    apps: Iterable[Klein], security: Security | None, extra_errors: MoreErrors
 ) -> dict[str, Any]:
     builder = _Builder(security)
     paths = dict[str, dict[str, Any]]()
     for app in apps:
         for rule in _in_order(app):
-            more = [error for error, names in more_errors.items() if rule.endpoint in names]
-            operations = builder.operations(rule, app.endpoints[rule.endpoint], more)
+            errors = [error for error, names in extra_errors.items() if rule.endpoint in names]
+            operations = builder.operations(rule, app.endpoints[rule.endpoint], errors)
             paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {}).update(operations)
     return {
         "openapi": "3.1.0",
@@ -117,7 +117,7 @@ def build_document(
             "license": {"name": "MIT", "identifier": "MIT"},
         },
         "servers": [{"url": "/"}],
-        "tags": [{"name": name, "description": text} for name, text in TAGS.items()],
+        "tags": [{"name": name, "description": description} for name, description in TAGS.items()],
         "paths": paths,
         "components": {
             "schemas": builder.schemas.finish(),
@@ -142,12 +142,12 @@ class _Builder:
         self.shared: dict[str, dict[str, Any]] = {}
 
     def operations(
-        self, rule: Rule, handler: Callable[..., Any], more_errors: Sequence[type[DynamoError]]
+        self, rule: Rule, handler: Callable[..., Any], extra_errors: Sequence[type[DynamoError]]
     ) -> Iterator[tuple[str, Any]]:
         """Yield (method, operation) for a URL rule. IDs after the first get a method suffix."""
         route = description_of(handler)
-        route = attrs.evolve(route, errors=(*route.errors, *more_errors))
-        summary, _, more = for_clients(handler.__doc__).partition("\n\n")
+        route = attrs.evolve(route, errors=(*route.errors, *extra_errors))
+        summary, _, description = for_clients(handler.__doc__).partition("\n\n")
         methods = sorted(set(rule.methods or ()) - (set() if route.has_head else {"HEAD"}))
         for method in methods:
             name = rule.endpoint if method == methods[0] else f"{rule.endpoint}_by_{method.lower()}"
@@ -157,7 +157,7 @@ class _Builder:
                 "summary": "Like GET, but returns only the headers."
                 if method == "HEAD"
                 else summary,
-                "description": "" if method == "HEAD" else more,
+                "description": "" if method == "HEAD" else description,
                 "parameters": list(self._parameters(rule, route)),
                 "requestBody": route.body and self._request_body(route.body),
                 "responses": self._responses(rule.rule, method, route),
@@ -166,18 +166,23 @@ class _Builder:
             yield method.lower(), {**_without_empty(operation), "security": security}
 
     def _parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
-        known = {**_PATH, **route.path}
-        variables = {name: known.get(name, str) for name in _VARIABLE.findall(rule.rule)}
-        places = {"path": variables, "query": route.query, "header": route.headers}
-        for place, named in places.items():
-            for name, kind in named.items():
-                yield {"name": name, "in": place, "required": place == "path", **self._value(kind)}
+        path_types = {**_PATH, **route.path}
+        variables = {name: path_types.get(name, str) for name in _VARIABLE.findall(rule.rule)}
+        locations = {"path": variables, "query": route.query, "header": route.headers}
+        for location, parameters in locations.items():
+            for name, annotation in parameters.items():
+                yield {
+                    "name": name,
+                    "in": location,
+                    "required": location == "path",
+                    **self._value(annotation),
+                }
 
-    def _value(self, kind: Any) -> dict[str, Any]:
+    def _value(self, annotation: Any) -> dict[str, Any]:
         """Return the schema and the description of a parameter or a header."""
-        texts = [meta.description for meta in getattr(kind, "__metadata__", ())]
-        described = _without_empty({"description": next(filter(None, reversed(texts)), "")})
-        return {**described, "schema": self.schemas.of(kind)}
+        descriptions = [meta.description for meta in getattr(annotation, "__metadata__", ())]
+        fields = _without_empty({"description": next(filter(None, reversed(descriptions)), "")})
+        return {**fields, "schema": self.schemas.of(annotation)}
 
     def _request_body(self, body: Body) -> dict[str, Any]:
         if isinstance(body, Mapping):
@@ -189,33 +194,40 @@ class _Builder:
         return {"required": is_required, "content": content}
 
     def _content(self, body: Body) -> dict[str, Any]:
-        by_media = body if isinstance(body, Mapping) else {JSON.decode(): body}
-        return {media: {"schema": self.schemas.of(kind)} for media, kind in by_media.items()}
+        body_types = body if isinstance(body, Mapping) else {JSON.decode(): body}
+        return {
+            media_type: {"schema": self.schemas.of(body_type)}
+            for media_type, body_type in body_types.items()
+        }
 
     def _responses(self, path: str, method: str, route: RouteDescription) -> dict[str, Any]:
         is_problem = is_under_v1(path.encode())
         body = {PROBLEM.decode(): ProblemDocument} if is_problem else FailureJson
-        common = _OF_ALL | (_OF_BROWSERS if route.is_for_browsers else {})
-        common |= {} if method in ("GET", "HEAD") else _OF_CHANGES
+        common_errors = _OF_ALL | (_OF_BROWSERS if route.is_for_browsers else {})
+        common_errors |= {} if method in ("GET", "HEAD") else _OF_CHANGES
         errors = (NoSuchBucket, *route.errors) if "<bucket>" in path else route.errors
-        own = {
-            status: Returned(body, text, _ERROR_HEADERS.get(status, {}))
-            for status, text in _explain(errors, common).items()
+        error_specs = {
+            status: Returned(body, description, _ERROR_HEADERS.get(status, {}))
+            for status, description in _explain(errors, common_errors).items()
         }
         if method == "HEAD":
-            own = {status: Returned(None, text) for status, text in common.items()} | own
+            error_specs = {
+                status: Returned(None, description) for status, description in common_errors.items()
+            } | error_specs
         for status, headers in route.error_headers.items():
-            own[status] = attrs.evolve(own[status], headers=headers)
-        found = {
+            error_specs[status] = attrs.evolve(error_specs[status], headers=headers)
+        responses = {
             status: self._response(status, response, has_body=method != "HEAD")
-            for status, response in {**own, **route.answers}.items()
+            for status, response in {**error_specs, **route.answers}.items()
         }
-        for status in common.keys() - found.keys():
-            found[status] = self._shared_error(status, body, "Problem" if is_problem else "Failure")
-        return {str(status): found[status] for status in sorted(found)}
+        for status in common_errors.keys() - responses.keys():
+            responses[status] = self._shared_error(
+                status, body, "Problem" if is_problem else "Failure"
+            )
+        return {str(status): responses[status] for status in sorted(responses)}
 
-    def _shared_error(self, status: int, body: Body, kind: str) -> dict[str, str]:
-        name = f"{kind}{status}"
+    def _shared_error(self, status: int, body: Body, prefix: str) -> dict[str, str]:
+        name = f"{prefix}{status}"
         if name not in self.shared:
             error = Returned(body, _SHARED[status], _ERROR_HEADERS.get(status, {}))
             self.shared[name] = self._response(status, error)
@@ -223,26 +235,31 @@ class _Builder:
 
     def _response(self, status: int, response: Returned, has_body: bool = True) -> dict[str, Any]:
         body = response.body
-        text = response.text or (for_clients(body.__doc__) if isinstance(body, type) else "")
+        description = response.text or (for_clients(body.__doc__) if isinstance(body, type) else "")
         return _without_empty(
             {
-                "description": text or HTTPStatus(status).phrase,
-                "headers": {name: self._value(kind) for name, kind in response.headers.items()},
+                "description": description or HTTPStatus(status).phrase,
+                "headers": {
+                    name: self._value(annotation) for name, annotation in response.headers.items()
+                },
                 "content": has_body and body and self._content(body),
             }
         )
 
 
 def _explain(
-    errors: Iterable[type[DynamoError] | DynamoError], common: Mapping[int, str]
+    errors: Iterable[type[DynamoError] | DynamoError], common_errors: Mapping[int, str]
 ) -> dict[int, str]:
     """Return a description for each HTTP status, listing its error codes."""
-    codes: dict[int, list[str]] = {}
+    summaries: dict[int, list[str]] = {}
     for error in errors:
-        text = _name_and_meaning(error) if isinstance(error, type) else f"`{error.code}`: {error}"
-        codes.setdefault(error.http_status or 500, []).append(text)
+        summary = (
+            _name_and_meaning(error) if isinstance(error, type) else f"`{error.code}`: {error}"
+        )
+        summaries.setdefault(error.http_status or 500, []).append(summary)
     return {
-        status: "\n\n".join(filter(None, [common.get(status), *codes[status]])) for status in codes
+        status: "\n\n".join(filter(None, [common_errors.get(status), *summaries[status]]))
+        for status in summaries
     }
 
 

@@ -56,25 +56,29 @@ class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
     max_bytes: _Bytes | UnsetType | None = UNSET
     """The bucket's quota in bytes."""
 
-    def apply_to(self, present: BucketProperties) -> BucketProperties:
+    def apply_to(self, current: BucketProperties) -> BucketProperties:
         """Return the properties with these changes. Raise `BadRequest` if they conflict."""
-        named = {k: v for k, v in msgspec.structs.asdict(self).items() if v is not UNSET}
-        if has_versions(present) and self.conflicts == "siblings":
+        changes = {
+            name: value
+            for name, value in msgspec.structs.asdict(self).items()
+            if value is not UNSET
+        }
+        if has_versions(current) and self.conflicts == "siblings":
             raise BadRequest(
                 "bad_properties",
                 "A bucket with versioning cannot keep siblings.",
             )
         if self.conflicts is None:
-            named["conflicts"] = "latest" if has_versions(present) else "siblings"
-        wanted = msgspec.structs.replace(present, **named)
-        for name, size in (("r", wanted.r), ("w", wanted.w)):
-            if isinstance(size, int) and wanted.n is not None and size > wanted.n:
+            changes["conflicts"] = "latest" if has_versions(current) else "siblings"
+        updated = msgspec.structs.replace(current, **changes)
+        for name, size in (("r", updated.r), ("w", updated.w)):
+            if isinstance(size, int) and updated.n is not None and size > updated.n:
                 raise BadRequest(
                     "bad_properties",
-                    f"The bucket would have {name} = {size} and n = {wanted.n}, but {name} cannot "
+                    f"The bucket would have {name} = {size} and n = {updated.n}, but {name} cannot "
                     "be more than n. Set both in one request.",
                 )
-        return wanted
+        return updated
 
 
 class _Bucket(msgspec.Struct):
@@ -123,7 +127,9 @@ class BucketsApi:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
         buckets = [
-            b for b in await self.coordinator.list_buckets() if permissions_of(request).sees(b)
+            bucket
+            for bucket in await self.coordinator.list_buckets()
+            if permissions_of(request).sees(bucket)
         ]
         totals = await self.coordinator.totals.of(buckets)
         return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
@@ -143,29 +149,29 @@ class BucketsApi:
     async def put_bucket(self, request: Request, bucket: str) -> Answer:
         """Create a bucket, or update the given properties."""
         name = decode_bucket(bucket)
-        sent = await read_json(
+        change = await read_json(
             request, _BucketChange, code="bad_properties", what="bucket's properties"
         )
-        properties = sent.apply_to(
+        properties = change.apply_to(
             BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
         )
         if properties.public:
             permissions_of(request).require("ShareBucket", name)
 
-        def has_left() -> bool:
+        def check_client_left() -> bool:
             # Another client may have created the bucket since the first check.
             permissions_of(request).require_create_bucket(name)
             return request.has_client_left()
 
-        node, made, new = await self.coordinator.put_bucket(
+        node, stored_bucket, is_new = await self.coordinator.put_bucket(
             name,
             properties,
-            edit=sent.apply_to,
+            edit=change.apply_to,
             attempt=read_attempt(request),
-            client_left=has_left,
+            client_left=check_client_left,
         )
         headers = _coordinated_by(node)
-        return json_answer(_bucket_json(made), 201 if new else 200, headers)
+        return json_answer(_bucket_json(stored_bucket), 201 if is_new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
     @describe("Buckets", needs="see bucket", answers={200: _CountedBucket})
@@ -173,8 +179,10 @@ class BucketsApi:
         """Get the properties and the size of a bucket."""
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
-        found = await self.coordinator.find_bucket(name)
-        return json_answer(_counted_json(found, await self.coordinator.totals.of([found])))
+        stored_bucket = await self.coordinator.find_bucket(name)
+        return json_answer(
+            _counted_json(stored_bucket, await self.coordinator.totals.of([stored_bucket]))
+        )
 
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
     @describe(
@@ -218,8 +226,8 @@ def _bucket_json(bucket: Bucket) -> _Bucket:
 
 
 def _counted_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
-    counted = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
-    return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counted)
+    counts = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
+    return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)
 
 
 def _coordinated_by(node: str) -> Headers:

@@ -57,21 +57,23 @@ class DeletedBucketsApi:
     async def list_deleted_buckets(self, request: Request) -> Answer:
         """List the deleted buckets that can be restored."""
         read_query(request, NO_PARAMETERS)
-        found = []
+        deleted_buckets = []
         buckets = self.coordinator.buckets
-        for each in await self.coordinator.deleted_buckets.list_all():
-            total = (await self.coordinator.totals.of([each.bucket])).get(each.bucket.name)
-            found.append(
+        for deleted in await self.coordinator.deleted_buckets.list_all():
+            total = (await self.coordinator.totals.of([deleted.bucket])).get(deleted.bucket.name)
+            deleted_buckets.append(
                 _DeletedBucket(
-                    name=each.bucket.name,
-                    id=each.generation,
-                    deleted=timestamp(wall_ms_of(each.stamp)),
-                    expires=timestamp(each.until_ms),
+                    name=deleted.bucket.name,
+                    id=deleted.generation,
+                    deleted=timestamp(wall_ms_of(deleted.stamp)),
+                    expires=timestamp(deleted.until_ms),
                     objects=None if total is None else total.objects,
                     bytes=None if total is None else total.bytes,
                 )
             )
-        return json_answer(_DeletedBuckets(found, buckets.grace_s if buckets.can_retain() else 0))
+        return json_answer(
+            _DeletedBuckets(deleted_buckets, buckets.grace_s if buckets.can_retain() else 0)
+        )
 
     @app.route("/v1/deleted-buckets/<bucket>/undelete", methods=["POST"])
     @describe(

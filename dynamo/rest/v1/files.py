@@ -108,31 +108,33 @@ class FilesApi:
         Without a context or a precondition, the write replaces all siblings known to the
         coordinator. Content-Type and any `X-Dynamo-Meta-NAME` headers are stored with the file.
         """
-        name = decode_bucket(bucket)
-        path = decode_key(key)
+        bucket_name = decode_bucket(bucket)
+        object_key = decode_key(key)
         query = read_query(request, PUT_PARAMETERS)
         options = read_options(query)
         reject_unsupported_headers(request.head.fields, PUT)
         upload = read_upload(request, self.coordinator.bodies.in_thread)
         request.foreground = True
         if "keep_attributes" in query:
-            upload = await keep_attributes(request, self.coordinator, name, path, upload, query)
-        context = await self._context(request, name, path)
-        written = await self.coordinator.put(
-            name,
-            path,
+            upload = await keep_attributes(
+                request, self.coordinator, bucket_name, object_key, upload, query
+            )
+        context = await self._context(request, bucket_name, object_key)
+        write_result = await self.coordinator.put(
+            bucket_name,
+            object_key,
             upload,
             context=context,
             options=options,
-            condition=await read_condition(request, name, path),
+            condition=await read_condition(request, bucket_name, object_key),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
             author=permissions_of(request).author(),
         )
-        version = written.version
-        nodes = node_headers(written.coordinator, written.replicas)
+        version = write_result.version
+        replica_headers = node_headers(write_result.coordinator, write_result.replicas)
         assert version is not None, "a put makes a version"
-        headers = [(b"ETag", b'"%s"' % version.etag.encode()), *nodes]
+        headers = [(b"ETag", b'"%s"' % version.etag.encode()), *replica_headers]
         return json_answer(_StoredFile(version.id, version.size, version.etag), 200, headers)
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
@@ -146,24 +148,24 @@ class FilesApi:
     )
     async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
         """Delete a file."""
-        name = decode_bucket(bucket)
-        path = decode_key(key)
+        bucket_name = decode_bucket(bucket)
+        object_key = decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         reject_unsupported_headers(request.head.fields, CONTEXT)
         request.foreground = True
-        context = await self._context(request, name, path)
-        with request.deleting(name, path):
-            written = await self.coordinator.delete(
-                name,
-                path,
+        context = await self._context(request, bucket_name, object_key)
+        with request.deleting(bucket_name, object_key):
+            write_result = await self.coordinator.delete(
+                bucket_name,
+                object_key,
                 context=context,
                 options=options,
-                condition=await read_condition(request, name, path),
+                condition=await read_condition(request, bucket_name, object_key),
                 attempt=read_attempt(request),
                 client_left=request.has_client_left,
                 author=permissions_of(request).author(),
             )
-        return Answer(204, list(node_headers(written.coordinator, written.replicas)))
+        return Answer(204, list(node_headers(write_result.coordinator, write_result.replicas)))
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
     @describe(
@@ -191,67 +193,77 @@ class FilesApi:
         if not key:
             # The path ended in `/objects/`.
             return await ListingApi(self.coordinator).list_objects(request, bucket)
-        name = decode_bucket(bucket)
-        path = decode_key(key)
-        given = read_query(request, _GET_PARAMETERS)
+        bucket_name = decode_bucket(bucket)
+        object_key = decode_key(key)
+        params = read_query(request, _GET_PARAMETERS)
         request.foreground = True
-        return await serve_despite_replacement(lambda: self._answer(request, name, path, given))
+        return await serve_despite_replacement(
+            lambda: self._answer(request, bucket_name, object_key, params)
+        )
 
     async def _answer(
-        self, request: Request, name: str, path: str, given: Mapping[str, str]
+        self, request: Request, bucket: str, key: str, params: Mapping[str, str]
     ) -> Answer | None:
-        wanted = given.get("version")
-        if wanted is not None and is_id(wanted):
-            return await self._answer_old(request, name, path, given)
-        options = msgspec.structs.replace(read_options(given), brief=True)
-        found = await self.coordinator.get(name, path, options=options)
-        headers = found_headers(self.coordinator, found)
-        live = found.record.siblings()
-        if not live:
+        version_id = params.get("version")
+        if version_id is not None and is_id(version_id):
+            return await self._answer_old(request, bucket, key, params)
+        options = msgspec.structs.replace(read_options(params), brief=True)
+        read_result = await self.coordinator.get(bucket, key, options=options)
+        headers = found_headers(self.coordinator, read_result)
+        siblings = read_result.record.siblings()
+        if not siblings:
             # A deleted file still has a context, which the client can send with its next write.
-            missing = answer_error(NoSuchFile(name, path), request.path)
-            return Answer(missing.status, [*missing.headers, *headers], missing.body)
-        if len(live) > 1:
-            headers += sibling_headers(len(live))
-        if wanted is not None:
-            version = _pick(live, wanted)
-        elif len(live) == 1:
-            version = live[0]
+            not_found = answer_error(NoSuchFile(bucket, key), request.path)
+            return Answer(not_found.status, [*not_found.headers, *headers], not_found.body)
+        if len(siblings) > 1:
+            headers += sibling_headers(len(siblings))
+        if version_id is not None:
+            version = _pick(siblings, version_id)
+        elif len(siblings) == 1:
+            version = siblings[0]
         elif is_multipart_preferred(request):
-            await serve_multipart(request, self.coordinator, found, headers)
+            await serve_multipart(request, self.coordinator, read_result, headers)
             return None
         else:
-            for sibling in live:
-                permissions_of(request).require_stored(name, path, sibling)
-            context = context_token(self.coordinator, found)
-            return json_answer(_Siblings(list_siblings(live), context), 300, headers)
-        permissions_of(request).require_stored(name, path, version)
+            for sibling in siblings:
+                permissions_of(request).require_stored(bucket, key, sibling)
+            context = context_token(self.coordinator, read_result)
+            return json_answer(_Siblings(list_siblings(siblings), context), 300, headers)
+        permissions_of(request).require_stored(bucket, key, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
-        kind = version.content_type or UNTYPED
-        return await serve_version(request, self.coordinator, found, version, kind, headers)
+        content_type = version.content_type or UNTYPED
+        return await serve_version(
+            request, self.coordinator, read_result, version, content_type, headers
+        )
 
     async def _answer_old(
-        self, request: Request, name: str, path: str, given: Mapping[str, str]
+        self, request: Request, bucket: str, key: str, params: Mapping[str, str]
     ) -> Answer | None:
         """Serve a specific object version from a versioned bucket."""
-        wanted = given["version"]
-        options = msgspec.structs.replace(read_options(given), brief=True)
-        found = await self.coordinator.get(name, path, options=options, version_id=wanted)
-        version = next(iter(found.record.siblings()), None)
+        version_id = params["version"]
+        options = msgspec.structs.replace(read_options(params), brief=True)
+        read_result = await self.coordinator.get(
+            bucket, key, options=options, version_id=version_id
+        )
+        version = next(iter(read_result.record.siblings()), None)
         if version is None or is_delete_marker(version):
-            raise NoSuchVersion(f"The version {wanted!r} does not exist, or is a delete marker.")
-        permissions_of(request).require_stored(name, path, version)
-        headers = [(b"X-Dynamo-Version", header_value(wanted))]
-        kind = version.content_type or UNTYPED
-        return await serve_version(request, self.coordinator, found, version, kind, headers)
+            raise NoSuchVersion(
+                f"The version {version_id!r} does not exist, or is a delete marker."
+            )
+        permissions_of(request).require_stored(bucket, key, version)
+        headers = [(b"X-Dynamo-Version", header_value(version_id))]
+        content_type = version.content_type or UNTYPED
+        return await serve_version(
+            request, self.coordinator, read_result, version, content_type, headers
+        )
 
     async def _context(self, request: Request, bucket: str, key: str) -> Context | None:
         token = request.header(b"x-dynamo-context")
         return None if token is None else await read_context(self.coordinator, token, bucket, key)
 
 
-def _pick(live: tuple[Version, ...], wanted: str) -> Version:
-    for version in live:
-        if version.id == wanted:
+def _pick(siblings: tuple[Version, ...], version_id: str) -> Version:
+    for version in siblings:
+        if version.id == version_id:
             return version
-    raise NoSuchVersion(f"The file has no sibling {wanted!r}. It may have been replaced.")
+    raise NoSuchVersion(f"The file has no sibling {version_id!r}. It may have been replaced.")

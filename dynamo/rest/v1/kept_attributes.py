@@ -39,8 +39,10 @@ async def keep_attributes(
         return upload
     if query["keep_attributes"] != "true":
         raise BadRequest("bad_parameter", "keep_attributes must be true or false.")
-    found = await coordinator.get(bucket, key, options=replace(read_options(query), brief=True))
-    siblings = found.record.siblings()
+    read_result = await coordinator.get(
+        bucket, key, options=replace(read_options(query), brief=True)
+    )
+    siblings = read_result.record.siblings()
     if any(KEY_META in sibling.meta for sibling in siblings):
         upload = replace(upload, key=b"")
     for sibling in siblings:

@@ -71,25 +71,23 @@ class ListingApi:
     @describe("Files", needs="list", query=_LIST_PARAMETERS, answers={200: _FilePage})
     async def list_objects(self, request: Request, bucket: str) -> Answer:
         """List the files of a bucket."""
-        name = decode_bucket(bucket)
-        given = read_query(request, _LIST_PARAMETERS)
-        limit = read_count("limit", given.get("limit", str(LIST_LIMIT_MAX)), 10**9)
+        bucket_name = decode_bucket(bucket)
+        params = read_query(request, _LIST_PARAMETERS)
+        limit = read_count("limit", params.get("limit", str(LIST_LIMIT_MAX)), 10**9)
         page = await self.coordinator.list(
-            name,
-            prefix=given.get("prefix", ""),
-            delimiter=given.get("delimiter", ""),
-            start_after=given.get("start_after", ""),
+            bucket_name,
+            prefix=params.get("prefix", ""),
+            delimiter=params.get("delimiter", ""),
+            start_after=params.get("start_after", ""),
             limit=min(limit, LIST_LIMIT_MAX),
-            options=read_options(given),
+            options=read_options(params),
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
-        objects = [_listed_json(listed) for listed in page.objects]
+        objects = [_listed_json(entry) for entry in page.objects]
         return json_answer(_FilePage(objects, page.prefixes, page.next))
 
 
-def _listed_json(listed: ListEntry) -> _ListedFile:
-    modified = timestamp(listed.modified_ms)
-    is_unreadable = not listed.is_readable
-    return _ListedFile(
-        listed.key, listed.size, listed.etag, modified, is_unreadable, listed.versions
-    )
+def _listed_json(entry: ListEntry) -> _ListedFile:
+    modified = timestamp(entry.modified_ms)
+    is_unreadable = not entry.is_readable
+    return _ListedFile(entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions)
