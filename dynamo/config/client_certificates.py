@@ -47,8 +47,12 @@ def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
 
 def other_authorities(pem: bytes) -> bytes:
     """Return those PEM certificates that no cluster has generated, such as a load balancer's CA."""
-    found = x509.load_pem_x509_certificates(pem)
-    return b"".join(each.public_bytes(Encoding.PEM) for each in found if each.subject != _NAME)
+    certificates = x509.load_pem_x509_certificates(pem)
+    return b"".join(
+        certificate.public_bytes(Encoding.PEM)
+        for certificate in certificates
+        if certificate.subject != _NAME
+    )
 
 
 def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> CertificateWithKey:
@@ -58,7 +62,7 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
     today = datetime.fromtimestamp(now, UTC)
     names = [name for host in dict.fromkeys(hosts) for name in _general_names(host)]
     issuer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
-    made = (
+    certificate = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo node")]))
         .issuer_name(_NAME)
@@ -74,8 +78,8 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
         .add_extension(issuer_id, critical=False)
         .sign(authority_key, hashes.SHA256())
     )
-    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return CertificateWithKey(made.public_bytes(Encoding.PEM), private)
+    private_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return CertificateWithKey(certificate.public_bytes(Encoding.PEM), private_pem)
 
 
 def issue_chain(
@@ -86,15 +90,18 @@ def issue_chain(
     The first secret's CA signs the certificate. Each CA is cross-signed by the next (RFC 4210
     §4.4.1, "old with new") in one chain, because OpenSSL does not try alternative intermediates.
     """
-    made = issue(secrets[0], cluster, hosts, now)
-    links = (_authority(old, cluster, signed_with=new) for old, new in pairwise(secrets))
-    return CertificateWithKey(made.certificate + b"".join(links), made.key)
+    leaf = issue(secrets[0], cluster, hosts, now)
+    cross_certificates = (
+        _authority(old_secret, cluster, signed_with=new_secret)
+        for old_secret, new_secret in pairwise(secrets)
+    )
+    return CertificateWithKey(leaf.certificate + b"".join(cross_certificates), leaf.key)
 
 
 def _authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
     key = _authority_key(secret, cluster)
     signer = _authority_key(signed_with or secret, cluster)
-    made = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(_NAME)
         .issuer_name(_NAME)
@@ -110,16 +117,16 @@ def _authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
     )
     if signed_with:
         signer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
-        made = made.add_extension(signer_id, critical=False)
-    return made.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM)
+        builder = builder.add_extension(signer_id, critical=False)
+    return builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
 def _authority_key(secret: str, cluster: str) -> ec.EllipticCurvePrivateKey:
     # The key is a number below the order of the curve. With 16 more bytes than needed, all keys are
     # equally likely (FIPS 186-5, A.2.1).
-    derive = HKDF(hashes.SHA256(), 48, salt=cluster.encode(), info=b"dynamo client authority")
-    number = int.from_bytes(derive.derive(secret.encode()))
-    return ec.derive_private_key(number % (CURVE_ORDER - 1) + 1, CURVE)
+    hkdf = HKDF(hashes.SHA256(), 48, salt=cluster.encode(), info=b"dynamo client authority")
+    seed = int.from_bytes(hkdf.derive(secret.encode()))
+    return ec.derive_private_key(seed % (CURVE_ORDER - 1) + 1, CURVE)
 
 
 def _general_names(host: str) -> list[x509.GeneralName]:

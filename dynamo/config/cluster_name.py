@@ -37,11 +37,13 @@ _PLACES = (
 )
 
 
-def derive_name(text: str) -> str:
-    """Return a name such as "amber-harbour". It reveals only ten bits of a hash of `text`."""
-    digest = hashlib.blake2b(text.encode(errors="replace"), person=b"cluster name").digest()
-    lists = (_COLOURS.split(), _PLACES.split())
-    return "-".join(words[byte % len(words)] for words, byte in zip(lists, digest, strict=False))
+def derive_name(seed: str) -> str:
+    """Return a name such as "amber-harbour". It reveals only ten bits of a hash of `seed`."""
+    digest = hashlib.blake2b(seed.encode(errors="replace"), person=b"cluster name").digest()
+    word_lists = (_COLOURS.split(), _PLACES.split())
+    return "-".join(
+        words[byte % len(words)] for words, byte in zip(word_lists, digest, strict=False)
+    )
 
 
 def ask_name(seeds: Sequence[Address], secret: str) -> str | None:

@@ -20,13 +20,13 @@ def count_cores(root: Path = Path("/")) -> int:
     return max(1, int(cores + 0.499))
 
 
-def find_own_core(allowed: Set[int], processes: int, index: int) -> int | None:
+def find_own_core(allowed_cores: Set[int], processes: int, index: int) -> int | None:
     """Return the core to pin process `index` to, or None for no pinning.
 
     The GIL serializes a process's threads, so on one core they share caches without disturbing
     other processes. With spare cores, the Linux scheduler does better.
     """
-    return sorted(allowed)[index] if index < processes == len(allowed) else None
+    return sorted(allowed_cores)[index] if index < processes == len(allowed_cores) else None
 
 
 def find_memory_limit(root: Path = Path("/")) -> int | None:
@@ -66,5 +66,5 @@ def _group_folders(root: Path, controller: str) -> Iterator[Path]:
         # cgroup v1 has one hierarchy per controller; v2 has a single unnamed one.
         if not controllers or controller in controllers.split(","):
             group = PurePosixPath(path.lstrip("/"))
-            for each in (group, *group.parents):
-                yield root / "sys/fs/cgroup" / controllers / each
+            for ancestor in (group, *group.parents):
+                yield root / "sys/fs/cgroup" / controllers / ancestor

@@ -71,18 +71,20 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
     An unknown, unreferenced DYNAMO_ variable is probably misspelled, and raises `ConfigError`.
     """
     _refuse_unknown(environ, only_used(values, environ))
-    merged = dict(values)
-    given = given_variables(environ)
-    for variable, key in given.items():
-        *sections, field = _split_key(key, merged)
-        nested = _copy_section(merged, sections)
-        if nested is not None:
-            nested[field] = _value(variable, key, str(environ[variable]))
+    merged_values = dict(values)
+    overrides = given_variables(environ)
+    for variable, key in overrides.items():
+        *sections, field = _split_key(key, merged_values)
+        section = _copy_section(merged_values, sections)
+        if section is not None:
+            section[field] = _value(variable, key, str(environ[variable]))
             # KEY and KEY_file are alternatives, so overriding one removes the other.
-            other = field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
-            if key.removesuffix(field) + other not in given.values():
-                nested.pop(other, None)
-    return merged
+            counterpart = (
+                field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
+            )
+            if key.removesuffix(field) + counterpart not in overrides.values():
+                section.pop(counterpart, None)
+    return merged_values
 
 
 def _split_key(key: str, values: Mapping[Any, Any]) -> list[Any]:
@@ -90,12 +92,14 @@ def _split_key(key: str, values: Mapping[Any, Any]) -> list[Any]:
     if not key.startswith(f"{webhooks.SECTION}."):
         return [*key.split(".")]
     name, _, field = key.removeprefix(f"{webhooks.SECTION}.").rpartition(".")
-    known: Any = values
+    hooks: Any = values
     for section in webhooks.SECTION.split("."):
-        known = known.get(section) if isinstance(known, Mapping) else None
-    names = known if isinstance(known, Mapping) and name not in known else ()
-    same = (each for each in names if variable_of(str(each)) == variable_of(name))
-    return [*webhooks.SECTION.split("."), next(same, name), field]
+        hooks = hooks.get(section) if isinstance(hooks, Mapping) else None
+    names = hooks if isinstance(hooks, Mapping) and name not in hooks else ()
+    spellings = (
+        candidate for candidate in names if variable_of(str(candidate)) == variable_of(name)
+    )
+    return [*webhooks.SECTION.split("."), next(spellings, name), field]
 
 
 def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | None:
@@ -104,10 +108,10 @@ def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | 
     Return None if it is not a mapping; validation rejects that later.
     """
     for name in names:
-        nested = values.get(name) or {}
-        if not isinstance(nested, Mapping):
+        section = values.get(name) or {}
+        if not isinstance(section, Mapping):
             return None
-        values[name] = dict(nested)
+        values[name] = dict(section)
         values = values[name]
     return values
 
@@ -149,55 +153,55 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
     if source == os.devnull:
         name = variable_of(error.key) if error.key in RULES else error.key
         return ConfigError(name, error.problem, SOURCE)
-    written = None
+    location = None
     # A pipe can only be read once.
     if error.key and not error.line and paths.is_file(source, if_unknown=False):
         with suppress(ConfigError):
-            written = find_key(parse(read_text(source))[1], error.key)
-    if written is None:
+            location = find_key(parse(read_text(source))[1], error.key)
+    if location is None:
         return ConfigError(error.key, error.problem, source, error.line)
     problem = error.problem
-    line = error.line or written.line
-    for value in written.values:
-        read = value.value if value.style else read_value(value.value)
-        if value.value and not is_secret(error.key) and problem.startswith(f"{shown(read)} is "):
+    line = error.line or location.line
+    for value in location.values:
+        scalar = value.value if value.style else read_value(value.value)
+        if value.value and not is_secret(error.key) and problem.startswith(f"{shown(scalar)} is "):
             line = value.start_mark.line + 1
-            if not isinstance(read, str):
+            if not isinstance(scalar, str):
                 # YAML reads `no` as false and `010` as 8, so quote the original text.
-                problem = value.value[:60] + problem.removeprefix(shown(read))
+                problem = value.value[:60] + problem.removeprefix(shown(scalar))
             break
-    used = [name for value in written.values for name, _ in VARIABLE.findall(value.value)]
-    if used and not any(name in problem for name in used):
-        return ConfigError(f"{error.key} (from {', '.join(used)})", problem, source, line)
+    references = [name for value in location.values for name, _ in VARIABLE.findall(value.value)]
+    if references and not any(name in problem for name in references):
+        return ConfigError(f"{error.key} (from {', '.join(references)})", problem, source, line)
     return ConfigError(error.key, problem, source, line)
 
 
 def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Map each configuration variable in `environ` to the setting that it overrides."""
-    given: dict[str, str] = {}
+    overrides: dict[str, str] = {}
     for variable in sorted(environ):
         if environ[variable] and (key := key_of(variable)):
-            if key in given.values():
-                other = next(name for name in given if given[name] == key)
+            if key in overrides.values():
+                other_variable = next(name for name in overrides if overrides[name] == key)
                 raise ConfigError(
-                    variable, f"sets the same key as {other}; keep one of them", SOURCE
+                    variable, f"sets the same key as {other_variable}; keep one of them", SOURCE
                 )
-            given[variable] = key
-    return given
+            overrides[variable] = key
+    return overrides
 
 
 def only_used(values: Mapping[Any, Any], environ: Mapping[str, str]) -> dict[str, str]:
     """Return only the variables that the configuration references as `${NAME}`."""
-    used = {name for _, text in find_templates(values) for name, _ in VARIABLE.findall(text)}
-    return {name: text for name, text in environ.items() if name in used}
+    references = {name for _, text in find_templates(values) for name, _ in VARIABLE.findall(text)}
+    return {name: text for name, text in environ.items() if name in references}
 
 
-def _refuse_unknown(environ: Mapping[str, str], in_file: Iterable[str]) -> None:
-    ours = " ".join(str(text) for variable, text in environ.items() if key_of(variable))
-    used = {*in_file, *(name for name, _ in VARIABLE.findall(ours))}
+def _refuse_unknown(environ: Mapping[str, str], file_variables: Iterable[str]) -> None:
+    setting_texts = " ".join(str(text) for variable, text in environ.items() if key_of(variable))
+    references = {*file_variables, *(name for name, _ in VARIABLE.findall(setting_texts))}
     for variable in sorted(environ):
-        is_ours = variable.startswith(PREFIX) and not _NOT_SETTINGS.fullmatch(variable)
-        if is_ours and environ[variable] and not key_of(variable) and variable not in used:
+        has_prefix = variable.startswith(PREFIX) and not _NOT_SETTINGS.fullmatch(variable)
+        if has_prefix and environ[variable] and not key_of(variable) and variable not in references:
             raise ConfigError(variable, f"is not a setting; {_advise(variable)}", SOURCE)
 
 
@@ -205,8 +209,8 @@ def _advise(variable: str) -> str:
     if "WEBHOOK" in variable:
         keys = ", ".join(webhooks.KEYS).upper()
         return f"write {variable_of(webhooks.SECTION)}_NAME_KEY, where KEY is one of {keys}"
-    known = {name.removeprefix(PREFIX): name for name in VARIABLES}
-    short = variable.removeprefix(PREFIX).upper()
-    close = [name for name in known if name.endswith(f"_{short}")]
-    close = close or difflib.get_close_matches(short, known, 1)
-    return f"did you mean {known[close[0]]}?" if close else "see conf/node.yaml"
+    full_names = {name.removeprefix(PREFIX): name for name in VARIABLES}
+    short_name = variable.removeprefix(PREFIX).upper()
+    suggestions = [name for name in full_names if name.endswith(f"_{short_name}")]
+    suggestions = suggestions or difflib.get_close_matches(short_name, full_names, 1)
+    return f"did you mean {full_names[suggestions[0]]}?" if suggestions else "see conf/node.yaml"

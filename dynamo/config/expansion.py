@@ -36,21 +36,21 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
     assert config.file is not None
     values = dict(parse(read_text(str(config.file)))[0])
 
-    def section(name: str) -> dict[str, Any]:
-        values[name] = found = dict(values.get(name) or {})
-        return found
+    def copy_section(name: str) -> dict[str, Any]:
+        values[name] = section = dict(values.get(name) or {})
+        return section
 
-    listen = section("listen")
-    advertise = section("advertise")
-    cluster = section("cluster")
+    listen = copy_section("listen")
+    advertise = copy_section("advertise")
+    cluster = copy_section("cluster")
     for key in PORTS:
-        bound = getattr(config.listen, key)
+        listen_address = getattr(config.listen, key)
         advertised = getattr(config.advertise, key)
-        if bound is not None and (
-            bound.is_loopback or advertised.is_loopback or host != advertised.host
+        if listen_address is not None and (
+            listen_address.is_loopback or advertised.is_loopback or host != advertised.host
         ):
-            if not bound.is_wildcard:
-                listen[key] = str(Address("::" if ":" in host else "0.0.0.0", bound.port))
+            if not listen_address.is_wildcard:
+                listen[key] = str(Address("::" if ":" in host else "0.0.0.0", listen_address.port))
             if advertised.is_loopback or advertised.host == config.advertise.cluster.host:
                 advertise[key] = str(Address(host, advertised.port))
     if any(seed.is_loopback for seed in config.cluster.seeds):
@@ -60,7 +60,7 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
         for key in ("secret", "secret_file"):
             cluster.pop(key, None)
     if config.gossip.profile == "local":
-        section("gossip")["profile"] = "lan"
+        copy_section("gossip")["profile"] = "lan"
     values["access"] = "keys"
     values = {name: value for name, value in values.items() if value != {}}
     resolve(values, environ, config.file.parent, config.node.name)
@@ -79,10 +79,10 @@ def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> P
         SecretFolder(config.node.data_dir).write("cluster", f"{secret}\n")
     if values == parse(read_text(str(file)))[0]:
         return None
-    names = (file.with_name(f"{file.name}.{number}") for number in count(1))
-    kept = next(filterfalse(exists, names))
+    backup_paths = (file.with_name(f"{file.name}.{number}") for number in count(1))
+    backup = next(filterfalse(exists, backup_paths))
     mode = stat.S_IMODE(file.stat().st_mode)
-    head = f"# `dynamo expand` has written this. The former file is {kept.name}.\n"
-    replace_file(kept, file.read_bytes(), mode=mode, owner_of=file)
-    replace_file(file, (head + write_text(values)).encode(), mode=mode, owner_of=file)
-    return kept
+    header = f"# `dynamo expand` has written this. The former file is {backup.name}.\n"
+    replace_file(backup, file.read_bytes(), mode=mode, owner_of=file)
+    replace_file(file, (header + write_text(values)).encode(), mode=mode, owner_of=file)
+    return backup

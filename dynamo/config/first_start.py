@@ -86,12 +86,12 @@ class Preparation:
 def prepare(
     config: Config,
     random_bytes: Callable[[int], bytes],
-    ask: Callable[[Iterable[Address], str], SeedStatus] = ask_seeds,
+    probe: Callable[[Iterable[Address], str], SeedStatus] = ask_seeds,
 ) -> Preparation:
     """Load or generate all secrets that the node needs.
 
-    `random_bytes` must be cryptographically secure. `ask` probes the seeds. Raise `ConfigError` if
-    the secret is missing or too weak.
+    `random_bytes` must be cryptographically secure. `probe` queries the seeds. Raise `ConfigError`
+    if the secret is missing or too weak.
     """
     folder = SecretFolder(config.node.data_dir)
     is_new = is_unused(config.node.data_dir)
@@ -99,7 +99,7 @@ def prepare(
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
     needs_admin = is_reachable or config.access == "keys"
-    configured = config.cluster.secrets
+    configured_secrets = config.cluster.secrets
     rotated = folder.read_rotated()
     config = with_secret(config)
     if not config.listen.cluster.is_loopback and is_new:
@@ -107,26 +107,33 @@ def prepare(
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
             config = with_secret(config)
         if not _is_secret_settled(config):
-            seed_status = ask(other_seeds(config), config.cluster.name)
+            seed_status = probe(other_seeds(config), config.cluster.name)
             _require_safety(config, seed_status)
             if seed_status.has_no_keys and config.access is None and config.is_exposed:
                 folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
     config = with_inherited_access(config)
     _refuse_lost_secret(config, folder)
     admin_token = folder.read("admin")
-    spare = ""
+    spare_token = ""
     if admin_token is None and config.cluster.admin_token is None:
         if is_first and needs_admin:
             admin_token = new_secret(random_bytes)
             folder.write("admin", f"{admin_token}\n")
         else:
             # The cluster may have no token yet, if its nodes started together or never needed one.
-            spare = new_secret(random_bytes)
+            spare_token = new_secret(random_bytes)
     assert admin_token is None or isinstance(admin_token, str)
     _prepare_members(config, folder)
     secrets = _certificate_secrets(config, folder, rotated, random_bytes)
     return Preparation(
-        config, secrets, starts_cluster, admin_token or "", spare, folder, rotated, configured
+        config,
+        secrets,
+        starts_cluster,
+        admin_token or "",
+        spare_token,
+        folder,
+        rotated,
+        configured_secrets,
     )
 
 
@@ -161,11 +168,11 @@ def store_member_authorities(folder: SecretFolder, secrets: Iterable[str], clust
     folder.write(MEMBERS, b"".join(authority(secret, cluster) for secret in secrets).decode())
 
 
-def is_unused(where: Path) -> bool:
+def is_unused(data_dir: Path) -> bool:
     """Return True if no node has used this data directory. A mounted but empty store is unused."""
-    store = where / "store"
+    store = data_dir / "store"
     is_blank = store.is_mount() and not exists(store / "data.mdb")
-    return (is_blank or not exists(store)) and not exists(where / "chunks" / "tmp")
+    return (is_blank or not exists(store)) and not exists(data_dir / "chunks" / "tmp")
 
 
 def with_secret(config: Config) -> Config:
@@ -176,15 +183,15 @@ def with_secret(config: Config) -> Config:
     folder = SecretFolder(config.node.data_dir)
     secret = config.cluster.secret or folder.read("cluster")
     cluster = msgspec.structs.replace(config.cluster, secret=secret)
-    if (listed := folder.read_rotated().apply(cluster.listed_secrets)) != cluster.listed_secrets:
-        cluster = msgspec.structs.replace(cluster, secret=listed)
+    if (secrets := folder.read_rotated().apply(cluster.listed_secrets)) != cluster.listed_secrets:
+        cluster = msgspec.structs.replace(cluster, secret=secrets)
     return msgspec.structs.replace(config, cluster=cluster)
 
 
 def other_seeds(config: Config) -> list[Address]:
     """Return the seeds without this node's own addresses."""
-    own = (config.listen.cluster, config.advertise.cluster)
-    return [seed for seed in config.cluster.seeds if seed not in own]
+    own_addresses = (config.listen.cluster, config.advertise.cluster)
+    return [seed for seed in config.cluster.seeds if seed not in own_addresses]
 
 
 def _is_secret_settled(config: Config) -> bool:
@@ -228,15 +235,16 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
 
     Otherwise a mistake in the configuration would open the cluster port to everybody.
     """
-    traces = [path for path in (folder.where / MEMBERS, folder.mark) if exists(path)]
-    if config.cluster.secret or config.listen.cluster.is_loopback or not traces:
+    marker_files = [path for path in (folder.where / MEMBERS, folder.mark) if exists(path)]
+    if config.cluster.secret or config.listen.cluster.is_loopback or not marker_files:
         return
     raise ConfigError(
         "cluster.secret",
         "is missing, but this node previously had one. Without it, everybody who reaches "
         f"{config.listen.cluster} could read and change all files. Give it the secret that it "
         "had: access keys and encrypted files need it. `dynamo invite` on another node prints "
-        f"it. Only if the cluster no longer uses a secret, delete {' and '.join(map(str, traces))}",
+        "it. Only if the cluster no longer uses a secret, delete "
+        f"{' and '.join(map(str, marker_files))}",
     )
 
 
@@ -251,10 +259,10 @@ def _certificate_secrets(
         return ()
     secrets = rotated.certificate_secrets(config.cluster.secrets)
     if not secrets:
-        known = folder.read("clients")
-        if not isinstance(known, str):
-            known = new_secret(random_bytes)
-            folder.write("clients", f"{known}\n")
-        secrets = (known,)
+        client_secret = folder.read("clients")
+        if not isinstance(client_secret, str):
+            client_secret = new_secret(random_bytes)
+            folder.write("clients", f"{client_secret}\n")
+        secrets = (client_secret,)
     folder.write("ca.pem", client_authorities(secrets, config.cluster.name).decode())
     return secrets

@@ -34,7 +34,7 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
     `source`, or the variable in `environ` that gave the address.
     """
     listen = {}
-    for key, kinds in (
+    for key, socket_types in (
         ("api", (socket.SOCK_STREAM,)),
         ("cluster", (socket.SOCK_STREAM, socket.SOCK_DGRAM)),
         ("s3", (socket.SOCK_STREAM,)),
@@ -45,16 +45,18 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
             continue
         try:
             listen[key] = _resolve(address)
-            for kind in kinds:
-                _test_bind(listen[key], kind)
+            for socket_type in socket_types:
+                _test_bind(listen[key], socket_type)
         except (socket.gaierror, UnicodeError):
             problem = f"{address.host} has no IP address; correct the name or use an IP address"
-            refused = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
-            raise locate(refused, source, environ) from None
+            refusal = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
+            raise locate(refusal, source, environ) from None
         except OSError as error:
-            why = _WHY.get(error.errno or 0, f"cannot be opened ({os.strerror(error.errno or 0)})")
-            refused = ConfigError(f"listen.{key}", f"{address} {why}")
-            raise locate(refused, source, environ) from None
+            reason = _WHY.get(
+                error.errno or 0, f"cannot be opened ({os.strerror(error.errno or 0)})"
+            )
+            refusal = ConfigError(f"listen.{key}", f"{address} {reason}")
+            raise locate(refusal, source, environ) from None
     return msgspec.structs.replace(config, listen=msgspec.structs.replace(config.listen, **listen))
 
 
@@ -81,8 +83,10 @@ def check_twistd_paths(options: Mapping[str, Any]) -> None:
     for option, path in (("--logfile", log_file), ("--pidfile", pid_file)):
         if not path or path == "-":
             continue
-        place = path if exists(path, if_unknown=False) else os.path.dirname(os.path.abspath(path))
-        if is_dir(path, if_unknown=False) or not os.access(place, os.W_OK):
+        existing_path = (
+            path if exists(path, if_unknown=False) else os.path.dirname(os.path.abspath(path))
+        )
+        if is_dir(path, if_unknown=False) or not os.access(existing_path, os.W_OK):
             problem = (
                 f"{path} cannot be written; give a file in a directory that this user can write to"
             )
@@ -91,15 +95,15 @@ def check_twistd_paths(options: Mapping[str, Any]) -> None:
 
 def _resolve(address: Address) -> Address:
     """Resolve a host name, preferring IPv4 as other nodes do."""
-    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    found.sort(key=lambda info: info[0] != socket.AF_INET)
-    return Address(str(found[0][4][0]), address.port)
+    address_infos = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    address_infos.sort(key=lambda info: info[0] != socket.AF_INET)
+    return Address(str(address_infos[0][4][0]), address.port)
 
 
-def _test_bind(address: Address, kind: socket.SocketKind) -> None:
+def _test_bind(address: Address, socket_type: socket.SocketKind) -> None:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    with socket.socket(family, kind) as probe:
-        if kind is socket.SOCK_STREAM:
+    with socket.socket(family, socket_type) as probe:
+        if socket_type is socket.SOCK_STREAM:
             # The node sets this too, so that connections of its last run do not block the port.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind(address)

@@ -39,11 +39,11 @@ def member_config(host: Config, index: int, steps: int | None = None) -> Config:
     """
     node = host.node
     limits = host.limits
-    count = host.node.processes
+    process_count = host.node.processes
     steps = index if steps is None else steps
     scrub_rate = host.repair.scrub_bytes_per_second
     if scrub_rate is not None and not node.disks:  # The processes share one disk.
-        scrub_rate = max(1, scrub_rate // count)
+        scrub_rate = max(1, scrub_rate // process_count)
     seeds = (host.advertise.cluster,) if index else host.cluster.seeds
     return replace(
         host,
@@ -57,8 +57,8 @@ def member_config(host: Config, index: int, steps: int | None = None) -> Config:
         cluster=replace(host.cluster, seeds=seeds),
         limits=replace(
             limits,
-            memory_bytes=limits.memory_bytes // count,
-            connections=max(1, limits.connections // count),
+            memory_bytes=limits.memory_bytes // process_count,
+            connections=max(1, limits.connections // process_count),
         ),
         repair=replace(host.repair, scrub_bytes_per_second=scrub_rate),
     )

@@ -104,21 +104,21 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
         raise ConfigError("access", f"{shown(access)} is not a kind of access; use open or keys")
     if access is None and sections["bootstrap"].get("key_id"):
         access = "keys"
-    for full in _PATHS:
-        section, _, key = full.rpartition(".")
+    for dotted_key in _PATHS:
+        section, _, key = dotted_key.rpartition(".")
         path = sections[section].get(key)
         if isinstance(path, str):
             if "\0" in path:
-                raise refused(full, path)
+                raise refused(dotted_key, path)
             sections[section][key] = Path(os.path.abspath(base / path))
-    reachable = {key: address for key, address in listen.items() if key != "admin"}
-    sections["advertise"] = {**reachable, **sections["advertise"]}
+    public_addresses = {key: address for key, address in listen.items() if key != "admin"}
+    sections["advertise"] = {**public_addresses, **sections["advertise"]}
     _read_addresses(sections)
     sections["events"]["webhooks"] = read_webhooks(sections["events"].get("webhooks"), base)
     _count_processes(node, sections["limits"])
     try:
-        outer = {name: section for name, section in sections.items() if name not in _INNER}
-        config = msgspec.convert({**outer, "access": access}, Config)
+        top_sections = {name: section for name, section in sections.items() if name not in _INNER}
+        config = msgspec.convert({**top_sections, "access": access}, Config)
     except msgspec.ValidationError as error:
         raise _wrong_type(sections, str(error)) from None
     for key in RULES:
@@ -131,33 +131,35 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
 def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
     """Convert strings in `sections` to their field types in place. Return `access` converted."""
     try:
-        read = read_values({**sections, "access": access}, describe_type(Config))
+        typed_values = read_values({**sections, "access": access}, describe_type(Config))
     except Misread as error:
         raise misread(error) from None
     for name in _SECTIONS:
-        for key, each in read[name].items():
-            is_garbled = isinstance(each, str) and re.search("[\ud800-\udfff]", each)
+        for key, value in typed_values[name].items():
+            is_garbled = isinstance(value, str) and re.search("[\ud800-\udfff]", value)
             if is_garbled and not is_text(f"{name}.{key}"):
                 raise ConfigError(f"{name}.{key}", "is not UTF-8; type it again")
-        inner = {key for key in sections[name] if f"{name}.{key}" in _INNER}
-        sections[name].update({key: each for key, each in read[name].items() if key not in inner})
-    for name, key in (full.split(".") for full in _LISTS):
-        given = sections[name].get(key)
-        if isinstance(given, str | list):
-            entries = [given] if isinstance(given, str) else given
+        nested_keys = {key for key in sections[name] if f"{name}.{key}" in _INNER}
+        sections[name].update(
+            {key: value for key, value in typed_values[name].items() if key not in nested_keys}
+        )
+    for name, key in (dotted_key.split(".") for dotted_key in _LISTS):
+        list_value = sections[name].get(key)
+        if isinstance(list_value, str | list):
+            entries = [list_value] if isinstance(list_value, str) else list_value
             sections[name][key] = [part for entry in entries for part in _split_entry(entry)]
-    return read["access"]
+    return typed_values["access"]
 
 
-def _read_folders(given: object, base: Path) -> list[Path]:
+def _read_folders(value: object, base: Path) -> list[Path]:
     """Parse `node.disks`, given as a list or a comma-separated string."""
-    texts = [part.strip() for part in given.split(",")] if isinstance(given, str) else given or []
-    if not isinstance(texts, list | tuple) or not all(
-        isinstance(text, str | Path) and str(text) and RULES["node.data_dir"].accepts(text)
-        for text in texts
+    paths = [part.strip() for part in value.split(",")] if isinstance(value, str) else value or []
+    if not isinstance(paths, list | tuple) or not all(
+        isinstance(path, str | Path) and str(path) and RULES["node.data_dir"].accepts(path)
+        for path in paths
     ):
-        raise refused("node.disks", given)
-    return [Path(os.path.abspath(base / text)) for text in texts]
+        raise refused("node.disks", value)
+    return [Path(os.path.abspath(base / path)) for path in paths]
 
 
 def _split_entry(entry: object) -> list[object]:
@@ -167,23 +169,23 @@ def _split_entry(entry: object) -> list[object]:
 
 def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
     """Resolve `node.processes: auto`, and scale the default memory limit to the process count."""
-    given = limits.get("memory_bytes")
+    configured_bytes = limits.get("memory_bytes")
 
-    def for_bodies(count: int) -> int:
+    def body_budget(count: int) -> int:
         default = max(LimitsConfig().memory_bytes, count * MEMORY_BYTES_MIN)
-        return given if isinstance(given, int) else default
+        return configured_bytes if isinstance(configured_bytes, int) else default
 
     if node.get("processes") == "auto":
-        allowed = find_memory_limit() or math.inf
-        fitting = (
+        memory_limit = find_memory_limit() or math.inf
+        feasible_counts = (
             count
             for count in range(2, min(count_cores(), PROCESSES_MAX) + 1)
-            if count * MEMORY_BYTES_MIN <= for_bodies(count)
-            and for_bodies(count) + (count + 1) * PROCESS_BYTES <= allowed
+            if count * MEMORY_BYTES_MIN <= body_budget(count)
+            and body_budget(count) + (count + 1) * PROCESS_BYTES <= memory_limit
         )
-        node["processes"] = max(fitting, default=1)
+        node["processes"] = max(feasible_counts, default=1)
     if isinstance(count := node.get("processes"), int):
-        limits.setdefault("memory_bytes", for_bodies(count))
+        limits.setdefault("memory_bytes", body_budget(count))
 
 
 def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
@@ -193,24 +195,26 @@ def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
             raise _unknown(str(name), "")
     sections = {name: _known_section(name, values.get(name)) for name in _SECTIONS}
     for name in _INNER:
-        outer, _, key = name.partition(".")
-        sections[name] = sections[outer][key] = _known_section(name, sections[outer].get(key))
+        parent, _, key = name.partition(".")
+        sections[name] = sections[parent][key] = _known_section(name, sections[parent].get(key))
     return sections
 
 
-def _known_section(name: str, given: object) -> dict[str, Any]:
-    known = _INNER.get(name) or _SECTIONS[name]
-    if given is not None and not isinstance(given, Mapping):
-        is_glued = isinstance(given, str) and re.match(rf"({'|'.join(known)})\b", given)
-        if is_glued:
+def _known_section(name: str, content: object) -> dict[str, Any]:
+    valid_keys = _INNER.get(name) or _SECTIONS[name]
+    if content is not None and not isinstance(content, Mapping):
+        lacks_separator = isinstance(content, str) and re.match(
+            rf"({'|'.join(valid_keys)})\b", content
+        )
+        if lacks_separator:
             raise ConfigError(name, "has no keys; write key: value, with a space after the colon")
-        raise ConfigError(name, f"is {shown(given)}; put keys under it: {', '.join(known)}")
-    section = dict(given or {})
+        raise ConfigError(name, f"is {shown(content)}; put keys under it: {', '.join(valid_keys)}")
+    section = dict(content or {})
     for key, value in list(section.items()):
         if isinstance(key, int) and value is None:
             problem = "has a number with a comma, which ends the value here; leave the comma out"
             raise ConfigError(name, problem)
-        if key not in known:
+        if key not in valid_keys:
             raise _unknown(str(key), f"{name}.")
         if value is None and f"{name}.{key}" in _NULL_IS_LEFT_OUT:
             del section[key]
@@ -222,40 +226,42 @@ def _unknown(key: str, prefix: str) -> ConfigError:
 
     The suggestion is the most similar key of the same section, or else of any section.
     """
-    near = prefix.rstrip(".")
-    full = f"{prefix}{key}"
-    here = list(_INNER.get(near) or _SECTIONS[near]) if near else [*_SECTIONS, "access"]
-    homes = [name.rpartition(".")[0] for name in RULES if name.rpartition(".")[2] == key]
-    anywhere = {name.rpartition(".")[2]: name for name in RULES}
-    if glued := re.match(r"(\w+)\s*[:= ]", key):
+    section = prefix.rstrip(".")
+    dotted_key = f"{prefix}{key}"
+    valid_keys = (
+        list(_INNER.get(section) or _SECTIONS[section]) if section else [*_SECTIONS, "access"]
+    )
+    owning_sections = [name.rpartition(".")[0] for name in RULES if name.rpartition(".")[2] == key]
+    dotted_keys = {name.rpartition(".")[2]: name for name in RULES}
+    if key_with_value := re.match(r"(\w+)\s*[:= ]", key):
         # The rest is a value, and may be a secret.
         return ConfigError(
-            f"{prefix}{glued[1]}",
+            f"{prefix}{key_with_value[1]}",
             "is not read as a key; write key: value, with a space after the colon",
         )
-    if near and (key in _SECTIONS or key == "access"):
+    if section and (key in _SECTIONS or key == "access"):
         advice = f"it is indented too far, so write {key}: at the beginning of the line"
-    elif full in RULES:
+    elif dotted_key in RULES:
         advice = f"write {key.partition('.')[0]}: and indent the rest in a line under it"
-    elif homes:
-        advice = f"it belongs under {' or '.join(homes)}, so indent it there"
-    elif close := difflib.get_close_matches(key.lower(), here, 1):
-        advice = f"did you mean {prefix}{close[0]}?"
-    elif close := difflib.get_close_matches(key.lower(), anywhere, 1, 0.8):
-        advice = f"did you mean {anywhere[close[0]]}?"
+    elif owning_sections:
+        advice = f"it belongs under {' or '.join(owning_sections)}, so indent it there"
+    elif suggestions := difflib.get_close_matches(key.lower(), valid_keys, 1):
+        advice = f"did you mean {prefix}{suggestions[0]}?"
+    elif suggestions := difflib.get_close_matches(key.lower(), dotted_keys, 1, 0.8):
+        advice = f"did you mean {dotted_keys[suggestions[0]]}?"
     else:
-        advice = f"valid keys: {', '.join(here)}"
+        advice = f"valid keys: {', '.join(valid_keys)}"
     if not key.isprintable():
-        return ConfigError(full.encode("unicode_escape").decode(), _INVISIBLE)
-    return ConfigError(full, f"is not a key; {advice}")
+        return ConfigError(dotted_key.encode("unicode_escape").decode(), _INVISIBLE)
+    return ConfigError(dotted_key, f"is not a key; {advice}")
 
 
 def _read_addresses(sections: dict[str, dict[str, Any]]) -> None:
-    for full in (*_ADDRESSES, *_OPTIONAL_ADDRESSES):
-        section, key = full.split(".")
-        if full in _OPTIONAL_ADDRESSES and key not in sections[section]:
+    for dotted_key in (*_ADDRESSES, *_OPTIONAL_ADDRESSES):
+        section, key = dotted_key.split(".")
+        if dotted_key in _OPTIONAL_ADDRESSES and key not in sections[section]:
             continue
-        sections[section][key] = _address(full, sections[section][key])
+        sections[section][key] = _address(dotted_key, sections[section][key])
     seeds = sections["cluster"].get("seeds", [])
     if not isinstance(seeds, list | tuple):
         if seeds is None:
@@ -283,9 +289,11 @@ def _advise_address(key: str, value: object) -> str:
     if isinstance(value, Mapping):
         return "write no space after its colon"
     text = str(value) if isinstance(value, str) or type(value) is int else ""
-    bare = re.sub(r"^[a-z]+://|[/,;]$|[\s“”‘’\"']", "", text)
-    guesses = [f"127.0.0.1:{bare.lstrip(':')}"] if re.fullmatch(":?[0-9]+", bare) else [bare]
-    for guess in (*guesses, f"{bare}:{port}"):
+    address = re.sub(r"^[a-z]+://|[/,;]$|[\s“”‘’\"']", "", text)
+    guesses = (
+        [f"127.0.0.1:{address.lstrip(':')}"] if re.fullmatch(":?[0-9]+", address) else [address]
+    )
+    for guess in (*guesses, f"{address}:{port}"):
         with suppress(ValueError):
             return f"did you mean {Address.parse(guess)}?"
     return ""

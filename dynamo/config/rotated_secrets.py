@@ -31,8 +31,12 @@ class RotatedSecrets(msgspec.Struct, frozen=True):
 
     def apply(self, configured: Sequence[str | None]) -> tuple[str | None, ...]:
         """Replace any retired secret in `configured` with the current secrets."""
-        found = (self.secrets if each in self.former else (each,) for each in configured)
-        return tuple(dict.fromkeys(secret for each in found for secret in each))
+        replacements = (
+            self.secrets if secret in self.former else (secret,) for secret in configured
+        )
+        return tuple(
+            dict.fromkeys(secret for replacement in replacements for secret in replacement)
+        )
 
     def certificate_secrets(self, secrets: Sequence[str]) -> tuple[str, ...]:
         """Return the secrets of the client-facing CAs, signing CA first."""

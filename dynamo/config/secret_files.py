@@ -33,9 +33,9 @@ def read_secrets(config: Config) -> Config:
         if path is None:
             continue
         try:
-            keeps_mark = f"{key}_file" in config.verbatim
-            found = read_secret(path, is_list=key == "cluster.secret", keeps_mark=keeps_mark)
-            check(key, found)
+            keeps_bom = f"{key}_file" in config.verbatim
+            secret = read_secret(path, is_list=key == "cluster.secret", keeps_mark=keeps_bom)
+            check(key, secret)
         except OSError as error:
             problem = f"{path} cannot be read ({error.strerror}); give the path of a readable file"
             raise ConfigError(f"{key}_file", problem) from None
@@ -44,7 +44,7 @@ def read_secrets(config: Config) -> Config:
         except ConfigError as error:
             raise ConfigError(f"{key}_file", f"{path}: {error.problem}") from None
         name, _, field = key.partition(".")
-        section = msgspec.structs.replace(getattr(config, name), **{field: found})
+        section = msgspec.structs.replace(getattr(config, name), **{field: secret})
         config = msgspec.structs.replace(config, **{name: section})
     return config
 
@@ -87,7 +87,7 @@ def read_secret(
         text = data.decode() if is_raw else decode_text(data)
     except ValueError:
         raise ValueError("is not text; give a UTF-8 file that contains only the secret") from None
-    lines = [line for each in text.splitlines() if (line := each.strip())]
+    lines = [line for raw_line in text.splitlines() if (line := raw_line.strip())]
     if not lines or (len(lines) > 1 and not is_list):
         raise ValueError(f"has {len(lines)} lines with a secret; give a file with one")
     if lines == [NO_SECRET]:

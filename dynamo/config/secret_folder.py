@@ -70,11 +70,11 @@ class SecretFolder:
         """
         path = self.where / name
         try:
-            keeps_mark = has_mark(path) and is_verbatim(self.data_dir, f"secrets/{name}")
-            found = read_secret(path, is_list=name == "cluster", keeps_mark=keeps_mark)
+            keeps_bom = has_mark(path) and is_verbatim(self.data_dir, f"secrets/{name}")
+            secret = read_secret(path, is_list=name == "cluster", keeps_mark=keeps_bom)
             if name == "admin":
-                check("cluster.admin_token", found)
-            return found
+                check("cluster.admin_token", secret)
+            return secret
         except FileNotFoundError:
             return None
         except ConfigError as error:
@@ -118,8 +118,8 @@ class SecretFolder:
         try:
             self._replace(path, text)
         except OSError as error:
-            where = error.filename or path
-            problem = f"{where} cannot be written ({error.strerror}); {remedy(error.errno)}"
+            failed_path = error.filename or path
+            problem = f"{failed_path} cannot be written ({error.strerror}); {remedy(error.errno)}"
             raise ConfigError("", problem) from None
 
     def _replace(self, path: Path, text: str) -> None:

@@ -27,15 +27,15 @@ _ALPHABETS = (
 
 def entropy_bits(secret: str) -> float:
     """Return an upper bound on a secret's entropy, based on its length and alphabet."""
-    used = frozenset(secret)
-    if len(used) < DIFFERENT_CHARS_MIN:
-        return float(len(used))
+    characters = frozenset(secret)
+    if len(characters) < DIFFERENT_CHARS_MIN:
+        return float(len(characters))
     if all(char.isalpha() or char in " -_." for char in secret) and (
         secret.islower() or " " in secret
     ):
         return len(secret) * BITS_PER_LETTER_OF_WORDS
-    size = next((size for alphabet, size in _ALPHABETS if used <= alphabet), 94)
-    return len(secret) * math.log2(size)
+    radix = next((radix for alphabet, radix in _ALPHABETS if characters <= alphabet), 94)
+    return len(secret) * math.log2(radix)
 
 
 def is_weak(secret: str) -> bool:

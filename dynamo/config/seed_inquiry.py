@@ -58,12 +58,12 @@ def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    mark = certified_name(name).encode()
+    subject = certified_name(name).encode()
 
-    def ask(seed: Address) -> bool:
-        return mark in _certificate(seed, context) or _hello_field(seed, "name") == name
+    def is_named(seed: Address) -> bool:
+        return subject in _certificate(seed, context) or _hello_field(seed, "name") == name
 
-    return any(_ask_each(seeds, ask))
+    return any(_ask_each(seeds, is_named))
 
 
 def _hello_field(seed: Address, field: str) -> str | None:
@@ -86,15 +86,15 @@ def is_certified_by(seeds: Iterable[Address], authority: bytes) -> bool:
 def _certificate(seed: Address, context: ssl.SSLContext) -> bytes:
     """Return the certificate of a seed in DER, or b"" if it has none that `context` accepts."""
     try:
-        with socket.create_connection(seed, PATIENCE_S) as plain, context.wrap_socket(plain) as tls:
+        with socket.create_connection(seed, PATIENCE_S) as tcp, context.wrap_socket(tcp) as tls:
             return tls.getpeercert(binary_form=True) or b""
     except (OSError, UnicodeError):
         return b""
 
 
-def _ask_each(seeds: Iterable[Address], ask: Callable[[Address], T]) -> list[T]:
+def _ask_each(seeds: Iterable[Address], probe: Callable[[Address], T]) -> list[T]:
     with ThreadPoolExecutor(SEEDS_MAX) as threads:
-        return list(threads.map(ask, list(seeds)[:SEEDS_MAX]))
+        return list(threads.map(probe, list(seeds)[:SEEDS_MAX]))
 
 
 def allows_anonymous_access(api: Address) -> bool:

@@ -66,12 +66,14 @@ class NewNodeSettings:
 
 
 def settings_for_new_node(config: Config) -> NewNodeSettings:
-    changed = {
+    changed_values = {
         key: value for key, value in read_shared(config).items() if value != SHARED[key].default
     }
-    files = tuple(key for key, value in changed.items() if _refers_to_file(value))
-    values = {key: _as_written(value) for key, value in changed.items() if key not in files}
-    return NewNodeSettings(values, files)
+    file_keys = tuple(key for key, value in changed_values.items() if _refers_to_file(value))
+    values = {
+        key: _as_written(value) for key, value in changed_values.items() if key not in file_keys
+    }
+    return NewNodeSettings(values, file_keys)
 
 
 def _refers_to_file(value: object) -> bool:

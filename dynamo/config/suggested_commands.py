@@ -35,15 +35,15 @@ def invitation(config: Config) -> str:
 
 def list_manual_steps(config: Config) -> Iterator[str]:
     """Yield what the operator must add to the `invitation`."""
-    files = settings_for_new_node(config).files
-    if options := [f"--set {key}=FILE" for key in files if key != WEBHOOKS]:
+    file_keys = settings_for_new_node(config).files
+    if options := [f"--set {key}=FILE" for key in file_keys if key != WEBHOOKS]:
         yield (
             "This node uses your own certificates. Put such files on the new machine, and add: "
             f"{' '.join(options)}"
         )
     if config.cluster.tls.cert is not None:
         yield "The certificate in cluster.tls.cert must be issued for the new node's name."
-    if WEBHOOKS in files:
+    if WEBHOOKS in file_keys:
         yield f"Copy {WEBHOOKS} to the new node's configuration, with the CA files that it names."
     if (admin := config.listen.admin) and not (admin.is_wildcard or admin.is_loopback):
         yield "The command binds listen.admin to 127.0.0.1. Change that to reach it from elsewhere."
@@ -62,19 +62,19 @@ def credential(secret: str, file: Path | None) -> str:
     return quote(secret) if file is None else f'"$(cat {quote(str(file))})"'
 
 
-def login(preparation: Preparation, variable: str, word: str) -> str:
-    """Return the `dynamo login` command, with `variable` set to the shell expression `word`."""
-    words = [f"{variable}={word}", "dynamo", "login", quote(node_url(preparation))]
+def login(preparation: Preparation, variable: str, expression: str) -> str:
+    """Return the `dynamo login` command, with `variable` set to a shell expression."""
+    words = [f"{variable}={expression}", "dynamo", "login", quote(node_url(preparation))]
     if preparation.certificate_secrets:
         words += ["--ca", quote(str(_authority_file(preparation)))]
     return " ".join(words)
 
 
-def curl(preparation: Preparation, word: str, method: str, path: str) -> str:
-    """Return a curl command that authenticates with the shell expression `word`."""
-    words = ["curl", "-X", method, "-H", f"'Authorization: Bearer '{word}"]
-    if not word.startswith(("'", '"')):
-        words[-1] = f"'Authorization: Bearer {word}'"
+def curl(preparation: Preparation, expression: str, method: str, path: str) -> str:
+    """Return a curl command that authenticates with a shell expression."""
+    words = ["curl", "-X", method, "-H", f"'Authorization: Bearer '{expression}"]
+    if not expression.startswith(("'", '"')):
+        words[-1] = f"'Authorization: Bearer {expression}'"
     if preparation.certificate_secrets:
         words += ["--cacert", quote(str(_authority_file(preparation)))]
     return " ".join([*words, quote(node_url(preparation) + path)])

@@ -51,19 +51,19 @@ def find_suspicious_values(
     `values` is the merged configuration before variable expansion.
     """
     variables = given_variables(environ).items()
-    given = {
+    texts = {
         key: "" if name == SECRETS or not is_exact(key) else as_template(str(environ[name]))
         for name, key in variables
     }
-    given.update(find_templates(values))
-    for key, text in given.items():
+    texts.update(find_templates(values))
+    for key, text in texts.items():
         if key not in config.verbatim and not (is_file(key) and text == "null"):
-            meant = expand_text(key, text, environ) if isinstance(text, Template) else text
-            if problem := _find_string_typo(key, meant, _OF_VARIABLES):
+            expanded_text = expand_text(key, text, environ) if isinstance(text, Template) else text
+            if problem := _find_string_typo(key, expanded_text, _OF_VARIABLES):
                 yield ConfigError(key, problem)
-    for key, written in keys.items():
-        if key not in given and (key in RULES or is_secret(key)):
-            for value in written.values:
+    for key, location in keys.items():
+        if key not in texts and (key in RULES or is_secret(key)):
+            for value in location.values:
                 if problem := _find_scalar_typo(config, key, value):
                     yield ConfigError(key, problem)
 
@@ -100,18 +100,18 @@ def _find_scalar_typo(config: Config, key: str, value: yaml.ScalarNode) -> str:
     """Return why a YAML scalar looks like a typo, or ""."""
     start = value.start_mark
     end = value.end_mark
-    kind = value.tag.rpartition(":")[2]
-    if key == "node.data_dir" and kind == "str" and not value.value:
+    yaml_type = value.tag.rpartition(":")[2]
+    if key == "node.data_dir" and yaml_type == "str" and not value.value:
         return "is empty, which means the directory of this file; name a directory"
-    if kind == "null":
-        rest = (start.buffer or "")[start.pointer : start.pointer + 80]
-        is_lost = is_secret(key) and re.match(r" #[^\s#]|&", rest)
+    if yaml_type == "null":
+        following_text = (start.buffer or "")[start.pointer : start.pointer + 80]
+        is_lost = is_secret(key) and re.match(r" #[^\s#]|&", following_text)
         return "begins with # or &, so YAML reads no value; put it in quotes" if is_lost else ""
     if value.style not in (None, '"'):
         return ""
     if value.style is None and end.line > start.line:
         return f"continues on line {end.line + 1}; write key: value there"
-    if kind == "int" and re.fullmatch(r"0+[1-7][0-7]+", value.value):
+    if yaml_type == "int" and re.fullmatch(r"0+[1-7][0-7]+", value.value):
         return f"{value.value} is read as {int(value.value, 8)}; leave out the first 0"
     is_thousands = re.fullmatch(r"[1-9][0-9]{0,2}\.000", value.value) and key in RULES
     if is_thousands and isinstance(attrgetter(key)(config), int):
@@ -120,18 +120,18 @@ def _find_scalar_typo(config: Config, key: str, value: yaml.ScalarNode) -> str:
     return problem and f"{problem}. If you mean it, put it in 'single quotes'"
 
 
-def _find_string_typo(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
+def _find_string_typo(key: str, text: str, extra_rules: tuple[tuple[str, str], ...]) -> str:
     """Return why a string value looks like a typo, or ""."""
     if not is_text(key):
         return ""
-    rules = [*more, *_OF_TEXTS]
+    rules = [*extra_rules, *_OF_TEXTS]
     if not is_secret(key):
         rules += _OF_NAMES
     if key not in ("node.zone", "cluster.name"):
         rules += _OF_OPTIONAL
-    displayed = "the value" if is_secret(key) else shown(text)
+    label = "the value" if is_secret(key) else shown(text)
     if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
-        return f"{displayed} has a combining accent (it is not in Unicode NFC form); type it again"
+        return f"{label} has a combining accent (it is not in Unicode NFC form); type it again"
     if has_variable(text):
-        return f"{displayed} {NOT_REPLACED}"
-    return next((f"{displayed} {advice}" for rule, advice in rules if re.search(rule, text)), "")
+        return f"{label} {NOT_REPLACED}"
+    return next((f"{label} {advice}" for pattern, advice in rules if re.search(pattern, text)), "")

@@ -290,21 +290,25 @@ def is_text(key: str) -> bool:
 def refused(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
     rule = RULES[key]
-    displayed = "the value" if is_secret(key) else shown(value)
+    label = "the value" if is_secret(key) else shown(value)
     if is_text(key) and value is not None and not isinstance(value, str | list | tuple | dict):
-        return ConfigError(key, f"{displayed} is not text; put it in quotes")
+        return ConfigError(key, f"{label} is not text; put it in quotes")
     if isinstance(value, str) and has_variable(value):
-        return ConfigError(key, f"{displayed} {NOT_REPLACED}")
+        return ConfigError(key, f"{label} {NOT_REPLACED}")
     if key == "advertise.names" and isinstance(value, list | tuple):
-        wrong = (name for name in value if not (isinstance(name, str) and rule.accepts([name])))
+        invalid_names = (
+            name for name in value if not (isinstance(name, str) and rule.accepts([name]))
+        )
         return ConfigError(
-            key, f"{shown(next(wrong, value))} is not a host name; use {rule.hint}, without a port"
+            key,
+            f"{shown(next(invalid_names, value))} is not a host name; use {rule.hint}, "
+            "without a port",
         )
     if key == "http.trusted_proxies" and isinstance(value, list | tuple):
-        entry = shown(next((each for each in value if not _is_network(each)), value))
+        entry = shown(next((network for network in value if not _is_network(network)), value))
         problem = "is not an IP address, or a network whose host bits are zero"
         return ConfigError(key, f"{entry} {problem}; use {rule.hint}")
-    return ConfigError(key, f"{displayed} is not {rule.what}; use {rule.hint}")
+    return ConfigError(key, f"{label} is not {rule.what}; use {rule.hint}")
 
 
 def misread(error: Misread) -> ConfigError:
@@ -349,36 +353,39 @@ def check_relations(config: Config) -> None:
     _check_length(member_config(config, config.node.processes - 1))
 
 
-def _check_bootstrap(wanted: BootstrapConfig) -> None:
+def _check_bootstrap(bootstrap: BootstrapConfig) -> None:
     """Raise `ConfigError` unless the bootstrap key is unset, or has an ID and exactly one
     secret."""
-    if wanted.key_secret and wanted.key_secret_file:
+    if bootstrap.key_secret and bootstrap.key_secret_file:
         problem = "conflicts with bootstrap.key_secret; keep one"
         raise ConfigError("bootstrap.key_secret_file", problem)
-    if bool(wanted.key_id) != bool(wanted.key_secret or wanted.key_secret_file):
-        missing = "bootstrap.key_secret" if wanted.key_id else "bootstrap.key_id"
-        raise ConfigError(missing, "is missing; a key needs an id and a secret")
+    if bool(bootstrap.key_id) != bool(bootstrap.key_secret or bootstrap.key_secret_file):
+        missing_key = "bootstrap.key_secret" if bootstrap.key_id else "bootstrap.key_id"
+        raise ConfigError(missing_key, "is missing; a key needs an id and a secret")
 
 
 def _check_processes(config: Config) -> None:
     """Raise `ConfigError` if the process count exceeds the memory, port or name length limits."""
     count = config.node.processes
-    memory = config.limits.memory_bytes
-    if memory < count * MEMORY_BYTES_MIN:
+    memory_bytes = config.limits.memory_bytes
+    if memory_bytes < count * MEMORY_BYTES_MIN:
         raise ConfigError(
             "limits.memory_bytes",
-            f"{memory} is too little for {count} processes, which share it; use "
+            f"{memory_bytes} is too little for {count} processes, which share it; use "
             f"{count * MEMORY_BYTES_MIN >> 20}MiB or more, or lower node.processes",
         )
-    last = member_config(config, count - 1)
-    for key, address in (("listen", last.listen.cluster), ("advertise", last.advertise.cluster)):
+    last_process = member_config(config, count - 1)
+    for key, address in (
+        ("listen", last_process.listen.cluster),
+        ("advertise", last_process.advertise.cluster),
+    ):
         if address.port > 65535:
             raise ConfigError(
                 f"{key}.cluster",
                 f"leaves no ports for {count} processes; use a port up to "
                 f"{65535 - (count - 1) * PORT_STEP}",
             )
-    if len(last.node.name.encode()) > NAME_BYTES_MAX:
+    if len(last_process.node.name.encode()) > NAME_BYTES_MAX:
         raise ConfigError("node.name", f"is too long for {count} processes; shorten it by 3 bytes")
 
 
@@ -440,20 +447,20 @@ def _check_gossip(gossip: GossipConfig) -> None:
 
 def _check_addresses(config: Config) -> None:
     ports = [(key, getattr(config.listen, key)) for key in ("api", "cluster", "s3", "admin")]
-    for (first, one), (second, other) in combinations(ports, 2):
-        if one is None or other is None or one.port != other.port:
+    for (key_a, address_a), (key_b, address_b) in combinations(ports, 2):
+        if address_a is None or address_b is None or address_a.port != address_b.port:
             continue
-        if one.host == other.host or one.is_wildcard or other.is_wildcard:
-            problem = f"{other} collides with listen.{first}; use another port"
-            raise ConfigError(f"listen.{second}", problem)
-    dialled = [
+        if address_a.host == address_b.host or address_a.is_wildcard or address_b.is_wildcard:
+            problem = f"{address_b} collides with listen.{key_a}; use another port"
+            raise ConfigError(f"listen.{key_b}", problem)
+    remote_addresses = [
         ("advertise.api", config.advertise.api),
         ("advertise.cluster", config.advertise.cluster),
         *(("cluster.seeds", seed) for seed in config.cluster.seeds),
     ]
     if config.advertise.s3 is not None:
-        dialled.append(("advertise.s3", config.advertise.s3))
-    for key, address in dialled:
+        remote_addresses.append(("advertise.s3", config.advertise.s3))
+    for key, address in remote_addresses:
         if address.is_wildcard:
             advice = f"an address that others reach, e.g. 192.0.2.10:{address.port}"
             if key == "cluster.seeds" or address != getattr(config.listen, key.partition(".")[2]):

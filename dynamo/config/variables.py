@@ -35,9 +35,9 @@ def find_templates(
     for name, value in values.items():
         if isinstance(value, Mapping) and levels > 1:
             yield from find_templates(value, f"{prefix}{name}.", levels - 1)
-        for each in value if isinstance(value, list) else [value]:
-            if isinstance(each, Template):
-                yield f"{prefix}{name}", each
+        for element in value if isinstance(value, list) else [value]:
+            if isinstance(element, Template):
+                yield f"{prefix}{name}", element
 
 
 def expand(
@@ -52,28 +52,30 @@ def expand(
     Values that expand to "" are dropped. Raise `ConfigError` for an unset variable.
     """
 
-    def fill(key: str, value: object) -> list[object]:
+    def expand_value(key: str, value: object) -> list[object]:
         if not isinstance(value, Template):
             return [value]
         text = str(value) if key in verbatim else expand_text(key, value, environ)
         return [text] if text else []
 
-    found: dict[Any, Any] = {}
+    expanded_values: dict[Any, Any] = {}
     for name, value in values.items():
         key = f"{prefix}{name}"
         if isinstance(value, Mapping) and levels > 1:
-            found[name] = expand(value, environ, verbatim, f"{key}.", levels - 1)
+            expanded_values[name] = expand(value, environ, verbatim, f"{key}.", levels - 1)
         elif isinstance(value, list):
-            found[name] = [filled for each in value for filled in fill(key, each)]
+            expanded_values[name] = [
+                expansion for element in value for expansion in expand_value(key, element)
+            ]
         else:
-            found.update((name, filled) for filled in fill(key, value))
-    return found
+            expanded_values.update((name, expansion) for expansion in expand_value(key, value))
+    return expanded_values
 
 
 def find_unset(text: str, environ: Mapping[str, str]) -> str:
     """Return the name of the first variable in a text that has no value and no default, or ""."""
-    needed = (found[1] for found in VARIABLE.finditer(text) if found[2] is None)
-    return next((name for name in needed if not environ.get(name)), "")
+    required_names = (match[1] for match in VARIABLE.finditer(text) if match[2] is None)
+    return next((name for name in required_names if not environ.get(name)), "")
 
 
 def expand_text(key: str, text: str, environ: Mapping[str, str]) -> str:
@@ -82,4 +84,4 @@ def expand_text(key: str, text: str, environ: Mapping[str, str]) -> str:
         state = "is empty" if name in environ else "is not set"
         advice = f"set it, or write ${{{name}:-DEFAULT}}. In the file, 'single quotes' keep a text"
         raise ConfigError(key, f"needs the variable {name}, which {state}; {advice} as it is")
-    return str(VARIABLE.sub(lambda found: environ.get(found[1]) or found[2], text))
+    return str(VARIABLE.sub(lambda match: environ.get(match[1]) or match[2], text))

@@ -44,32 +44,34 @@ def find_verbatim(
 
     Settings outside `_IDENTITY` are included only if an unset variable would prevent startup.
     """
-    doubtful = {
+    candidate_keys = {
         key
         for key, text in find_templates(values)
         if key in _IDENTITY
         or ((is_text(key) or key.endswith(".url")) and find_unset(text, environ))
     }
-    if not doubtful:
-        return doubtful
+    if not candidate_keys:
+        return candidate_keys
     node = values["node"] if isinstance(values.get("node"), Mapping) else {}
-    place_key = "data_dir" if node.get("data_dir") is not None else "name"
+    folder_key = "data_dir" if node.get("data_dir") is not None else "name"
 
-    def find_folder(given: Mapping[str, Any]) -> Path:
-        return base / str(given.get("data_dir") or f"data/{given.get('name') or host_name}")
+    def find_folder(node_section: Mapping[str, Any]) -> Path:
+        return base / str(
+            node_section.get("data_dir") or f"data/{node_section.get('name') or host_name}"
+        )
 
     folder = find_folder(node)
-    if f"node.{place_key}" in doubtful and not is_verbatim(folder, f"node.{place_key}"):
-        doubtful.remove(f"node.{place_key}")
-        folder = find_folder(expand({place_key: node[place_key]}, environ, prefix="node."))
-    return {key for key in doubtful if is_verbatim(folder, key)}
+    if f"node.{folder_key}" in candidate_keys and not is_verbatim(folder, f"node.{folder_key}"):
+        candidate_keys.remove(f"node.{folder_key}")
+        folder = find_folder(expand({folder_key: node[folder_key]}, environ, prefix="node."))
+    return {key for key in candidate_keys if is_verbatim(folder, key)}
 
 
 def record_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
     """Write the `verbatim` file if it is missing. Call this before the store is created."""
-    note = data_dir / NOTE
+    path = data_dir / NOTE
     text = HEAD + "".join(f"{key}\n" for key in sorted(keys))
     # A node with a full disk must start. It reads the same settings verbatim again.
     with suppress(OSError):
-        if not exists(note):
-            replace_file(note, text.encode(), mode=None)
+        if not exists(path):
+            replace_file(path, text.encode(), mode=None)

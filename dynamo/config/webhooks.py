@@ -25,40 +25,44 @@ _RANGES = {"records_per_request": (1, 1000), "requests_at_once": (1, 256), "time
 KEYS = ("url", "token", "token_file", "secret", "secret_file", "ca", *_RANGES)
 
 
-def read_webhooks(given: object, base: Path) -> dict[str, Webhook]:
+def read_webhooks(section: object, base: Path) -> dict[str, Webhook]:
     """Return the webhooks by name, or raise `ConfigError`. Relative paths start at `base`."""
-    if given is None:
+    if section is None:
         return {}
-    if not isinstance(given, Mapping):
+    if not isinstance(section, Mapping):
         raise ConfigError(SECTION, f"has no names; put lines like NAME: {_EXAMPLE} under it")
-    found = {}
-    for written, values in given.items():
-        name = str(written)  # MinIO's users call their first webhook 1.
-        if isinstance(written, bool) or not NAME.fullmatch(name):
+    webhooks = {}
+    for yaml_key, values in section.items():
+        name = str(yaml_key)  # MinIO's users call their first webhook 1.
+        if isinstance(yaml_key, bool) or not NAME.fullmatch(name):
             problem = "is not a name; use up to 64 letters, digits, '_', '.' and '-', in quotes"
-            raise ConfigError(SECTION, f"{shown(written)} {problem}")
-        found[name] = _read_webhook(f"{SECTION}.{name}", values, base)
-    return found
+            raise ConfigError(SECTION, f"{shown(yaml_key)} {problem}")
+        webhooks[name] = _read_webhook(f"{SECTION}.{name}", values, base)
+    return webhooks
 
 
 def _read_webhook(section: str, values: object, base: Path) -> Webhook:
     if not isinstance(values, Mapping):
         raise ConfigError(section, f"has no keys; write NAME: {_EXAMPLE}")
-    found: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for key, value in values.items():
         if key not in KEYS:
             # Show only the first word: `token:VALUE` without a space would leak a secret.
             word = re.split(r"\W", str(key))[0]
-            close = difflib.get_close_matches(word, KEYS, 1)
-            advice = f"did you mean {close[0]}: VALUE?" if close else f"use {', '.join(KEYS)}"
+            suggestions = difflib.get_close_matches(word, KEYS, 1)
+            advice = (
+                f"did you mean {suggestions[0]}: VALUE?"
+                if suggestions
+                else f"use {', '.join(KEYS)}"
+            )
             raise ConfigError(f"{section}.{word}", f"is not a key; {advice}")
         if value is None:
             continue
         field = key.removesuffix("_file")
-        if field in found:
+        if field in fields:
             raise ConfigError(f"{section}.{field}_file", f"conflicts with {field}; keep one")
         try:
-            found[field] = _read_value(key, value, base)
+            fields[field] = _read_value(key, value, base)
         except OSError as error:
             problem = f"{base / value} cannot be read ({error.strerror}); give a readable file"
             raise ConfigError(f"{section}.{key}", problem) from None
@@ -66,18 +70,18 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
             raise misread(Misread(f"{section}.{key}", error.value, str(error))) from None
         except ValueError as error:
             raise ConfigError(f"{section}.{key}", str(error)) from None
-    if "url" not in found:
+    if "url" not in fields:
         raise ConfigError(section, f"has no url; write NAME: {_EXAMPLE}")
-    return Webhook(**found)
+    return Webhook(**fields)
 
 
 def _read_value(key: str, value: object, base: Path) -> object:
     """Return the value for a field of `Webhook`. Raise `ValueError`, or `OSError` for a file."""
     if key in _RANGES:
         (low, high) = _RANGES[key]
-        kinds = (int, float) if key == "timeout" else (int,)
+        allowed_types = (int, float) if key == "timeout" else (int,)
         value = read_values(value, describe_type(Seconds if key == "timeout" else int))
-        if type(value) not in kinds or not low <= value <= high:  # type: ignore[operator]
+        if type(value) not in allowed_types or not low <= value <= high:  # type: ignore[operator]
             raise ValueError(f"{shown(value)} is not valid; use a number from {low} to {high}")
         return value
     if not isinstance(value, str) or not value or "\0" in value:

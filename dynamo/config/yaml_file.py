@@ -42,28 +42,28 @@ def load(
     file = Path(path).absolute()
     base = Path.cwd() if source == NO_FILE else file.parent
     try:
-        written, keys = parse(read_text(source))
-        if not (values := override(written, environ)):
+        file_values, keys = parse(read_text(source))
+        if not (values := override(file_values, environ)):
             raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
         config = read_secrets(resolve(values, environ, base, host_name))
         _check_folder(config.node.data_dir)
         typos = list(find_suspicious_values(config, values, keys, environ))
         ambiguities = list(find_ambiguous_values(config, values, environ))
-        harmful = next(filter(is_harmful, typos), None)
+        harmful_typo = next(filter(is_harmful, typos), None)
         is_in_use = bool(typos) and _is_in_use(config)
-        if harmful and not is_in_use:
-            raise harmful
+        if harmful_typo and not is_in_use:
+            raise harmful_typo
     except ConfigError as error:
         raise locate(error, source, environ) from None
     warnings = [
-        *(_as_warning(locate(each, source, environ), is_in_use) for each in typos),
-        *(_as_warning(locate(each, source, environ), False) for each in ambiguities),
+        *(_as_warning(locate(typo, source, environ), is_in_use) for typo in typos),
+        *(_as_warning(locate(ambiguity, source, environ), False) for ambiguity in ambiguities),
     ]
     return msgspec.structs.replace(
         config,
         file=None if source == NO_FILE else file,
         proxies=Proxies.read(environ),
-        file_with_secrets=file if has_secrets(written) else None,
+        file_with_secrets=file if has_secrets(file_values) else None,
         doubts=(*warnings, *(_warn_of_verbatim(config, key) for key in config.verbatim)),
     )
 
@@ -75,17 +75,20 @@ def resolve(
     verbatim = find_verbatim(values, environ, base, host_name)
     config = build(expand(values, environ, verbatim), base=base, host_name=host_name)
     folder = config.node.data_dir
-    own = (f"secrets/{name}" for name in ("cluster", "admin"))
-    marked = (*find_marked(config), *(name for name in own if has_mark(folder / name)))
-    verbatim.update(key for key in marked if is_verbatim(folder, key))
+    stored_secrets = (f"secrets/{name}" for name in ("cluster", "admin"))
+    keys_with_bom = (
+        *find_marked(config),
+        *(name for name in stored_secrets if has_mark(folder / name)),
+    )
+    verbatim.update(key for key in keys_with_bom if is_verbatim(folder, key))
     return msgspec.structs.replace(config, verbatim=tuple(sorted(verbatim)))
 
 
 def _warn_of_verbatim(config: Config, key: str) -> str:
-    is_marked = key.startswith("secrets/") or key in find_marked(config)
-    what = "its byte order mark is part of the secret" if is_marked else "${…} is not replaced"
+    is_bom = key.startswith("secrets/") or key in find_marked(config)
+    effect = "its byte order mark is part of the secret" if is_bom else "${…} is not replaced"
     return (
-        f"{key}: {what}, because this node has run with a release before 0.4.0. If it had this "
+        f"{key}: {effect}, because this node has run with a release before 0.4.0. If it had this "
         "value then, its data and its cluster may depend on it. If the value is new, delete the "
         f"line {key} from {config.node.data_dir / NOTE}, and start the node again."
     )
@@ -98,22 +101,24 @@ def _is_in_use(config: Config) -> bool:
     return ask_seeds(other_seeds(config), config.cluster.name).is_running
 
 
-def _as_warning(doubt: ConfigError, is_in_use: bool) -> str:
+def _as_warning(typo: ConfigError, is_in_use: bool) -> str:
     """Format a suspected typo as a warning.
 
     A value that is in use gets no suggested fix, which could lock the node out of its cluster.
     """
     if not is_in_use:
-        return f"{doubt}. The node starts with this value."
-    issue = ConfigError(doubt.key, doubt.problem.rpartition("; ")[0], doubt.source, doubt.line)
-    return f"{issue}. The node starts with this value. Its data or its cluster may depend on it."
+        return f"{typo}. The node starts with this value."
+    bare_error = ConfigError(typo.key, typo.problem.rpartition("; ")[0], typo.source, typo.line)
+    return (
+        f"{bare_error}. The node starts with this value. Its data or its cluster may depend on it."
+    )
 
 
 def _check_folder(folder: Path) -> None:
     """Raise `ConfigError` unless the directory is writable or can be created."""
     try:
         os.fsencode(folder)
-        nearest = next(path for path in (folder, *folder.parents) if exists(path))
+        ancestor = next(path for path in (folder, *folder.parents) if exists(path))
     except UnicodeEncodeError:
         problem = (
             f"{str(folder)!a} has characters that this locale cannot encode; set LC_ALL=C.UTF-8"
@@ -123,15 +128,15 @@ def _check_folder(folder: Path) -> None:
         raise ConfigError(
             "node.data_dir", f"{folder} cannot be used ({error.strerror}); give another path"
         ) from None
-    if not is_dir(nearest):
+    if not is_dir(ancestor):
         raise ConfigError(
             "node.data_dir",
-            (f"{nearest} is not a directory; give the path of a new or existing directory"),
+            (f"{ancestor} is not a directory; give the path of a new or existing directory"),
         )
-    if os.statvfs(nearest).f_flag & os.ST_RDONLY:
-        raise ConfigError("node.data_dir", f"{nearest} is read-only; {remedy(errno.EROFS)}")
-    if not os.access(nearest, os.W_OK | os.X_OK):
+    if os.statvfs(ancestor).f_flag & os.ST_RDONLY:
+        raise ConfigError("node.data_dir", f"{ancestor} is read-only; {remedy(errno.EROFS)}")
+    if not os.access(ancestor, os.W_OK | os.X_OK):
         raise ConfigError(
             "node.data_dir",
-            f"{nearest} cannot be written to by this user; change its owner or give another path",
+            f"{ancestor} cannot be written to by this user; change its owner or give another path",
         )

@@ -17,8 +17,9 @@ from dynamo.text.decoding import BadText, decode_text
 FILE_BYTES_MAX = 1 << 20
 LINES_BACK_MAX = 50
 
-_SIGNS, _STAND_INS = "{}[],?", "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
-"""YAML flow indicators, and the private-use characters that mask them within `${...}`."""
+_SIGNS = "{}[],?"
+_STAND_INS = "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
+"""The private-use characters that mask YAML flow indicators within `${...}`."""
 
 _SYNTAX_ADVICE = (
     (r"\t", "has a tab; use spaces"),
@@ -60,8 +61,8 @@ class _Loader(yaml.SafeLoader):
 
     def __init__(self, text: str) -> None:
         self._hides = not set(text) & set(_STAND_INS)
-        hidden = str.maketrans(_SIGNS, _STAND_INS) if self._hides else {}
-        super().__init__(VARIABLE.sub(lambda found: found[0].translate(hidden), text))
+        mask_table = str.maketrans(_SIGNS, _STAND_INS) if self._hides else {}
+        super().__init__(VARIABLE.sub(lambda match: match[0].translate(mask_table), text))
 
     def compose_scalar_node(self, anchor: Any) -> yaml.ScalarNode:
         node = super().compose_scalar_node(anchor)
@@ -94,17 +95,17 @@ def read_text(path: str) -> str:
     """Return the text of a file in UTF-8, or in UTF-16 as Windows writes it."""
     try:
         with open(path, "rb") as file:
-            raw = file.read(FILE_BYTES_MAX + 1)
+            content = file.read(FILE_BYTES_MAX + 1)
     except PermissionError:
         problem = "cannot be read by this user; let the user of the node read it"
         raise ConfigError("", problem) from None
     except OSError as error:
         problem = f"cannot be read ({error.strerror}); give the path of a node's YAML file"
         raise ConfigError("", problem) from None
-    if len(raw) > FILE_BYTES_MAX:
+    if len(content) > FILE_BYTES_MAX:
         raise ConfigError("", f"is larger than {FILE_BYTES_MAX} bytes; give a node's YAML file")
     try:
-        return decode_text(raw)
+        return decode_text(content)
     except BadText as error:
         raise ConfigError("", "is not UTF-8; save the file as UTF-8", line=error.line) from None
 
@@ -131,21 +132,21 @@ def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
     if values is None:
         return {}, keys
     if not isinstance(values, dict):
-        held = "a list" if isinstance(values, list) else "no keys"
-        raise ConfigError("", f"holds {held}; give sections such as listen: and node:")
+        description = "a list" if isinstance(values, list) else "no keys"
+        raise ConfigError("", f"holds {description}; give sections such as listen: and node:")
     return values, keys
 
 
 def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
     """Return the location of a possibly mistyped key, or of its section if it is missing."""
-    mistyped = (
-        written
-        for name, written in keys.items()
+    near_matches = (
+        location
+        for name, location in keys.items()
         if re.match(rf"{re.escape(key)}[:= ]", name)
         or name.encode("unicode_escape") == key.encode()
     )
     section = keys.get(key.rpartition(".")[0])
-    return keys.get(key) or next(mistyped, None) or (section and Written(section.line, ()))
+    return keys.get(key) or next(near_matches, None) or (section and Written(section.line, ()))
 
 
 def write_text(values: Mapping[Any, Any]) -> str:
@@ -186,7 +187,9 @@ def _collect(section: yaml.Node, prefix: str, keys: dict[str, Written], levels: 
             problem = f"is given twice, also in line {keys[name].line}; {advice}"
             raise ConfigError(name, problem, line=line)
         entries = value.value if isinstance(value, yaml.SequenceNode) else [value]
-        keys[name] = Written(line, tuple(e for e in entries if isinstance(e, yaml.ScalarNode)))
+        keys[name] = Written(
+            line, tuple(entry for entry in entries if isinstance(entry, yaml.ScalarNode))
+        )
         if levels > 1:
             _collect(value, f"{name}.", keys, levels - 1)
 
@@ -198,19 +201,21 @@ def _explain_syntax(text: str, error: yaml.MarkedYAMLError) -> ConfigError:
     """
     lines = [re.sub(r"(^|\s)#.*", "", line).rstrip() for line in text.splitlines()] or [""]
     marks = [mark.line for mark in (error.problem_mark, error.context_mark) if mark is not None]
-    noticed = min(marks[0] if marks else 0, len(lines) - 1)
-    before = [n for n in range(max(noticed - LINES_BACK_MAX, 0), noticed) if lines[n]][-1:]
-    begun = [] if "block" in (error.context or "") else marks[1:]
-    for number in (*begun, noticed, *before):
-        line = lines[min(number, len(lines) - 1)]
+    error_line = min(marks[0] if marks else 0, len(lines) - 1)
+    previous_lines = [
+        n for n in range(max(error_line - LINES_BACK_MAX, 0), error_line) if lines[n]
+    ][-1:]
+    context_lines = [] if "block" in (error.context or "") else marks[1:]
+    for line_index in (*context_lines, error_line, *previous_lines):
+        line = lines[min(line_index, len(lines) - 1)]
         for pattern, advice in _SYNTAX_ADVICE:
             if re.search(pattern, line[:1000]):
-                return _refuse_line(line, number, advice)
-    return _refuse_line(lines[noticed], noticed, _INDENTATION)
+                return _refuse_line(line, line_index, advice)
+    return _refuse_line(lines[error_line], error_line, _INDENTATION)
 
 
-def _refuse_line(line: str, number: int, advice: str) -> ConfigError:
+def _refuse_line(line: str, line_index: int, advice: str) -> ConfigError:
     # Do not echo a line without a key: it may be an entry in a list of secrets.
     is_harmless = re.match(r"\s*\w{1,25}\s*([:= ]|$)", line) and not re.search("secret|token", line)
-    displayed = shown(line.strip(" ")) if is_harmless else "this line"
-    return ConfigError("", f"{displayed} {advice}", line=number + 1)
+    label = shown(line.strip(" ")) if is_harmless else "this line"
+    return ConfigError("", f"{label} {advice}", line=line_index + 1)

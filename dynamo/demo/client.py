@@ -33,8 +33,8 @@ class DemoResponse:
 
     def __str__(self) -> str:
         detail = str(self.field("detail"))
-        text = detail or " ".join(self.body[:300].decode("utf-8", "replace").split())
-        return f"{self.status} {text}" if self.status else f"no response ({text})"
+        summary = detail or " ".join(self.body[:300].decode("utf-8", "replace").split())
+        return f"{self.status} {summary}" if self.status else f"no response ({summary})"
 
     def field(self, name: str) -> Any:
         """Return a field of the JSON in the body, or "" if there is none."""

@@ -36,13 +36,13 @@ class DemoCluster:
         self._chosen: NodeProcess | None = None
         self._watchers: list[Callable[[NodeProcess, str], None]] = []
 
-    def watch(self, changed: Callable[[NodeProcess, str], None]) -> None:
-        """Call `changed(node, happened)` after each change of a process.
+    def watch(self, watcher: Callable[[NodeProcess, str], None]) -> None:
+        """Call `watcher(node, event)` after each change of a process.
 
         It is also called with "ready" when a node is ready after its start, and with "damaged" when
         a file on its disk was damaged.
         """
-        self._watchers.append(changed)
+        self._watchers.append(watcher)
 
     def find(self, name: str) -> NodeProcess:
         """Return the node with this name, or raise `NoSuchMember`."""
@@ -60,11 +60,13 @@ class DemoCluster:
 
         The choice is sticky, so that the console keeps showing the same node's background tasks.
         """
-        left = [node for node in self.running() if node not in tried]
+        candidates = [node for node in self.running() if node not in tried]
         # Fall back to a starting node, which may respond soon.
-        left = left or [n for n in self.nodes if n.state == "starting" and n not in tried]
-        if self._chosen not in left:
-            self._chosen = left[0] if left else None
+        candidates = candidates or [
+            node for node in self.nodes if node.state == "starting" and node not in tried
+        ]
+        if self._chosen not in candidates:
+            self._chosen = candidates[0] if candidates else None
         return self._chosen
 
     # User actions. Each raises `Refused` if the node is in the wrong state.
@@ -110,9 +112,9 @@ class DemoCluster:
             raise Refused("frozen", f"{node.name} is frozen, so it would not notice.")
         node_files.flip_byte(path)
         self._tell(node, "damaged")
-        reply = await self._client.ask("GET", node.url + path_of(GALAXY))
-        if reply.body != galaxy():
-            raise Refused("not_repaired", f"{node.name} did not return the picture: {reply}")
+        response = await self._client.ask("GET", node.url + path_of(GALAXY))
+        if response.body != galaxy():
+            raise Refused("not_repaired", f"{node.name} did not return the picture: {response}")
 
     def find_picture(self, node: NodeProcess) -> Path | None:
         """Return the file on a node's disk that `flip` damages, or None if there is none."""
@@ -146,8 +148,10 @@ class DemoCluster:
         for node in await self._departed():
             node_files.forget_data(node.config)
             node_files.forget_node(node.conf)
-        alive = [node for node in self.nodes if node.is_alive]
-        stops = [Deferred.fromCoroutine(self.launcher.stop(self._reactor, node)) for node in alive]
+        live_nodes = [node for node in self.nodes if node.is_alive]
+        stops = [
+            Deferred.fromCoroutine(self.launcher.stop(self._reactor, node)) for node in live_nodes
+        ]
         await gatherResults(stops)
 
     def kill_all(self) -> None:
@@ -159,43 +163,48 @@ class DemoCluster:
 
         The cluster does not accept their old data any more.
         """
-        running = self.running()
-        ended = [n for n in self.nodes if n.ended is not None]
-        if not running or not ended:
+        running_nodes = self.running()
+        exited_nodes = [node for node in self.nodes if node.ended is not None]
+        if not running_nodes or not exited_nodes:
             return []
-        url = f"{running[0].url}/v1/cluster"
-        reply = await self._client.ask("GET", url, seconds=ANSWER_SECONDS)
-        if not reply.ok:
+        url = f"{running_nodes[0].url}/v1/cluster"
+        response = await self._client.ask("GET", url, seconds=ANSWER_SECONDS)
+        if not response.ok:
             return []
-        members = json.loads(reply.body)["members"]
-        belonging = {m["name"] for m in members if m["partitions"] or m["liveness"] != "left"}
-        return [node for node in ended if node.name not in belonging]
+        members = json.loads(response.body)["members"]
+        ring_names = {
+            member["name"]
+            for member in members
+            if member["partitions"] or member["liveness"] != "left"
+        }
+        return [node for node in exited_nodes if node.name not in ring_names]
 
     # Handlers for the launcher's events.
 
-    def _process_changed(self, node: NodeProcess, happened: str) -> None:
+    def _process_changed(self, node: NodeProcess, event: str) -> None:
         node.since = self._reactor.seconds()
-        if happened == "started":
+        if event == "started":
             Deferred.fromCoroutine(self._await_ready(node, node.pid))
-        self._tell(node, happened)
+        self._tell(node, event)
 
-    def _tell(self, node: NodeProcess, happened: str) -> None:
-        for changed in self._watchers:
-            changed(node, happened)
+    def _tell(self, node: NodeProcess, event: str) -> None:
+        for watcher in self._watchers:
+            watcher(node, event)
 
     async def _await_ready(self, node: NodeProcess, pid: int | None) -> None:
         """Poll `/readyz` until the node is ready or has exited."""
         while node.is_alive and node.pid == pid:
             if not node.frozen:
-                reply = await self._client.ask("GET", f"{node.url}/readyz")
-                code = reply.field("problem")
+                response = await self._client.ask("GET", f"{node.url}/readyz")
+                code = response.field("problem")
                 node.waits_for = ""
-                if reply.status not in (0, 200):
-                    node.waits_for = (code and reply.field("detail")) or str(reply)
+                if response.status not in (0, 200):
+                    node.waits_for = (code and response.field("detail")) or str(response)
                 # A joining node already serves clients while it fetches its partitions.
-                if not node.serves and (reply.ok or code == "joining"):
-                    node.serves, node.since = True, self._reactor.seconds()
-                if reply.ok:
+                if not node.serves and (response.ok or code == "joining"):
+                    node.serves = True
+                    node.since = self._reactor.seconds()
+                if response.ok:
                     self._tell(node, "ready")
                     return
             await deferLater(self._reactor, POLL_SECONDS)

@@ -56,8 +56,8 @@ class DemoApi:
             "done": self.traffic.done,
             "failed": self.traffic.failed,
         }
-        told = {"nodes": nodes, "load": load, "can_add": self.cluster.can_add}
-        return json_answer(told, headers=[(b"Cache-Control", b"no-store")])
+        state = {"nodes": nodes, "load": load, "can_add": self.cluster.can_add}
+        return json_answer(state, headers=[(b"Cache-Control", b"no-store")])
 
     @app.route("/demo/<any(kill, start, freeze, thaw, flip):fault>", methods=["POST"])
     async def act(self, request: Request, fault: str) -> Answer:
@@ -72,7 +72,7 @@ class DemoApi:
         return self.state(request)
 
 
-async def _read(request: Request, kind: type[Any]) -> Any:
+async def _read(request: Request, body_type: type[Any]) -> Any:
     data = await read_all(request.body, BODY_MAX)
     require_json(request.head.fields)
-    return decode_body(data, kind)
+    return decode_body(data, body_type)

@@ -20,9 +20,9 @@ REPAIRS = frozenset(("hints_delivered", "copies_repaired", "replaced"))
 
 
 class News:
-    """Polls a node every second, and calls `tell(text)` once per event.
+    """Polls a node every second, and calls `report(message)` once per event.
 
-    `returned` lists the nodes that have been down during this run.
+    `recovered_nodes` lists the nodes that have been down during this run.
     """
 
     def __init__(
@@ -30,13 +30,13 @@ class News:
         reactor: Any,
         client: DemoClient,
         cluster: DemoCluster,
-        returned: Collection[str],
-        tell: Callable[[str], object],
+        recovered_nodes: Collection[str],
+        report: Callable[[str], object],
     ) -> None:
         self._client = client
         self._cluster = cluster
-        self._returned = returned
-        self._tell = tell
+        self._returned = recovered_nodes
+        self._tell = report
         self._told: set[tuple[str, ...]] = set()
         self._loop = LoopingCall(lambda: Deferred.fromCoroutine(self.ask()))
         self._loop.clock = reactor
@@ -54,21 +54,21 @@ class News:
         if not nodes:
             return
         url = f"{nodes[0].url}/v1/events?past={PAST}"
-        reply = await self._client.ask("GET", url, seconds=ASK_SECONDS)
-        if not reply.ok or not self._loop.running:
+        response = await self._client.ask("GET", url, seconds=ASK_SECONDS)
+        if not response.ok or not self._loop.running:
             return
-        for event in reversed(reply.field("events")):
+        for event in reversed(response.field("events")):
             if self._is_new(event["kind"], event["node"], event["text"]):
                 self._tell(event["text"])
 
-    def _is_new(self, kind: str, node: str, text: str) -> bool:
+    def _is_new(self, kind: str, node: str, message: str) -> bool:
         """Return True for a relevant event that has not been reported yet.
 
         Ring changes are compared without their text, which differs between nodes.
         """
         if kind == "hints_delivered" and node not in self._returned:
             return False  # Even a slow response creates a hint.
-        event = (kind, node) if kind in RING_CHANGES else (kind, node, text)
+        event = (kind, node) if kind in RING_CHANGES else (kind, node, message)
         if kind not in RING_CHANGES | REPAIRS or event in self._told:
             return False
         self._told.add(event)

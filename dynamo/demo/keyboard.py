@@ -13,27 +13,28 @@ from twisted.internet.interfaces import IReadDescriptor
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-_LOCAL_MODES, _CHARACTERS = 3, 6
+_LOCAL_MODES = 3
+_CHARACTERS = 6
 """Indexes into the result of `termios.tcgetattr`."""
 
 
 def cbreak_settings(settings: list[Any]) -> list[Any]:
     """Return terminal settings with echo and line buffering disabled."""
-    changed = [*settings[:_CHARACTERS], list(settings[_CHARACTERS])]
-    changed[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON)
-    changed[_CHARACTERS][termios.VMIN] = 1
-    changed[_CHARACTERS][termios.VTIME] = 0
-    return changed
+    new_settings = [*settings[:_CHARACTERS], list(settings[_CHARACTERS])]
+    new_settings[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON)
+    new_settings[_CHARACTERS][termios.VMIN] = 1
+    new_settings[_CHARACTERS][termios.VTIME] = 0
+    return new_settings
 
 
 @implementer(IReadDescriptor)
 class Keyboard:
-    """The keyboard of the terminal `fd`. `pressed(key)` is called for each key."""
+    """The keyboard of the terminal `fd`. `on_key(key)` is called for each key."""
 
-    def __init__(self, reactor: Any, fd: int, pressed: Callable[[str], object]) -> None:
+    def __init__(self, reactor: Any, fd: int, on_key: Callable[[str], object]) -> None:
         self._reactor = reactor
         self._fd = fd
-        self._pressed = pressed
+        self._pressed = on_key
         self._saved: list[Any] | None = None
         """The terminal settings to restore, or None if they are unchanged."""
 
@@ -46,18 +47,18 @@ class Keyboard:
 
     def close(self) -> None:
         """Stop reading keys and restore the terminal. Safe to call at any time."""
-        saved, self._saved = self._saved, None
-        if saved is None:
+        saved_settings, self._saved = self._saved, None
+        if saved_settings is None:
             return
         self._reactor.removeReader(self)
         # In the background, `tcsetattr` would otherwise suspend the process.
-        ignored = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+        previous_handler = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         try:
-            termios.tcsetattr(self._fd, termios.TCSANOW, saved)
+            termios.tcsetattr(self._fd, termios.TCSANOW, saved_settings)
         except termios.error:
             pass  # The terminal is gone.
         finally:
-            signal.signal(signal.SIGTTOU, ignored)
+            signal.signal(signal.SIGTTOU, previous_handler)
 
     def is_ours(self) -> bool:
         """Return True if this process is in the foreground of the terminal."""

@@ -41,17 +41,17 @@ def fork_launcher(command: Sequence[str] | None) -> socket.socket:
     Call this before the reactor runs. If there is a `command`, as in tests, each node is this
     program instead of a fork. It gets the arguments of twistd.
     """
-    ours, theirs = socket.socketpair()
+    demo_socket, launcher_socket = socket.socketpair()
     sys.stdout.flush()
     signal.pthread_sigmask(signal.SIG_BLOCK, HELD_BACK)
     if os.fork():
         signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_BACK)
-        theirs.close()
-        return ours
+        launcher_socket.close()
+        return demo_socket
     status = 1
     try:
-        ours.close()
-        _Launcher(theirs, command).run()
+        demo_socket.close()
+        _Launcher(launcher_socket, command).run()
         status = 0
     except BaseException:
         traceback.print_exc()
@@ -80,16 +80,16 @@ class _Launcher:
         self._wakes.setblocking(False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(self._wakes.fileno(), warn_on_full_buffer=False)
-        waiting = b""
+        buffer = b""
         while True:
-            ready, _, _ = select.select([self._demo, self._woken], [], [])
-            if self._woken in ready:
+            readable, _, _ = select.select([self._demo, self._woken], [], [])
+            if self._woken in readable:
                 self._reap()
-            if self._demo in ready:
+            if self._demo in readable:
                 data = self._receive()
                 if not data:
                     break
-                *lines, waiting = (waiting + data).split(b"\n")
+                *lines, buffer = (buffer + data).split(b"\n")
                 for line in lines:
                     self._carry_out(*json.loads(line))
         self._restore_terminal()
@@ -101,19 +101,19 @@ class _Launcher:
         except OSError:
             return b""
 
-    def _carry_out(self, what: str, name: str, *details: str) -> None:
-        """Start a node, or send it the signal `what`."""
-        if what == "start":
+    def _carry_out(self, action: str, name: str, *details: str) -> None:
+        """Start a node, or send it the signal `action`."""
+        if action == "start":
             self._start(name, *details)
             return
-        for pid, running in self._names.items():
-            if running == name:
-                os.kill(pid, signal.Signals[what])
+        for pid, node_name in self._names.items():
+            if node_name == name:
+                os.kill(pid, signal.Signals[action])
 
-    def _start(self, name: str, conf: str, log: str) -> None:
+    def _start(self, name: str, conf_path: str, log_path: str) -> None:
         pid = os.fork()
         if not pid:
-            self._become_node(name, conf, log)
+            self._become_node(name, conf_path, log_path)
         self._names[pid] = name
         self._tell(name, pid, "started")
 
@@ -130,12 +130,12 @@ class _Launcher:
                 self._tell(self._names[pid], pid, "thawed")
             else:
                 code = os.waitstatus_to_exitcode(status)
-                ended = f"signal {-code}" if code < 0 else f"exit status {code}"
-                self._tell(self._names.pop(pid), pid, ended)
+                exit_status = f"signal {-code}" if code < 0 else f"exit status {code}"
+                self._tell(self._names.pop(pid), pid, exit_status)
 
-    def _tell(self, name: str, pid: int, happened: str) -> None:
+    def _tell(self, name: str, pid: int, event: str) -> None:
         with suppress(OSError):  # If the demo is gone, the next `_receive` notices it.
-            self._demo.sendall(json.dumps([name, pid, happened]).encode() + b"\n")
+            self._demo.sendall(json.dumps([name, pid, event]).encode() + b"\n")
 
     def _restore_terminal(self) -> None:
         """Restore the terminal if the demo was killed before it could do so itself."""
@@ -148,28 +148,28 @@ class _Launcher:
             os.kill(pid, signal.SIGTERM)
             os.kill(pid, signal.SIGCONT)
         while self._names:
-            ended, _, _ = select.select([self._woken], [], [], STOP_SECONDS)
-            if ended:
+            readable, _, _ = select.select([self._woken], [], [], STOP_SECONDS)
+            if readable:
                 self._reap()
                 continue
             for pid in self._names:
                 os.kill(pid, signal.SIGKILL)
             return
 
-    def _become_node(self, name: str, conf: str, log: str) -> NoReturn:
-        """Turn this fork of the launcher into a node. Its output is added to the file `log`."""
+    def _become_node(self, name: str, conf_path: str, log_path: str) -> NoReturn:
+        """Turn this fork of the launcher into a node. Its output is appended to `log_path`."""
         status = 1
         try:
             os.setsid()
             signal.set_wakeup_fd(-1)
-            for number in (*HELD_BACK, signal.SIGCHLD):
-                signal.signal(number, signal.SIG_DFL)
+            for signal_number in (*HELD_BACK, signal.SIGCHLD):
+                signal.signal(signal_number, signal.SIG_DFL)
             signal.signal(signal.SIGINT, signal.default_int_handler)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_BACK)
-            for end in (self._demo, self._woken, self._wakes):
-                end.close()
-            redirect_output(log)
-            arguments = ["-n", "--pidfile=", "dynamo", "--conf", conf]
+            for sock in (self._demo, self._woken, self._wakes):
+                sock.close()
+            redirect_output(log_path)
+            arguments = ["-n", "--pidfile=", "dynamo", "--conf", conf_path]
             if self._command is not None:
                 os.execv(self._command[0], [*self._command, *arguments])
             _name_process(f"dynamo {name}")
@@ -183,12 +183,12 @@ class _Launcher:
             os._exit(status)
 
 
-def redirect_output(log: str) -> None:
-    """Append stdout and stderr to the file `log`, and read stdin from /dev/null."""
-    with open(log, "ab") as out, open(os.devnull, "rb") as nothing:
-        os.dup2(nothing.fileno(), 0)
-        os.dup2(out.fileno(), 1)
-        os.dup2(out.fileno(), 2)
+def redirect_output(log_path: str) -> None:
+    """Append stdout and stderr to the file `log_path`, and read stdin from /dev/null."""
+    with open(log_path, "ab") as log_file, open(os.devnull, "rb") as devnull:
+        os.dup2(devnull.fileno(), 0)
+        os.dup2(log_file.fileno(), 1)
+        os.dup2(log_file.fileno(), 2)
 
 
 def run_twistd(arguments: Sequence[str]) -> int:
@@ -200,10 +200,10 @@ def run_twistd(arguments: Sequence[str]) -> int:
     sys.argv = ["twistd", *arguments]
     try:
         twistd.run()
-    except SystemExit as end:
-        if isinstance(end.code, str):
-            print(end.code, file=sys.stderr)
-        return end.code if isinstance(end.code, int) else int(end.code is not None)
+    except SystemExit as error:
+        if isinstance(error.code, str):
+            print(error.code, file=sys.stderr)
+        return error.code if isinstance(error.code, int) else int(error.code is not None)
     return 0
 
 

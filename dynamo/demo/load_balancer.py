@@ -51,7 +51,7 @@ _CHANGES_NOTHING = frozenset((b"GET", b"HEAD", b"OPTIONS"))
 class DemoLoadBalancer(Factory):
     """The load balancer's protocol factory.
 
-    `site` serves the demo's own pages. `choose(tried)` returns an untried node, or None.
+    `site` serves the demo's own pages. `choose_node(tried)` returns an untried node, or None.
     """
 
     noisy = False
@@ -60,11 +60,11 @@ class DemoLoadBalancer(Factory):
         self,
         reactor: Any,
         site: Site,
-        choose: Callable[[Collection[NodeProcess]], NodeProcess | None],
+        choose_node: Callable[[Collection[NodeProcess]], NodeProcess | None],
     ) -> None:
         self.reactor = reactor
         self.site = site
-        self.choose = choose
+        self.choose = choose_node
         self.visitors: set[Visitor] = set()
 
     def startFactory(self) -> None:
@@ -80,8 +80,8 @@ class DemoLoadBalancer(Factory):
 
     def abandon(self, node: NodeProcess) -> None:
         """Abort the requests in flight to an unresponsive node."""
-        for visitor in [visitor for visitor in self.visitors if visitor.node is node]:
-            visitor.abandon_node()
+        for client in [client for client in self.visitors if client.node is node]:
+            client.abandon_node()
 
 
 @implementer(IHalfCloseableProtocol)
@@ -90,8 +90,8 @@ class Visitor(Protocol):
 
     transport: Any
 
-    def __init__(self, door: DemoLoadBalancer) -> None:
-        self._door = door
+    def __init__(self, balancer: DemoLoadBalancer) -> None:
+        self._door = balancer
         self._partial = heads.Partial()
         self._head: RequestHead | None = None
         """The request headers, or None until they have arrived."""
@@ -139,21 +139,21 @@ class Visitor(Protocol):
         self._expire_in(None)
         if self._connecting is not None:
             self._connecting.cancel()
-        link, self._link = self._link, None
-        if link is not None:
-            link.transport.abortConnection()
+        upstream, self._link = self._link, None
+        if upstream is not None:
+            upstream.transport.abortConnection()
 
     def _more_of_head(self, data: bytes) -> None:
         partial = self._partial
         try:
             if not partial.feed(data):
                 return
-            block, _, rest = bytes(partial.data).partition(heads.END)
+            block, _, body_start = bytes(partial.data).partition(heads.END)
             head = heads.parse(block)
         except BadRequest:
             self._serve_here(bytes(partial.data))  # The site sends the error response.
             return
-        request = _with_close(block) + heads.END + rest
+        request = _with_close(block) + heads.END + body_start
         if _is_ours(head):
             self._serve_here(request)
             return
@@ -188,15 +188,15 @@ class Visitor(Protocol):
         if not failure.check(CancelledError):
             self._pass_on()
 
-    def send_over(self, link: _Link) -> None:
+    def send_over(self, upstream: _Link) -> None:
         """Send the request over a new connection to a node."""
         self._connecting = None
-        self._link = link
-        link.transport.setTcpNoDelay(True)
-        link.transport.registerProducer(self.transport, True)
-        self.transport.registerProducer(link.transport, True)
+        self._link = upstream
+        upstream.transport.setTcpNoDelay(True)
+        upstream.transport.registerProducer(self.transport, True)
+        self.transport.registerProducer(upstream.transport, True)
         assert self._kept is not None, "a request is only passed on while it is here completely"
-        link.transport.write(self._kept)
+        upstream.transport.write(self._kept)
         self.transport.resumeProducing()
 
     def answer(self, data: bytes) -> None:
@@ -231,12 +231,12 @@ class Visitor(Protocol):
         """Return True if the request is safe to retry."""
         return self._head is not None and self._head.method in _CHANGES_NOTHING
 
-    def _refuse(self, why: str) -> None:
+    def _refuse(self, reason: str) -> None:
         assert self._head is not None
-        answer = answer_error(NotReady(why), self._head.path)
+        response = answer_error(NotReady(reason), self._head.path)
         if self._head.method == b"HEAD":
-            answer = replace(answer, body=b"")
-        self.transport.write(self._door.site.response_bytes(answer, b"Connection: close\r\n"))
+            response = replace(response, body=b"")
+        self.transport.write(self._door.site.response_bytes(response, b"Connection: close\r\n"))
         self._end()
 
     def _end(self) -> None:
@@ -263,8 +263,8 @@ class _Link(Protocol):
 
     transport: Any
 
-    def __init__(self, visitor: Visitor) -> None:
-        self._visitor = visitor
+    def __init__(self, client: Visitor) -> None:
+        self._visitor = client
 
     def connectionMade(self) -> None:
         self._visitor.send_over(self)

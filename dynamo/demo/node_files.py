@@ -31,17 +31,19 @@ FOLDER = "dynamo-demo"
 """The demo's directory outside a repository checkout."""
 
 
-def configurations(given: Sequence[str] = ()) -> list[str]:
-    """Return the configuration files to start: `given` or the default three, plus added nodes.
+def configurations(conf_paths: Sequence[str] = ()) -> list[str]:
+    """Return the configuration files to start: `conf_paths` or the default three, plus added nodes.
 
     Nodes added in an earlier run are ring members, so they must be started too.
     """
-    paths = [Path(path) for path in given] or _first_three()
+    paths = [Path(path) for path in conf_paths] or _first_three()
     folder = load_node(str(paths[0])).node.data_dir.parent
-    named = {path.resolve() for path in paths}
-    possible = [folder / f"n{number}.yaml" for number in range(FIRST + 1, NODES_MAX + 1)]
-    added = [path for path in possible if exists(path) and path.resolve() not in named]
-    return [str(path) for path in (*paths, *added)]
+    resolved_paths = {path.resolve() for path in paths}
+    candidates = [folder / f"n{number}.yaml" for number in range(FIRST + 1, NODES_MAX + 1)]
+    added_paths = [
+        path for path in candidates if exists(path) and path.resolve() not in resolved_paths
+    ]
+    return [str(path) for path in (*paths, *added_paths)]
 
 
 def _first_three() -> list[Path]:
@@ -54,15 +56,15 @@ def _first_three() -> list[Path]:
     return [
         _write(
             Path(FOLDER),
-            f"n{i}",
+            f"n{number}",
             {
-                "api": Address("127.0.0.1", 8000 + i),
+                "api": Address("127.0.0.1", 8000 + number),
                 "cluster": seed,
-                "s3": Address("127.0.0.1", 9000 + i),
+                "s3": Address("127.0.0.1", 9000 + number),
             },
             cluster=cluster,
         )
-        for i, seed in enumerate(seeds, 1)
+        for number, seed in enumerate(seeds, 1)
     ]
 
 
@@ -70,33 +72,33 @@ def load_node(path: str) -> Config:
     return load(path, host_name=socket.gethostname())
 
 
-def add_node(others: Sequence[Config]) -> str:
-    """Write the configuration of one more node beside `others`. Return the file's path.
+def add_node(configs: Sequence[Config]) -> str:
+    """Write the configuration of one more node beside `configs`. Return the file's path.
 
     Raise `Refused` if there are too many nodes already.
     """
-    first = others[0]
-    taken = {config.node.name for config in others}
-    free = [number for number in range(1, NODES_MAX + 1) if f"n{number}" not in taken]
-    if not free:
+    first_config = configs[0]
+    used_names = {config.node.name for config in configs}
+    free_numbers = [number for number in range(1, NODES_MAX + 1) if f"n{number}" not in used_names]
+    if not free_numbers:
         raise Refused("too_many_nodes", f"The demo has at most {NODES_MAX} nodes.")
     listen = {
-        "api": _near(first.listen.api, free[0], udp=False),
-        "cluster": _near(first.listen.cluster, free[0], udp=True),
+        "api": _near(first_config.listen.api, free_numbers[0], udp=False),
+        "cluster": _near(first_config.listen.cluster, free_numbers[0], udp=True),
     }
-    if first.listen.s3 is not None:
-        listen["s3"] = _near(first.listen.s3, free[0], udp=False)
+    if first_config.listen.s3 is not None:
+        listen["s3"] = _near(first_config.listen.s3, free_numbers[0], udp=False)
     path = _write(
-        first.node.data_dir.parent,
-        f"n{free[0]}",
+        first_config.node.data_dir.parent,
+        f"n{free_numbers[0]}",
         listen,
         cluster={
-            "name": first.cluster.name,
-            "seeds": [str(config.advertise.cluster) for config in others],
-            "secret": first.cluster.secret,
-            "partitions": first.cluster.partitions,
+            "name": first_config.cluster.name,
+            "seeds": [str(config.advertise.cluster) for config in configs],
+            "secret": first_config.cluster.secret,
+            "partitions": first_config.cluster.partitions,
         },
-        replication={"n": first.replication.n},
+        replication={"n": first_config.replication.n},
     )
     return str(path)
 
@@ -147,17 +149,17 @@ def flip_byte(path: Path) -> None:
         file.write(bytes([byte ^ 0xFF]))
 
 
-def _near(first: Address, number: int, udp: bool) -> Address:
+def _near(base_address: Address, number: int, udp: bool) -> Address:
     """Return the address of node `number`: offset from the first node's port, or any free port."""
-    for port in (first.port + number - 1, 0):
-        with ExitStack() as opened:
+    for port in (base_address.port + number - 1, 0):
+        with ExitStack() as stack:
             try:
-                tcp = opened.enter_context(socket.create_server((first.host, port)))
-                found = tcp.getsockname()[1]
+                tcp = stack.enter_context(socket.create_server((base_address.host, port)))
+                bound_port = tcp.getsockname()[1]
                 if udp:
-                    datagrams = opened.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-                    datagrams.bind((first.host, found))
+                    udp_socket = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+                    udp_socket.bind((base_address.host, bound_port))
             except OSError:
                 continue
-            return Address(first.host, found)
-    return Address(first.host, first.port + number - 1)
+            return Address(base_address.host, bound_port)
+    return Address(base_address.host, base_address.port + number - 1)

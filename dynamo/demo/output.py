@@ -17,12 +17,12 @@ DIM = "dim"
 
 
 class Screen:
-    """Prints to `out`. `start` is the demo's start time on the monotonic clock `seconds`."""
+    """Prints to `out`. `started_at` is the demo's start time on the given monotonic clock."""
 
-    def __init__(self, out: TextIO, seconds: Callable[[], float], start: float) -> None:
+    def __init__(self, out: TextIO, seconds: Callable[[], float], started_at: float) -> None:
         self._out = out
         self._seconds = seconds
-        self._start = start
+        self._start = started_at
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
         self._live: Live | None = None
         self.is_live = (

@@ -27,21 +27,21 @@ async def first_obstacle(reactor: Any, nodes: Iterable[NodeProcess]) -> str | No
             if address is None:
                 continue
             open_port = reactor.listenUDP if udp else reactor.listenTCP
-            idle = DatagramProtocol() if udp else Factory()
+            listener = DatagramProtocol() if udp else Factory()
             try:
-                await open_port(address.port, idle, interface=address.host).stopListening()
+                await open_port(address.port, listener, interface=address.host).stopListening()
             except CannotListenError as error:
                 return _sentence(node, key, address, udp, error)
     return None
 
 
 def _sentence(node: NodeProcess, key: str, address: Address, udp: bool, error: Any) -> str:
-    number = getattr(error.socketError, "errno", None)
+    error_number = getattr(error.socketError, "errno", None)
     port = f"{'UDP' if udp else 'TCP'} port {address}"
-    if number == errno.EADDRINUSE:
+    if error_number == errno.EADDRINUSE:
         return (
             f"{port} of {node.name} is in use by another program. Perhaps the demo runs already. "
             f"Stop that program, or change listen.{key} in {node.conf}."
         )
-    reason = os.strerror(number) if number else str(error.socketError)
+    reason = os.strerror(error_number) if error_number else str(error.socketError)
     return f"{port} of {node.name} cannot be opened ({reason}). Change listen.{key} in {node.conf}."

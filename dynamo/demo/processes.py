@@ -33,9 +33,9 @@ State = Literal["starting", "running", "frozen", "killed"]
 
 def twistd_command() -> list[str]:
     """Return the command that starts twistd in this Python environment."""
-    beside = Path(sys.executable).with_name("twistd")
-    if exists(beside):
-        return [str(beside)]
+    script = Path(sys.executable).with_name("twistd")
+    if exists(script):
+        return [str(script)]
     return [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
 
 
@@ -76,30 +76,30 @@ class NodeProcess:
 
     def next_change(self) -> Deferred[None]:
         """Return a Deferred that fires at the process's next state change."""
-        changed: Deferred[None] = Deferred()
-        self._waiting.append(changed)
-        return changed
+        waiter: Deferred[None] = Deferred()
+        self._waiting.append(waiter)
+        return waiter
 
     async def wait_for_end(self) -> None:
         while self.is_alive:
             await self.next_change()
 
-    def update(self, pid: int, happened: str) -> None:
+    def update(self, pid: int, event: str) -> None:
         """Apply a launcher event: "started", "frozen", "thawed" or an exit status."""
-        if happened == "started":
+        if event == "started":
             self.pid = pid
             self.ended = None
             self.frozen = False
             self.serves = False
-        elif happened in ("frozen", "thawed"):
-            self.frozen = happened == "frozen"
+        elif event in ("frozen", "thawed"):
+            self.frozen = event == "frozen"
         else:
-            self.ended = happened
+            self.ended = event
             self.frozen = False
-        waiting, self._waiting = self._waiting, []
-        for changed in waiting:
-            if not changed.called:  # It may have been cancelled by a time-out.
-                changed.callback(None)
+        waiters, self._waiting = self._waiting, []
+        for waiter in waiters:
+            if not waiter.called:  # It may have been cancelled by a time-out.
+                waiter.callback(None)
 
     def last_lines(self, count: int) -> list[str]:
         try:
@@ -114,15 +114,15 @@ class NodeProcess:
 class Launcher(LineOnlyReceiver):
     """The demo's connection to the launcher.
 
-    `changed(node, happened)` is called after each change of a process.
+    `on_change(node, event)` is called after each change of a process.
     """
 
     delimiter = b"\n"
     transport: Any
 
-    def __init__(self, changed: Callable[[NodeProcess, str], None]) -> None:
+    def __init__(self, on_change: Callable[[NodeProcess, str], None]) -> None:
         self._nodes: dict[str, NodeProcess] = {}
-        self._changed = changed
+        self._changed = on_change
 
     def start(self, node: NodeProcess) -> None:
         self._nodes[node.name] = node
@@ -138,10 +138,10 @@ class Launcher(LineOnlyReceiver):
         self.send_signal(node, "SIGTERM")
         self.send_signal(node, "SIGCONT")
         limits = node.config.limits
-        seconds = limits.shutdown_delay + limits.shutdown_grace + KILL_AFTER_GRACE
-        ended = Deferred.fromCoroutine(node.wait_for_end())
+        timeout_s = limits.shutdown_delay + limits.shutdown_grace + KILL_AFTER_GRACE
+        exit_waiter = Deferred.fromCoroutine(node.wait_for_end())
         try:
-            await ended.addTimeout(seconds, reactor)
+            await exit_waiter.addTimeout(timeout_s, reactor)
         except DeferredTimeout:
             self.send_signal(node, "SIGKILL")
             await node.wait_for_end()
@@ -150,10 +150,10 @@ class Launcher(LineOnlyReceiver):
         self.sendLine(json.dumps(words).encode())
 
     def lineReceived(self, line: bytes) -> None:
-        name, pid, happened = json.loads(line)
+        name, pid, event = json.loads(line)
         node = self._nodes[name]
-        node.update(pid, happened)
-        self._changed(node, happened)
+        node.update(pid, event)
+        self._changed(node, event)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Kill the nodes, which cannot be monitored without the launcher."""
@@ -165,10 +165,10 @@ class Launcher(LineOnlyReceiver):
                 self._changed(node, node.ended or "")
 
 
-def connect_launcher(reactor: Any, end: socket.socket, launcher: Launcher) -> None:
+def connect_launcher(reactor: Any, launcher_socket: socket.socket, launcher: Launcher) -> None:
     """Let `launcher` use the socket that `dynamo.demo.launcher.fork_launcher` returned."""
-    end.setblocking(False)
+    launcher_socket.setblocking(False)
     factory = Factory.forProtocol(lambda: launcher)
     factory.noisy = False
-    reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)
-    end.close()
+    reactor.adoptStreamConnection(launcher_socket.fileno(), socket.AF_UNIX, factory)
+    launcher_socket.close()

@@ -24,23 +24,24 @@ from dynamo.process.signals import allow_more_stops
 
 
 def run(
-    confs: Sequence[str], port: int, start: float, command: Sequence[str] | None = None
+    conf_paths: Sequence[str], port: int, started_at: float, command: Sequence[str] | None = None
 ) -> None:
     """Run the demo until the user stops it. This ends the process.
 
-    There is one node for each file in `confs`, or the usual nodes if it is empty. `start` is when
-    this process began, by the monotonic clock. Tests give a `command` to run in place of twistd.
+    There is one node for each file in `conf_paths`, or the usual nodes if it is empty.
+    `started_at` is when this process began, by the monotonic clock. Tests give a `command` to run
+    in place of twistd.
     """
     if command is None and sys.platform == "linux":
         import_module("dynamo.node")  # Preloaded for the forked nodes.
         gc.freeze()
     elif command is None:
         command = twistd_command()  # On macOS a fork may not use all of the system's libraries.
-    react(_main, (confs, port, start, fork_launcher(command)))
+    react(_main, (conf_paths, port, started_at, fork_launcher(command)))
 
 
 async def _main(
-    reactor: Any, confs: Sequence[str], port: int, start: float, launcher: socket.socket
+    reactor: Any, conf_paths: Sequence[str], port: int, started_at: float, launcher: socket.socket
 ) -> None:
     """Run the demo. It ends with `SystemExit`, which carries the exit status."""
     use_monotonic_time(reactor)
@@ -48,9 +49,9 @@ async def _main(
     # Stop the nodes when the terminal closes, unless running under nohup.
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reactor.stop))
-    screen = Screen(sys.stdout, reactor.seconds, start)
+    screen = Screen(sys.stdout, reactor.seconds, started_at)
     try:
-        nodes = [NodeProcess(conf, load_node(conf)) for conf in configurations(confs)]
+        nodes = [NodeProcess(conf, load_node(conf)) for conf in configurations(conf_paths)]
     except ConfigError as error:
         screen.fault(str(error))
         raise SystemExit(1) from None

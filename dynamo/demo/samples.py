@@ -43,11 +43,11 @@ def _flower(number: int, version: int) -> bytes:
         angle = math.tau * turns / 2 * step / _POINTS
         radius = 90 * math.cos(n / d * angle)
         points.append(f"{radius * math.cos(angle):.1f},{radius * math.sin(angle):.1f}")
-    line = (
+    polygon = (
         f'<polygon points="{" ".join(points)}" fill="hsl({colour} 80% 60% / .25)" '
         f'fill-rule="evenodd" stroke="hsl({colour} 70% 45%)" stroke-width="2"/>'
     )
-    return _picture(f"Flower {number}, version {version}", "-100 -100 200 200", (line,))
+    return _picture(f"Flower {number}, version {version}", "-100 -100 200 200", (polygon,))
 
 
 def path_of(key: str) -> str:
@@ -70,6 +70,7 @@ def galaxy() -> bytes:
     return _picture("A galaxy", "-500 -500 1000 1000", stars)
 
 
-def _picture(title: str, box: str, shapes: Iterable[str]) -> bytes:
-    inside = "\n".join((f"<title>{title}</title>", *shapes))
-    return f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="{box}">\n{inside}\n</svg>\n'.encode()
+def _picture(title: str, view_box: str, shapes: Iterable[str]) -> bytes:
+    elements = "\n".join((f"<title>{title}</title>", *shapes))
+    svg = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="{view_box}">\n{elements}\n</svg>\n'
+    return svg.encode()

@@ -65,8 +65,9 @@ class DemoSession:
         self._remarks: dict[str, str] = {}
         self._trouble = ""
         self._asking = False
-        self._failures, self._failures_told = 0, float("-inf")
-        """The number of failures that were not printed, and the time of the last one that was."""
+        self._failures = 0
+        """The number of failures that were not printed."""
+        self._failures_told = float("-inf")
         self._away: dict[str, float] = {}
         """The time at which each down node was killed or paused."""
         self._returned: set[str] = set()
@@ -124,28 +125,34 @@ class DemoSession:
 
     async def _ask_for_problems(self) -> None:
         """Fetch the problems about down nodes and unavailable files."""
-        running = self._cluster.running()
-        if len(running) == len(self._cluster.nodes) or not running:
+        running_nodes = self._cluster.running()
+        if len(running_nodes) == len(self._cluster.nodes) or not running_nodes:
             self._remarks = {}
-            self._trouble = "" if running else "No node is running."
+            self._trouble = "" if running_nodes else "No node is running."
             return
         self._asking = True
         try:
-            url = f"{running[0].url}/v1/problems"
-            reply = await self._client.ask("GET", url, seconds=PROBLEMS_SECONDS)
+            url = f"{running_nodes[0].url}/v1/problems"
+            response = await self._client.ask("GET", url, seconds=PROBLEMS_SECONDS)
         finally:
             self._asking = False
-        if reply.ok:
-            problems = reply.field("problems")
-            self._remarks = {p["about"]: p["means"] for p in problems if p["code"] == "node_away"}
-            self._trouble = next((p["means"] for p in problems if p["severity"] == "bad"), "")
+        if response.ok:
+            problems = response.field("problems")
+            self._remarks = {
+                problem["about"]: problem["means"]
+                for problem in problems
+                if problem["code"] == "node_away"
+            }
+            self._trouble = next(
+                (problem["means"] for problem in problems if problem["severity"] == "bad"), ""
+            )
 
     def _press(self, key: str) -> None:
         """Handle a key press. Until the nodes are up, only q works."""
         if key in "qQ":
             self._reactor.stop()
-        elif self.url and (act := self._actions().get(key.lower())):
-            Deferred.fromCoroutine(self._try(act))
+        elif self.url and (action := self._actions().get(key.lower())):
+            Deferred.fromCoroutine(self._try(action))
 
     def _actions(self) -> dict[str, Callable[[], Awaitable[object]]]:
         return {
@@ -159,41 +166,42 @@ class DemoSession:
             "?": self._print_help,
         }
 
-    async def _try(self, act: Callable[[], Awaitable[object]]) -> None:
+    async def _try(self, action: Callable[[], Awaitable[object]]) -> None:
         try:
-            await act()
-        except DynamoError as refused:
-            self._screen.note(str(refused))
+            await action()
+        except DynamoError as error:
+            self._screen.note(str(error))
         self._show()
 
     def _running(self) -> list[NodeProcess]:
         """Return the running nodes. Raise `Refused` if there are none."""
-        running = self._cluster.running()
-        if not running:
+        running_nodes = self._cluster.running()
+        if not running_nodes:
             raise Refused("none_running", "No node is running. Press s to start them.")
-        return running
+        return running_nodes
 
     def _next_victim(self, key: str) -> NodeProcess:
         """Return the running node that a fault hits next. The first node is hit last.
 
         If too few nodes would be left to store a file, the user must press the key twice.
         """
-        *left, victim = self._running()
+        *survivors, victim = self._running()
         needed = self._cluster.nodes_needed
-        if len(left) < needed and self._warned_of != key:
+        if len(survivors) < needed and self._warned_of != key:
             self._warned_of = key
             raise Refused(
                 "too_few_left",
-                f"Without {victim.name}, {_how_many(left)} left, and a write needs {needed}. s "
-                f"starts the others again. To see requests fail, press {key} once more.",
+                f"Without {victim.name}, {_how_many(survivors)} left, and a write needs "
+                f"{needed}. s starts the others again. To see requests fail, press {key} once "
+                "more.",
             )
         return victim
 
     async def _flip(self) -> None:
         """Corrupt the sample image on the last node that has a replica."""
-        running = self._running()
-        having = [node for node in running if self._cluster.find_picture(node)]
-        await self._cluster.flip((having or running)[-1])
+        running_nodes = self._running()
+        holders = [node for node in running_nodes if self._cluster.find_picture(node)]
+        await self._cluster.flip((holders or running_nodes)[-1])
 
     async def _start_all(self) -> None:
         """Start all nodes that have ended, and thaw the frozen ones."""
@@ -214,49 +222,49 @@ class DemoSession:
             for line in node.last_lines(LOG_LINES):
                 self._screen.plain(f"  {line}")
 
-    def _changed(self, node: NodeProcess, happened: str) -> None:
+    def _changed(self, node: NodeProcess, event: str) -> None:
         """Print what has happened to a node, unless the demo itself is starting or stopping it."""
         if self._cluster.stopping or not self.url:
             return
-        if happened in ("ready", "thawed"):
+        if event in ("ready", "thawed"):
             self._welcome(node)
         else:
-            if happened not in ("started", "damaged"):
+            if event not in ("started", "damaged"):
                 self._away.setdefault(node.name, self._reactor.seconds())
-            self._screen.note(f"{node.name} {_what_happened(node, happened)}")
+            self._screen.note(f"{node.name} {_what_happened(node, event)}")
         if self._refresh.running:
             self._show()
 
     def _welcome(self, node: NodeProcess) -> None:
         """Print that a node is back, or that a new one is ready."""
         self._warned_of = ""
-        since = self._away.pop(node.name, None)
-        if since is None:
+        down_since = self._away.pop(node.name, None)
+        if down_since is None:
             self._screen.step(f"{node.name} is ready")
             return
         self._returned.add(node.name)
-        self._screen.step(f"{node.name} is back after {self._reactor.seconds() - since:.0f} s")
+        self._screen.step(f"{node.name} is back after {self._reactor.seconds() - down_since:.0f} s")
 
-    def file_failed(self, why: str) -> None:
+    def file_failed(self, reason: str) -> None:
         """Print a failed read or write, with rate limiting."""
         self._failures += 1
         now = self._reactor.seconds()
         if now - self._failures_told >= FAILURES_SECONDS:
-            more = f" Further failures since the last report: {self._failures - 1}."
-            self._screen.fault(why + (more if self._failures > 1 else ""))
+            suppressed_note = f" Further failures since the last report: {self._failures - 1}."
+            self._screen.fault(reason + (suppressed_note if self._failures > 1 else ""))
             self._failures = 0
             self._failures_told = now
 
 
-def _what_happened(node: NodeProcess, happened: str) -> str:
+def _what_happened(node: NodeProcess, event: str) -> str:
     """Describe a node event, such as "was killed"."""
-    if happened == "started":
+    if event == "started":
         return f"starts, pid {node.pid}, log {node.log}"
-    if happened == "frozen":
+    if event == "frozen":
         return "is frozen. Its connections stay open and get no answer."
-    if happened == "damaged":
+    if event == "damaged":
         return f"now has a corrupt byte in its replica of {GALAXY}"
-    return "was killed" if happened == KILLED else f"exited ({happened})"
+    return "was killed" if event == KILLED else f"exited ({event})"
 
 
 def _how_many(nodes: Sequence[NodeProcess]) -> str:

@@ -69,14 +69,14 @@ def status_lines(status: Status, now: float, width: int) -> list[Text]:
         lines.append(Text(status.trouble, "red"))
     if not status.url:
         return lines
-    failed = (f"{status.failed:,} failed", "red" if status.failed else "green")
+    failure_label = (f"{status.failed:,} failed", "red" if status.failed else "green")
     files = format_count(round(status.per_second), "file")
-    lines.append(Text.assemble(f"{files} written and read each second, ", failed))
+    lines.append(Text.assemble(f"{files} written and read each second, ", failure_label))
     return [*lines, *_key_lines(width)]
 
 
 def _node_lines(node: NodeProcess, remark: str, now: float, width: int) -> list[Text]:
-    where = f"{node.url}  " if width >= WIDE else ""
+    url_label = f"{node.url}  " if width >= WIDE else ""
     state = str(node.state)
     if node.state == "killed" and node.ended != KILLED:
         state = "stopped"
@@ -86,7 +86,7 @@ def _node_lines(node: NodeProcess, remark: str, now: float, width: int) -> list[
         style = _STYLES["starting"]
     elif node.state in ("killed", "frozen"):
         state += f" {_ago(now - node.since)}"
-    lines = [Text.assemble(f"  {node.name}  {where}", (state, style))]
+    lines = [Text.assemble(f"  {node.name}  {url_label}", (state, style))]
     if remark:
         lines.append(Text(f"      {remark}", "dim"))
     return lines
@@ -101,10 +101,10 @@ def _ago(seconds: float) -> str:
 def _key_lines(width: int) -> list[Text]:
     """Return the key bindings, wrapped to `width`."""
     lines = [Text()]
-    for key, text in KEYS:
-        if lines[-1] and len(lines[-1]) + len(text) + 4 > width:
+    for key, label in KEYS:
+        if lines[-1] and len(lines[-1]) + len(label) + 4 > width:
             lines.append(Text())
         lines[-1].append("  " if lines[-1] else "")
         lines[-1].append(key, "bold")
-        lines[-1].append(f" {text}")
+        lines[-1].append(f" {label}")
     return lines

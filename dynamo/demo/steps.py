@@ -45,9 +45,9 @@ CONTENT = b"Hello from a store without a leader: any node takes this, any node g
 class DemoFailed(Exception):
     """A startup step of the demo failed."""
 
-    def __init__(self, text: str, node: NodeProcess | None = None) -> None:
+    def __init__(self, message: str, node: NodeProcess | None = None) -> None:
         """`node` is the node whose log should be shown."""
-        super().__init__(text)
+        super().__init__(message)
         self.node = node
 
 
@@ -115,44 +115,44 @@ class Demo:
         screen.plain(f"  curl {nodes[-1].url}{path_of('readme')}")
         self.session.begin(url)
 
-    def _changed(self, node: NodeProcess, happened: str) -> None:
-        if happened == "frozen":
+    def _changed(self, node: NodeProcess, event: str) -> None:
+        if event == "frozen":
             self._door.abandon(node)
 
     def _start_load_balancer(self) -> str:
         for port in range(self._port, self._port + 10 * PORTS_TRIED, 10):
             try:
-                opened = self._reactor.listenTCP(port, self._door, interface="127.0.0.1")
+                listening_port = self._reactor.listenTCP(port, self._door, interface="127.0.0.1")
             except CannotListenError:
                 continue
             if port != self._port:
                 self._screen.note(f"Port {self._port} is in use by another program.")
-            return f"http://127.0.0.1:{opened.getHost().port}"
+            return f"http://127.0.0.1:{listening_port.getHost().port}"
         raise DemoFailed(f"No port from {self._port} on is free for the demo's page.")
 
     async def _start(self) -> None:
-        obstacle = await first_obstacle(self._reactor, self._cluster.nodes)
-        if obstacle is not None:
-            raise DemoFailed(obstacle)
+        problem = await first_obstacle(self._reactor, self._cluster.nodes)
+        if problem is not None:
+            raise DemoFailed(problem)
         for node in self._cluster.nodes:
             await self._cluster.start(node)
         await self._until(self._joined)
 
     async def _until(self, check: Callable[[], Awaitable[str]]) -> None:
         """Call `check` repeatedly until it returns "" instead of a reason to wait."""
-        begin = news = self._reactor.seconds()
-        while objection := await check():
+        started_at = reported_at = self._reactor.seconds()
+        while wait_reason := await check():
             if self._cluster.stopping:
                 raise DemoFailed("The demo was stopped before it was complete.")
             for node in self._cluster.nodes:
                 if node.ended is not None:
                     raise DemoFailed(f"{node.name} exited during startup ({node.ended}).", node)
             now = self._reactor.seconds()
-            if now - begin > START_SECONDS:
-                raise DemoFailed(f"Waited {START_SECONDS:.0f} s: {objection}")
-            if now - news > NEWS_SECONDS:
-                news = now
-                self._screen.note(objection)
+            if now - started_at > START_SECONDS:
+                raise DemoFailed(f"Waited {START_SECONDS:.0f} s: {wait_reason}")
+            if now - reported_at > NEWS_SECONDS:
+                reported_at = now
+                self._screen.note(wait_reason)
             await deferLater(self._reactor, POLL_SECONDS)
 
     async def _joined(self) -> str:
@@ -160,53 +160,62 @@ class Demo:
         for node in self._cluster.nodes:
             if node.state != "running":
                 return node.waits_for or f"{node.name} is starting."
-        wanted = {node.name for node in self._cluster.nodes}
+        expected_names = {node.name for node in self._cluster.nodes}
         for node in self._cluster.nodes:
-            reply = await self._client.ask("GET", f"{node.url}/v1/cluster")
-            alive = {m["name"] for m in reply.field("members") if m["liveness"] == "alive"}
-            if not wanted <= alive:
-                return f"{node.name} does not see {', '.join(sorted(wanted - alive))} yet."
+            response = await self._client.ask("GET", f"{node.url}/v1/cluster")
+            alive_names = {
+                member["name"]
+                for member in response.field("members")
+                if member["liveness"] == "alive"
+            }
+            if not expected_names <= alive_names:
+                missing_names = ", ".join(sorted(expected_names - alive_names))
+                return f"{node.name} does not see {missing_names} yet."
         return ""
 
     async def _first_file(self) -> None:
         nodes = self._cluster.nodes
-        first = nodes[0]
-        second = nodes[1 % len(nodes)]
+        writer = nodes[0]
+        reader = nodes[1 % len(nodes)]
         # A timed-out write and its retry may both arrive, so use last-write-wins.
-        await self._ask(first, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
-        await self._ask(first, "PUT", path_of(KEY), CONTENT)
-        if await self._ask(second, "GET", path_of(KEY)) != CONTENT:
+        await self._ask(writer, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
+        await self._ask(writer, "PUT", path_of(KEY), CONTENT)
+        if await self._ask(reader, "GET", path_of(KEY)) != CONTENT:
             raise DemoFailed(
-                f"{second.name} returned data that differs from what was stored.", second
+                f"{reader.name} returned data that differs from what was stored.", reader
             )
 
     async def _ask(
         self, node: NodeProcess, method: str, path: str, body: bytes | None = None
     ) -> bytes:
         """Return a response body, retrying on 503 while the nodes are starting."""
-        reply = DemoResponse(0, b"")
+        response = DemoResponse(0, b"")
 
         async def attempt() -> str:
-            nonlocal reply
-            reply = await self._client.ask(method, node.url + path, body)
-            return f"{node.name} cannot answer {method} {path} yet: {reply}" * (reply.status == 503)
+            nonlocal response
+            response = await self._client.ask(method, node.url + path, body)
+            return f"{node.name} cannot answer {method} {path} yet: {response}" * (
+                response.status == 503
+            )
 
         await self._until(attempt)
-        if not reply.ok:
-            raise DemoFailed(f"{node.name} rejected {method} {path}: {reply}", node)
-        return reply.body
+        if not response.ok:
+            raise DemoFailed(f"{node.name} rejected {method} {path}: {response}", node)
+        return response.body
 
     def _interrupted(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self._stop("stopping the nodes; Ctrl-C again kills them"))
 
-    async def _stop(self, text: str) -> None:
+    async def _stop(self, message: str) -> None:
         self._traffic.stop()
         self.session.close()
         if not any(node.is_alive for node in self._cluster.nodes):
             return
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda *_: self._reactor.callFromThread(self._cluster.kill_all))
-        self._screen.note(text)
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(
+                signal_number, lambda *_: self._reactor.callFromThread(self._cluster.kill_all)
+            )
+        self._screen.note(message)
         await self._traffic.finish()
         await self._cluster.stop()
         folder = self._cluster.nodes[0].config.node.data_dir.parent

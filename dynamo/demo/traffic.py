@@ -61,14 +61,14 @@ class Traffic:
 
         Otherwise a stopping node would wait much longer for writes to peers that have stopped.
         """
-        until = self._reactor.seconds() + FINISH_SECONDS
-        while self._underway and self._reactor.seconds() < until:
+        deadline = self._reactor.seconds() + FINISH_SECONDS
+        while self._underway and self._reactor.seconds() < deadline:
             await deferLater(self._reactor, 0.02)
 
     def per_second(self) -> float:
         """Return the recent throughput in files per second."""
-        oldest = self._reactor.seconds() - MEASURED_SECONDS
-        while self._latest and self._latest[0] < oldest:
+        window_start = self._reactor.seconds() - MEASURED_SECONDS
+        while self._latest and self._latest[0] < window_start:
             self._latest.popleft()
         return len(self._latest) / MEASURED_SECONDS
 
@@ -81,20 +81,20 @@ class Traffic:
     async def _write_and_read(self, number: int, version: int) -> None:
         key, content = samples.sample(number, version)
         path = samples.path_of(key)
-        why = await self._attempt(f"Writing {key}", "PUT", path, content, None)
-        why = why or await self._attempt(f"Reading {key}", "GET", path, None, content)
+        failure = await self._attempt(f"Writing {key}", "PUT", path, content, None)
+        failure = failure or await self._attempt(f"Reading {key}", "GET", path, None, content)
         self._underway.discard(number)
-        if why and not self._loop.running:
+        if failure and not self._loop.running:
             return  # The demo is stopping its nodes.
-        if why:
+        if failure:
             self.failed += 1
-            self._on_failure(why)
+            self._on_failure(failure)
         else:
             self.done += 1
             self._latest.append(self._reactor.seconds())
 
     async def _attempt(
-        self, what: str, method: str, path: str, body: bytes | None, expected: bytes | None
+        self, action: str, method: str, path: str, body: bytes | None, expected: bytes | None
     ) -> str:
         """Send a request with one failover, and return the error message or "".
 
@@ -103,15 +103,17 @@ class Traffic:
         reasons: list[str] = []
         tried: list[NodeProcess] = []
         for _ in range(2):
-            left = [node for node in self._cluster.running() if node not in tried]
-            if not left:
+            candidates = [node for node in self._cluster.running() if node not in tried]
+            if not candidates:
                 reasons.append("no other node is running" if tried else "no node is running")
                 break
-            node = self._rng.choice(left)
+            node = self._rng.choice(candidates)
             tried.append(node)
-            reply = await self._client.ask(method, node.url + path, body, PATIENCE_SECONDS)
-            if reply.ok and expected in (None, reply.body):
+            response = await self._client.ask(method, node.url + path, body, PATIENCE_SECONDS)
+            if response.ok and expected in (None, response.body):
                 return ""
-            why = "it returned data that differs from the last write" if reply.ok else reply
-            reasons.append(f"{node.name}: {why}")
-        return f"{what} failed. {'; '.join(reason.rstrip('.') for reason in reasons)}."
+            problem = (
+                "it returned data that differs from the last write" if response.ok else response
+            )
+            reasons.append(f"{node.name}: {problem}")
+        return f"{action} failed. {'; '.join(reason.rstrip('.') for reason in reasons)}."

@@ -23,14 +23,14 @@ from dynamo.text.phrases import format_names
 
 
 class NoSuchTask(CallersFault):
-    """An unknown task name. `known` lists the valid ones."""
+    """An unknown task name."""
 
     code = "no_such_task"
     http_status = 404
 
-    def __init__(self, name: str, known: tuple[str, ...]) -> None:
+    def __init__(self, name: str, task_names: tuple[str, ...]) -> None:
         super().__init__(
-            f"There is no background task {name!r}. The tasks are: {', '.join(known)}."
+            f"There is no background task {name!r}. The tasks are: {', '.join(task_names)}."
         )
 
 
@@ -74,8 +74,8 @@ class BackgroundApi:
     def __attrs_post_init__(self) -> None:
         runner = self.runner
         self.processes.topics["background"] = self._report_work
-        for order in (runner.pause, runner.hurry, runner.resume):
-            self.processes.topics[order.__name__] = partial(self._obey, order)
+        for command in (runner.pause, runner.hurry, runner.resume):
+            self.processes.topics[command.__name__] = partial(self._obey, command)
 
     app = ApiRoutes()
 
@@ -83,14 +83,16 @@ class BackgroundApi:
     @describe("Node", answers={200: _Background})
     async def list_tasks(self, request: Request) -> Answer:
         """List the background tasks of this node."""
-        works = _read_works(await self.processes.ask_all("background"))
+        reports = _read_works(await self.processes.ask_all("background"))
         by_task: dict[str, dict[str, TaskStatus]] = {}
-        for process, work in works.items():
+        for process, work in reports.items():
             for task in work.tasks:
                 by_task.setdefault(task.name, {})[process] = task
-        tightest = min((work.admission for work in works.values()), key=lambda each: each.share)
-        tasks = [_task_json(each) for each in by_task.values()]
-        return json_answer(_Background(tasks, tightest))
+        lowest_budget = min(
+            (work.admission for work in reports.values()), key=lambda throttle: throttle.share
+        )
+        tasks = [_task_json(statuses) for statuses in by_task.values()]
+        return json_answer(_Background(tasks, lowest_budget))
 
     @app.route("/v1/background/<task>/pause", methods=["POST"])
     @_ORDER
@@ -110,28 +112,31 @@ class BackgroundApi:
         """Return a paused or unthrottled task to normal scheduling."""
         return await self._order(request, "resume", task)
 
-    async def _order(self, request: Request, order: str, encoded: str) -> Answer:
+    async def _order(self, request: Request, command: str, encoded_name: str) -> Answer:
         """Pause, hurry or resume a task in all processes. Raise `NoSuchTask` if it is unknown."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
-        name = decode_path(encoded.encode())
-        answers, silent = await self.processes.order_all(order, name)
-        if silent:
+        name = decode_path(encoded_name.encode())
+        responses, unresponsive = await self.processes.order_all(command, name)
+        if unresponsive:
             raise NotReady(
                 "Not all processes of this node have confirmed the request: "
-                f"{format_names(silent)} did not respond. Send it again."
+                f"{format_names(unresponsive)} did not respond. Send it again."
             )
-        tasks = {who: msgspec.json.decode(body, type=TaskStatus) for who, body in answers.items()}
+        tasks = {
+            process: msgspec.json.decode(body, type=TaskStatus)
+            for process, body in responses.items()
+        }
         return json_answer(_task_json(tasks))
 
     async def _report_work(self, _: str) -> bytes:
         tasks = [self.runner.status(name) for name in self.runner.names]
         return msgspec.json.encode(_Work(tasks, self.runner.throttle_status()))
 
-    async def _obey(self, order: Callable[[str], None], name: str) -> bytes:
+    async def _obey(self, command: Callable[[str], None], name: str) -> bytes:
         if name not in self.runner.names:
             raise NoSuchTask(name, self.runner.names)
-        order(name)
+        command(name)
         return msgspec.json.encode(self.runner.status(name))
 
 
@@ -140,37 +145,40 @@ async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
 
     This makes a pause survive the restart of a single process.
     """
-    works = _read_works(await processes.ask_others("background"))
-    paused = [{task.name for task in w.tasks if task.state == "paused"} for w in works.values()]
+    reports = _read_works(await processes.ask_others("background"))
+    paused_sets = [
+        {task.name for task in report.tasks if task.state == "paused"}
+        for report in reports.values()
+    ]
     for name in runner.names:
-        if paused and all(name in names for names in paused):
+        if paused_sets and all(name in names for names in paused_sets):
             runner.pause(name)
 
 
-def _read_works(answers: Mapping[str, bytes]) -> dict[str, _Work]:
-    return {who: msgspec.json.decode(body, type=_Work) for who, body in answers.items()}
+def _read_works(responses: Mapping[str, bytes]) -> dict[str, _Work]:
+    return {process: msgspec.json.decode(body, type=_Work) for process, body in responses.items()}
 
 
 def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
     """Return a task's host-wide status, with a breakdown if there are several processes."""
-    parts = list(by_process.values())
-    if len(parts) == 1:
-        return _Task(**attrs.asdict(parts[0]))
-    return _Task(**attrs.asdict(_add_up(parts)), processes=dict(by_process))
+    statuses = list(by_process.values())
+    if len(statuses) == 1:
+        return _Task(**attrs.asdict(statuses[0]))
+    return _Task(**attrs.asdict(_add_up(statuses)), processes=dict(by_process))
 
 
-def _add_up(parts: Sequence[TaskStatus]) -> TaskStatus:
+def _add_up(statuses: Sequence[TaskStatus]) -> TaskStatus:
     """Aggregate a task's status over all processes. It is paused only if paused in all."""
-    states = {part.state for part in parts}
-    left = [part.left for part in parts if part.left is not None]
-    ends = [part.seconds_left for part in parts if part.seconds_left is not None]
+    states = {status.state for status in statuses}
+    backlogs = [status.left for status in statuses if status.left is not None]
+    estimates = [status.seconds_left for status in statuses if status.seconds_left is not None]
     return TaskStatus(
-        parts[0].name,
+        statuses[0].name,
         "running" if "running" in states else "idle" if "idle" in states else "paused",
-        sum(part.done for part in parts),
-        sum(left) if left else None,
-        round(sum(part.rate for part in parts), 3),
-        max(ends, default=None),
-        max(part.guaranteed for part in parts),
-        any(part.hurried for part in parts),
+        sum(status.done for status in statuses),
+        sum(backlogs) if backlogs else None,
+        round(sum(status.rate for status in statuses), 3),
+        max(estimates, default=None),
+        max(status.guaranteed for status in statuses),
+        any(status.hurried for status in statuses),
     )

@@ -31,8 +31,10 @@ class Forecast:
         """Return the size of the files for which a member has the record but no full replica."""
         return 0
 
-    def plan_change(self, before: Ring, after: Ring, whole: Collection[str]) -> FragmentMoves:
-        """Estimate fragment transfers. `whole` lists the live, fully recovered members."""
+    def plan_change(
+        self, before: Ring, after: Ring, healthy_members: Collection[str]
+    ) -> FragmentMoves:
+        """Estimate fragment transfers. `healthy_members` are live and fully recovered."""
         return FragmentMoves()
 
 

@@ -22,13 +22,13 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     engine = kernel.storage.engine
     chunks = kernel.storage.chunks
     view = kernel.cluster.view
-    keeper = kernel.replica.tombstone_responder
+    tombstone_responder = kernel.replica.tombstone_responder
     tasks = kernel.background
     runner = tasks.runner
     scrub = tasks.scrub
     repair = tasks.anti_entropy.counters
     objects, size = records.totals()
-    liveness = Counter({(word,): 0 for word in LIVENESS_STATES})
+    liveness = Counter({(state,): 0 for state in LIVENESS_STATES})
     liveness.update((m.liveness,) for m in view.members())
     gossip = view.gossip
     yield Gauge("objects", {(): objects})
@@ -46,21 +46,21 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     yield Gauge("members", liveness, ("liveness",))
     yield Gauge("gossip_health_score", {(): view.gossip.swim.health_score})
     yield Gauge("gossip_packets", gossip.packets, ("direction", "kind"), counter=True)
-    moved = {(direction,): n for direction, n in gossip.bytes.items()}
-    yield Gauge("gossip_bytes", moved, ("direction",), counter=True)
-    dropped = {(reason,): n for reason, n in gossip.dropped.items()}
+    gossip_bytes = {(direction,): count for direction, count in gossip.bytes.items()}
+    yield Gauge("gossip_bytes", gossip_bytes, ("direction",), counter=True)
+    dropped = {(reason,): count for reason, count in gossip.dropped.items()}
     yield Gauge("gossip_dropped", dropped, ("reason",), counter=True)
     yield Gauge("antientropy_exchanges", {(): repair.compared}, counter=True)
     yield Gauge("antientropy_keys_listed", {(): repair.listed}, counter=True)
     yield Gauge("antientropy_keys_read", {(): repair.read}, counter=True)
     yield Gauge("antientropy_keys_repaired", {(): repair.repaired}, counter=True)
     yield Gauge("tombstones", {(): tombstone_index.count(engine.view())})
-    yield Gauge("tombstones_reaped", {(): keeper.reaped}, counter=True)
-    yield Gauge("late_requests_refused", {(): keeper.fences.refused}, counter=True)
-    events = {(name,): n for name, n in view.gossip.swim.counters.items()}
+    yield Gauge("tombstones_reaped", {(): tombstone_responder.reaped}, counter=True)
+    yield Gauge("late_requests_refused", {(): tombstone_responder.fences.refused}, counter=True)
+    events = {(name,): count for name, count in view.gossip.swim.counters.items()}
     yield Gauge("gossip_events", events, ("event",), counter=True)
     yield Gauge("background_share", {(): runner.throttle_status().share})
-    steps = {(name,): n for name, n in runner.step_counts().items()}
+    steps = {(name,): count for name, count in runner.step_counts().items()}
     yield Gauge("background_steps", steps, ("task",), counter=True)
     yield from _transfer_gauges(tasks)
     yield from _latency_gauges(kernel.coordinator.replicas.replication)
@@ -79,11 +79,11 @@ def _latency_gauges(replication: ReplicationContext) -> Iterable[Gauge]:
     }
     yield Gauge("peer_latency_seconds", latencies, ("peer",))
     peers.sort(key=lambda name: view.replica(name).latency.recent_s(now))
-    from_median = peers[(len(peers) - 1) // 2 :]
+    slower_half = peers[(len(peers) - 1) // 2 :]
     delays = {
-        ("read",): replication.read_timer.delay_s(from_median),
-        ("write",): replication.write_timer.delay_s(from_median),
-        ("fallback",): replication.fallback_timer.delay_s(from_median),
+        ("read",): replication.read_timer.delay_s(slower_half),
+        ("write",): replication.write_timer.delay_s(slower_half),
+        ("fallback",): replication.fallback_timer.delay_s(slower_half),
     }
     yield Gauge("hedge_delay_seconds", delays, ("kind",))
     yield Gauge("congestion_seconds", {(): view.patience_s()})
@@ -93,14 +93,16 @@ def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
     """Yield the metrics for disk recovery, rebalancing, cleanup and undeliverable hints."""
     disk_recovery = tasks.disk_recovery
     transfer = tasks.transfer
-    state = disk_recovery.puller.state
-    coming = transfer.puller.state
-    left = state.partitions_left if disk_recovery.node_state.refilling else 0
-    yield Gauge("refill_partitions_left", {(): left})
-    yield Gauge("transfer_partitions_left", {(): coming.partitions_left})
-    yield Gauge("transfer_bytes", {(): state.bytes + coming.bytes}, counter=True)
-    yield Gauge("transfer_keys", {(): state.keys + coming.keys}, counter=True)
+    recovery_state = disk_recovery.puller.state
+    transfer_state = transfer.puller.state
+    partitions_left = recovery_state.partitions_left if disk_recovery.node_state.refilling else 0
+    yield Gauge("refill_partitions_left", {(): partitions_left})
+    yield Gauge("transfer_partitions_left", {(): transfer_state.partitions_left})
+    yield Gauge("transfer_bytes", {(): recovery_state.bytes + transfer_state.bytes}, counter=True)
+    yield Gauge("transfer_keys", {(): recovery_state.keys + transfer_state.keys}, counter=True)
     yield Gauge("transfer_hints_passed", {(): transfer.hint_transfer.passed}, counter=True)
-    stuck = {(target,): count for target, count in tasks.hinted_handoff.undeliverable().items()}
-    yield Gauge("hints_undeliverable", stuck, ("target",))
+    undeliverable_hints = {
+        (target,): count for target, count in tasks.hinted_handoff.undeliverable().items()
+    }
+    yield Gauge("hints_undeliverable", undeliverable_hints, ("target",))
     yield Gauge("records_cleared", {(): tasks.cleanup.dropped}, counter=True)

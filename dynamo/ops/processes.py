@@ -14,8 +14,8 @@ class HostProcesses:
     A query has a topic and an argument. Responses are keyed by process name.
     """
 
-    def __init__(self, me: str) -> None:
-        self.me = me
+    def __init__(self, process_name: str) -> None:
+        self.me = process_name
         self.topics: dict[str, Answerer] = {}
         """This process's handler for each topic."""
 

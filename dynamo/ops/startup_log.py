@@ -14,8 +14,8 @@ log = make_logger()
 
 def warn_of_suspicious_values(config: Config) -> None:
     """Log suspicious settings. This runs first, because they may make startup fail."""
-    for doubt in config.doubts if config.node.process == 0 else ():
-        log.warn("{doubt}", doubt=doubt)
+    for warning in config.doubts if config.node.process == 0 else ():
+        log.warn("{doubt}", doubt=warning)
 
 
 def greet(config: Config, *, asks_for_keys: bool) -> None:
@@ -49,13 +49,13 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
                 "long random one. docs/guides/security.md explains how to do it without downtime."
             )
     if config.is_exposed and not asks_for_keys:
-        where = " and ".join(
+        addresses = " and ".join(
             str(port)
             for port in (listen.api, listen.s3, listen.admin)
             if port and not port.is_loopback
         )
         yield (
-            f"`access` is open, so anybody who reaches {where} can read, change and delete all "
+            f"`access` is open, so anybody who reaches {addresses} can read, change and delete all "
             "files. With `access: keys` clients need an access key."
         )
     elif config.is_exposed and not config.tls.required:

@@ -20,17 +20,17 @@ T = TypeVar("T")
 
 
 class TextCache(Generic[T]):
-    """Memoizes the function `make` for recent inputs."""
+    """Memoizes the function `parse` for recent inputs."""
 
-    def __init__(self, make: Callable[..., T]) -> None:
-        self._make = make
+    def __init__(self, parse: Callable[..., T]) -> None:
+        self._make = parse
         self.results = BoundedMap[tuple[str, ...], T](CHARS_MAX, lambda texts, _: _length(texts))
 
     def __call__(self, *texts: str) -> T:
-        found = self.results.get(texts)
-        if found is None:
-            found = self.results[texts] = self._make(*texts)
-        return found
+        parsed = self.results.get(texts)
+        if parsed is None:
+            parsed = self.results[texts] = self._make(*texts)
+        return parsed
 
 
 def _length(texts: tuple[str, ...]) -> int:

@@ -21,10 +21,10 @@ def find_mistake(credential: str) -> str:
     """Return a hint for a rejected credential, or "". The hint never contains the credential."""
     if has_variable(credential):
         return "It is an unexpanded variable. Write its value."
-    return next((why for pattern, why in _MISTAKES if re.search(pattern, credential)), "")
+    return next((hint for pattern, hint in _MISTAKES if re.search(pattern, credential)), "")
 
 
 def tidy_key(text: str) -> str:
     """Normalize a quoted or colon-separated access key to ID.SECRET. Other input is unchanged."""
-    found = re.fullmatch(rf"({_ID})[.:](\S+)", unquote(text))
-    return f"{found[1]}.{found[2]}" if found else text
+    match = re.fullmatch(rf"({_ID})[.:](\S+)", unquote(text))
+    return f"{match[1]}.{match[2]}" if match else text

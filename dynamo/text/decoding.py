@@ -52,15 +52,15 @@ _NUMBER_MISTAKES = (
 class BadText(ValueError):
     """A decoding or syntax error at a 1-based line number."""
 
-    def __init__(self, line: int, why: str) -> None:
-        super().__init__(why.replace(";", f" in line {line};", 1))
+    def __init__(self, line: int, reason: str) -> None:
+        super().__init__(reason.replace(";", f" in line {line};", 1))
         self.line = line
-        self.why = why
+        self.why = reason
 
 
 def decode_text(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32 and strip the byte order mark, or raise `BadText`."""
-    encoding = next((name for start, name in _ENCODINGS if re.match(start, data)), "utf-8")
+    encoding = next((name for signature, name in _ENCODINGS if re.match(signature, data)), "utf-8")
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
@@ -97,17 +97,19 @@ def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = 
 
 def _find_mistake(text: str, error: json.JSONDecodeError) -> str:
     # Before 3.13, Python reports a trailing comma at the closing bracket.
-    before = text[: error.pos].rstrip()
-    is_after_comma = before.endswith(",") and text.startswith(("]", "}"), error.pos)
-    rest = text[len(before) - 1 if is_after_comma else error.pos :]
+    text_before = text[: error.pos].rstrip()
+    is_after_comma = text_before.endswith(",") and text.startswith(("]", "}"), error.pos)
+    text_after = text[len(text_before) - 1 if is_after_comma else error.pos :]
     if error.msg.startswith(("Unterminated", "Invalid control")):
         return "has an unclosed quote; add the closing one"
     if error.msg.startswith("Extra"):
         return "has trailing data; send one object"
-    if "delimiter" in error.msg and rest.startswith(('"', "{", "[")):
+    if "delimiter" in error.msg and text_after.startswith(('"', "{", "[")):
         return "lacks a comma or a colon; add it"
-    around = f"{text[max(error.pos - 20, 0) : error.pos]}|{text[error.pos : error.pos + 20]}"
-    if found := next((why for rule, why in _NUMBER_MISTAKES if re.search(rule, around)), ""):
-        return found
-    mistakes = (why for pattern, why in _JSON_MISTAKES if re.match(pattern, rest))
+    excerpt = f"{text[max(error.pos - 20, 0) : error.pos]}|{text[error.pos : error.pos + 20]}"
+    if number_mistake := next(
+        (message for pattern, message in _NUMBER_MISTAKES if re.search(pattern, excerpt)), ""
+    ):
+        return number_mistake
+    mistakes = (message for pattern, message in _JSON_MISTAKES if re.match(pattern, text_after))
     return next(mistakes, 'has an unexpected character; write it like {"field": "text"}')

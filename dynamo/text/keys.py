@@ -57,14 +57,14 @@ def read_store_key(text: str) -> StoreKey:
     """Parse ID.SECRET, or the JSON credentials issued by a store."""
     if not text.startswith("{"):
         return StoreKey(*split_key(text))
-    found: dict[str, str] = {}
+    fields: dict[str, str] = {}
 
     def collect(pairs: list[tuple[str, Any]]) -> None:
-        found.update({name.lower(): value for name, value in pairs if isinstance(value, str)})
+        fields.update({name.lower(): value for name, value in pairs if isinstance(value, str)})
 
     with suppress(ValueError, RecursionError):
         json.loads(text, object_pairs_hook=collect)
-    key = StoreKey(*(found.get(name) or found.get(other, "") for name, other in _FIELDS))
+    key = StoreKey(*(fields.get(name) or fields.get(alias, "") for name, alias in _FIELDS))
     if not (key.id and key.secret):
         raise ValueError(
             "is not a key; give JSON with AccessKeyId, SecretAccessKey and SessionToken"

@@ -64,10 +64,12 @@ class _Block(NamedTuple):
 def read_certificates(data: bytes) -> str:
     """Return the certificates in a file, in their order."""
     blocks = _read_blocks(data)
-    found = [_Block("CERTIFICATE", each.content) for each in blocks if each.label in _CERTIFICATES]
-    if not found:
+    certificates = [
+        _Block("CERTIFICATE", block.content) for block in blocks if block.label in _CERTIFICATES
+    ]
+    if not certificates:
         raise _lacks("certificate", "CERTIFICATE", blocks)
-    return "".join(map(str, found))
+    return "".join(map(str, certificates))
 
 
 def read_private_key(data: bytes) -> str:
@@ -84,15 +86,20 @@ def read_private_key(data: bytes) -> str:
     raise _lacks("private key", "PRIVATE KEY", blocks)
 
 
-def _lacks(thing: str, label: str, blocks: list[_Block]) -> ValueError:
-    first = blocks[0].label if blocks else ""
-    if first == "PKCS12":
+def _lacks(expected: str, label: str, blocks: list[_Block]) -> ValueError:
+    first_label = blocks[0].label if blocks else ""
+    if first_label == "PKCS12":
         return ValueError(
             "is a PKCS #12 archive; give the PEM file that `openssl pkcs12 -nodes -in FILE -out "
             "COPY` creates from it"
         )
-    other = next((f"{what}, but" for word, what in _OTHERS.items() if word in first), "has")
-    return ValueError(f"{other} no {thing}; give a PEM file with the line -----BEGIN {label}-----")
+    prefix = next(
+        (f"{description}, but" for word, description in _OTHERS.items() if word in first_label),
+        "has",
+    )
+    return ValueError(
+        f"{prefix} no {expected}; give a PEM file with the line -----BEGIN {label}-----"
+    )
 
 
 def _read_blocks(data: bytes) -> list[_Block]:
@@ -106,13 +113,13 @@ def _read_blocks(data: bytes) -> list[_Block]:
     # PEM passed through a variable or JSON may have escaped line breaks.
     _, *parts = _BEGIN.split(re.sub(r"\\[rn]", "\n", text))
     if not parts:
-        labels = [label for start, label in _DER if re.match(start, data, re.DOTALL)]
+        labels = [label for signature, label in _DER if re.match(signature, data, re.DOTALL)]
         return [_Block(label, data) for label in labels[:1]]
-    return [_read_block(*each) for each in zip(parts[::2], parts[1::2], strict=True)]
+    return [_read_block(*pair) for pair in zip(parts[::2], parts[1::2], strict=True)]
 
 
-def _read_block(label: str, rest: str) -> _Block:
-    body, end, _ = rest.partition(f"-----END {label}-----")
+def _read_block(label: str, text: str) -> _Block:
+    body, end, _ = text.partition(f"-----END {label}-----")
     if not end:
         raise ValueError(f"lacks the line -----END {label}-----; copy all of it again")
     if "Proc-Type:" in body:

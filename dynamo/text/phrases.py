@@ -1,7 +1,7 @@
 """Formats numbers, times and names for display.
 
-The `format_…` functions are for a node's messages. The more compact ones are for CLI output, which
-may include untrusted names.
+The `format_…` functions are for a node's messages. The more compact `render_…` ones are for CLI
+output, which may include untrusted names.
 """
 
 from __future__ import annotations
@@ -41,32 +41,32 @@ def format_time(seconds: float) -> str:
 
 def format_size(size: float) -> str:
     """Return a number of bytes, such as "17 bytes", "1.2 GB" or "340 MB"."""
-    for unit, word in _SIZES:
+    for unit, symbol in _SIZES:
         if size >= unit:
             count = size / unit
-            return f"{count:.1f} {word}" if count < 9.95 else f"{count:.0f} {word}"
+            return f"{count:.1f} {symbol}" if count < 9.95 else f"{count:.0f} {symbol}"
     return format_count(round(size), "byte")
 
 
-def format_count(count: int, one: str, many: str = "") -> str:
+def format_count(count: int, singular: str, plural: str = "") -> str:
     """Return a number with its noun, such as "1 write" or "1,024 writes".
 
-    `many` is the plural if it is not just `one` with an "s".
+    `plural` is the plural if it is not just `singular` with an "s".
     """
-    return f"{count:,} {one if count == 1 else many or one + 's'}"
+    return f"{count:,} {singular if count == 1 else plural or singular + 's'}"
 
 
 def format_names(names: Iterable[str]) -> str:
     """Format names as "n1, n2 and n3". Long lists end with the number of omitted names."""
-    listed = sorted(names)
-    if len(listed) > NAMES_MAX:
-        listed = [*listed[: NAMES_MAX - 1], f"{len(listed) - NAMES_MAX + 1} others"]
-    return _join(listed)
+    words = sorted(names)
+    if len(words) > NAMES_MAX:
+        words = [*words[: NAMES_MAX - 1], f"{len(words) - NAMES_MAX + 1} others"]
+    return _join(words)
 
 
 def _join(words: Sequence[str]) -> str:
-    *first, last = words or [""]
-    return f"{', '.join(first)} and {last}" if first else last
+    *leading_words, last_word = words or [""]
+    return f"{', '.join(leading_words)} and {last_word}" if leading_words else last_word
 
 
 def size(count: float | None) -> str:
@@ -105,12 +105,14 @@ def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     seconds = epoch(iso)
     if seconds is None:
         return MISSING
-    then = datetime.fromtimestamp(seconds)
+    local_time = datetime.fromtimestamp(seconds)
     today = datetime.fromtimestamp(now)
-    day = "today" if then.date() == today.date() else f"{then:%Y-%m-%d}"
-    comes_twice = then.replace(fold=0).timestamp() != then.replace(fold=1).timestamp()
-    zone = f"{then.astimezone():%z}" if comes_twice else ""  # Ambiguous at the end of DST.
-    return f"{day} {then:%H:%M:%S}{zone}" if with_seconds else f"{day} {then:%H:%M}{zone}"
+    day = "today" if local_time.date() == today.date() else f"{local_time:%Y-%m-%d}"
+    is_ambiguous = local_time.replace(fold=0).timestamp() != local_time.replace(fold=1).timestamp()
+    zone = f"{local_time.astimezone():%z}" if is_ambiguous else ""  # Ambiguous at the end of DST.
+    return (
+        f"{day} {local_time:%H:%M:%S}{zone}" if with_seconds else f"{day} {local_time:%H:%M}{zone}"
+    )
 
 
 def epoch(iso: str | None) -> float | None:
@@ -137,16 +139,21 @@ def format_access_key(key_id: str, name: str) -> str:
     return f"{name} ({key_id})" if name and name != key_id else key_id
 
 
-def names(found: Sequence[str], most: int = 12) -> str:
+def names(all_names: Sequence[str], limit: int = 12) -> str:
     """Return names as part of a sentence, such as "n1, n2 and n3"."""
-    shown = [printable(n if len(n) <= 100 else f"{n[:50]}…{n[-50:]}") for n in found[:most]]
-    if len(found) > most:
-        shown.append(f"{len(found) - most:,} more")
-    return _join(shown)
+    words = [
+        printable(name if len(name) <= 100 else f"{name[:50]}…{name[-50:]}")
+        for name in all_names[:limit]
+    ]
+    if len(all_names) > limit:
+        words.append(f"{len(all_names) - limit:,} more")
+    return _join(words)
 
 
 def printable(text: str) -> str:
     """Escape control characters, so that untrusted names cannot control the terminal."""
     if text.isprintable():
         return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+    return "".join(
+        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
+    )

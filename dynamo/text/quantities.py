@@ -101,7 +101,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     """
     text = _unsigned(text)
     refusal = "is not a duration; write it like 30s, 12h, 90d or 1h30m"
-    if (bare := _WITH_UNIT.fullmatch(text)) and not bare["unit"]:
+    if (number_match := _WITH_UNIT.fullmatch(text)) and not number_match["unit"]:
         if bare_unit_s is None:
             raise ValueError(f"has no unit; write {text}s, {text}min, {text}h or {text}d")
         return float(_read_digits(text, refusal) * bare_unit_s)
@@ -129,9 +129,9 @@ def refuse_ambiguous_minutes(text: str) -> None:
     """
     parts = _PART_OF_TIME.findall(_tidy(text))
     units = [None, *(_SECONDS.get(unit.lower()) for _, unit in parts), None]
-    for (count, unit), before, after in zip(parts, units, units[2:], strict=False):
+    for (count, unit), previous_unit, next_unit in zip(parts, units, units[2:], strict=False):
         is_large = count.isdecimal() and int(count) >= DAY_S // 60
-        if unit == "m" and not is_large and before != 3600 and after != 1:
+        if unit == "m" and not is_large and previous_unit != 3600 and next_unit != 1:
             raise ValueError(f"may mean minutes or months; {_advise_unit(count)}")
 
 
@@ -149,8 +149,8 @@ def read_seconds(text: str) -> float:
 def read_days(text: str) -> int:
     """Parse a duration into whole days, which are also the default unit."""
     refuse_ambiguous_minutes(text)
-    days, rest = divmod(read_duration(text, DAY_S), DAY_S)
-    if rest:
+    days, remainder = divmod(read_duration(text, DAY_S), DAY_S)
+    if remainder:
         raise ValueError(f"is not a whole number of days; write {days + 1:.0f}d")
     return int(days)
 
@@ -208,5 +208,5 @@ def _read_digits(text: str, refusal: str, *, is_whole: bool = False) -> Fraction
     return Fraction(text)
 
 
-def _two_meanings(text: str, small: str) -> ValueError:
-    return ValueError(f"is ambiguous; write {re.sub('[.,]', '', text)} or {small}")
+def _two_meanings(text: str, decimal: str) -> ValueError:
+    return ValueError(f"is ambiguous; write {re.sub('[.,]', '', text)} or {decimal}")

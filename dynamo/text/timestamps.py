@@ -34,13 +34,13 @@ def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
     """
     if len(text) > CHARS_MAX:
         raise NoQuantity(_REFUSAL)
-    written = " ".join(text.split()).strip("\"'")
-    text = written.lower()
+    original_text = " ".join(text.split()).strip("\"'")
+    text = original_text.lower()
     if epoch := _EPOCH.fullmatch(text):
         ms = int(epoch[2] or round(float(epoch[1]) * 1000))
         return ms, ms + (0 if epoch[2] or "." in text else 999)
     if text == "now" or (re.fullmatch(r"[0-9.,]+ ?[a-z][a-z0-9 .]*", text) and not _has_day(text)):
-        seconds = 0.0 if text == "now" else _read_age(re.sub("(?i) ago$", "", written))
+        seconds = 0.0 if text == "now" else _read_age(re.sub("(?i) ago$", "", original_text))
         ms = int(max(now - seconds, 0) * 1000)
         return ms, ms
     try:
@@ -69,8 +69,8 @@ def read_deadline(text: str, now: float, *, is_local: bool) -> int:
 
 
 def _has_day(text: str) -> bool:
-    named = _NAMED_DAY.fullmatch(text)
-    return bool(_BASIC.match(text) or (named and _find_month(named[2] or "")))
+    day_match = _NAMED_DAY.fullmatch(text)
+    return bool(_BASIC.match(text) or (day_match and _find_month(day_match[2] or "")))
 
 
 def _read_age(text: str) -> float:
@@ -86,10 +86,10 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     text = text[: zone.start()] if zone else text
     clock = _CLOCK.search(text)
     today = (datetime.fromtimestamp(now) if is_local else datetime.fromtimestamp(now, UTC)).date()
-    hour, minute, second, fraction, half = clock.groups("") if clock else ("0", "0", "", "", "")
-    if half and not 1 <= int(hour) <= 12:
+    hour, minute, second, fraction, meridiem = clock.groups("") if clock else ("0", "0", "", "", "")
+    if meridiem and not 1 <= int(hour) <= 12:
         raise NoQuantity(_REFUSAL)
-    hours = int(hour) % 12 + 12 * (half == "p") if half else int(hour)
+    hours = int(hour) % 12 + 12 * (meridiem == "p") if meridiem else int(hour)
     offset = (f"{zone[1]}:{zone[2] or '00'}" if zone[1] else "Z") if zone else ""
     try:
         day = _read_day(text[: clock.start()] or "today" if clock else text, today)
@@ -102,9 +102,12 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     if seconds[0] > seconds[1]:
         raise ValueError("was skipped by a daylight saving time change; specify another time")
     if seconds[0] < seconds[1]:
-        first, last = (datetime.fromtimestamp(each).astimezone().isoformat() for each in seconds)
+        earlier_time, later_time = (
+            datetime.fromtimestamp(epoch_s).astimezone().isoformat() for epoch_s in seconds
+        )
         raise ValueError(
-            f"occurred twice because of a daylight saving time change; write {first} or {last}"
+            "occurred twice because of a daylight saving time change; "
+            f"write {earlier_time} or {later_time}"
         )
     ms = seconds[0] * 1000 + int(fraction[:3].ljust(3, "0"))
     return ms, ms + (999 if second and not fraction else 0)
@@ -114,11 +117,11 @@ def _read_day(text: str, today: date) -> date:
     """Parse a date. Without a year, use its most recent occurrence."""
     if text in ("today", "yesterday"):
         return today - timedelta(days=text == "yesterday")
-    if named := _NAMED_DAY.fullmatch(text):
-        month = _find_month(named[2] or named[3])
-        day = int(named[1] or named[4])
+    if day_match := _NAMED_DAY.fullmatch(text):
+        month = _find_month(day_match[2] or day_match[3])
+        day = int(day_match[1] or day_match[4])
         return date(
-            int(named[5] or today.year - ((month, day) > (today.month, today.day))), month, day
+            int(day_match[5] or today.year - ((month, day) > (today.month, today.day))), month, day
         )
     return date.fromisoformat(text.upper())
 

@@ -41,19 +41,19 @@ describe_type: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 class Misread(ValueError):
     """A value that resembles a quantity but cannot be parsed."""
 
-    def __init__(self, path: str, value: str, why: str) -> None:
+    def __init__(self, path: str, value: str, reason: str) -> None:
         """`path` names the field, as in "expiry[0].days"."""
-        super().__init__(why)
+        super().__init__(reason)
         self.path = path
         self.value = value
 
 
-def read_values(value: object, kind: inspect.Type, path: str = "") -> Any:
-    """Recursively convert strings to the numbers, booleans and literals that `kind` expects.
+def read_values(value: object, field_type: inspect.Type, path: str = "") -> Any:
+    """Recursively convert strings to the numbers, booleans and literals that `field_type` expects.
 
     A malformed quantity raises `Misread`. Other mismatches are left to `msgspec.convert`.
     """
-    choices = list_choices(kind)
+    choices = list_choices(field_type)
     if isinstance(value, str):
         return _read_text(value, choices, path)
     for choice, _ in choices:
@@ -61,26 +61,31 @@ def read_values(value: object, kind: inspect.Type, path: str = "") -> Any:
             case float(), inspect.IntType() if value.is_integer() and abs(value) <= _EXACT_MAX:
                 return int(value)
             case list(), inspect.ListType() | inspect.VarTupleType():
-                item = choice.item_type
-                return [read_values(each, item, f"{path}[{n}]") for n, each in enumerate(value)]
+                item_type = choice.item_type
+                return [
+                    read_values(element, item_type, f"{path}[{index}]")
+                    for index, element in enumerate(value)
+                ]
             case Mapping(), inspect.StructType():
-                known = {field.encode_name: field.type for field in choice.fields}
+                field_types = {field.encode_name: field.type for field in choice.fields}
                 return {
-                    name: read_values(each, known[name], join_path(path, name))
-                    if name in known
-                    else each
-                    for name, each in value.items()
+                    name: read_values(field_value, field_types[name], join_path(path, name))
+                    if name in field_types
+                    else field_value
+                    for name, field_value in value.items()
                 }
     return value
 
 
-def list_choices(kind: inspect.Type, unit: str = "") -> list[tuple[inspect.Type, str]]:
+def list_choices(field_type: inspect.Type, unit: str = "") -> list[tuple[inspect.Type, str]]:
     """Return the types that a field can have, each with its unit or ""."""
-    if isinstance(kind, inspect.Metadata):
-        return list_choices(kind.type, (kind.extra or {}).get("unit", unit))
-    if isinstance(kind, inspect.UnionType):
-        return [choice for each in kind.types for choice in list_choices(each, unit)]
-    return [(kind, unit)]
+    if isinstance(field_type, inspect.Metadata):
+        return list_choices(field_type.type, (field_type.extra or {}).get("unit", unit))
+    if isinstance(field_type, inspect.UnionType):
+        return [
+            choice for member_type in field_type.types for choice in list_choices(member_type, unit)
+        ]
+    return [(field_type, unit)]
 
 
 def join_path(path: str, name: str) -> str:

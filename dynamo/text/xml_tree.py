@@ -17,21 +17,21 @@ def read_tree(data: bytes) -> ElementTree.Element:
     takes minutes for a megabyte-long URI.
     """
     # Search and parse the same decoded text, so that no encoding can hide a DOCTYPE.
-    decoded = decode_text(data).lstrip()
-    if "<!DOCTYPE" in decoded:
+    text = decode_text(data).lstrip()
+    if "<!DOCTYPE" in text:
         raise ValueError("declares a document type; leave that out")
     builder = ElementTree.TreeBuilder()
     parser = expat.ParserCreate()
 
-    def start(name: str, attributes: Mapping[str, str]) -> None:
+    def start_element(name: str, attributes: Mapping[str, str]) -> None:
         builder.start(name.rpartition(":")[2], {})
 
     parser.buffer_text = True
-    parser.StartElementHandler = start
+    parser.StartElementHandler = start_element
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.data
     try:
-        parser.Parse(decoded, True)
+        parser.Parse(text, True)
     except expat.ExpatError as error:
         raise ValueError(f"is malformed ({error})") from None
     return builder.close()

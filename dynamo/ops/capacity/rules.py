@@ -59,52 +59,58 @@ class UsageHistory:
     def is_due(self, now: float) -> bool:
         """Return True if there is no sample from the last hour, or since rebalancing ended."""
         has_settled = now - self.steady_since >= SETTLED_S
-        earliest = max(now - HOUR_S + 1, self.steady_since if has_settled else 0)
-        return all(sample.at < earliest for sample in self.until(now))
+        cutoff = max(now - HOUR_S + 1, self.steady_since if has_settled else 0)
+        return all(sample.at < cutoff for sample in self.until(now))
 
-    def add(self, new: UsageSample) -> UsageHistory:
-        """Return the history with `new` added, and earlier days thinned to one sample each."""
-        kept: list[UsageSample] = []
-        for sample in sorted((*self.samples, new)):
-            is_first_of_day = not kept or kept[-1].at // DAY_S != sample.at // DAY_S
-            if is_first_of_day or 0 <= new.at - sample.at <= DAY_S:
-                kept.append(sample)
-        nearest = sorted(kept, key=lambda sample: abs(sample.at - new.at))[:SAMPLES_MAX]
-        return UsageHistory(tuple(sorted(nearest)), min(self.steady_since, new.at))
+    def add(self, new_sample: UsageSample) -> UsageHistory:
+        """Return the history with a sample added, and earlier days thinned to one sample each."""
+        samples: list[UsageSample] = []
+        for sample in sorted((*self.samples, new_sample)):
+            is_first_of_day = not samples or samples[-1].at // DAY_S != sample.at // DAY_S
+            if is_first_of_day or 0 <= new_sample.at - sample.at <= DAY_S:
+                samples.append(sample)
+        closest_samples = sorted(samples, key=lambda sample: abs(sample.at - new_sample.at))[
+            :SAMPLES_MAX
+        ]
+        return UsageHistory(tuple(sorted(closest_samples)), min(self.steady_since, new_sample.at))
 
-    def disk_growth_rate(self, now: float, used: int, free: int) -> GrowthRate | None:
+    def disk_growth_rate(self, now: float, used_bytes: int, free_bytes: int) -> GrowthRate | None:
         """Return the growth rate over the last week, or None with less than an hour of history.
 
         The last day's rate is used instead if it is higher and would fill the disk within a week.
         """
-        steady = [sample for sample in self.until(now) if sample.at >= self.steady_since]
-        starts = (_start(steady, now, seconds) for seconds in (WEEK_S, DAY_S))
-        paces = [
-            GrowthRate(round((used - start.disk) * DAY_S / (now - start.at)), now - start.at)
-            for start in starts
-            if start is not None
+        steady_samples = [sample for sample in self.until(now) if sample.at >= self.steady_since]
+        baselines = (_start(steady_samples, now, seconds) for seconds in (WEEK_S, DAY_S))
+        rates = [
+            GrowthRate(
+                round((used_bytes - baseline.disk) * DAY_S / (now - baseline.at)), now - baseline.at
+            )
+            for baseline in baselines
+            if baseline is not None
         ]
-        if not paces:
+        if not rates:
             return None
-        week, day = paces
-        is_urgent = day.bytes_per_day > max(week.bytes_per_day, free * DAY_S / WEEK_S)
-        return day if is_urgent else week
+        week_rate, day_rate = rates
+        is_urgent = day_rate.bytes_per_day > max(
+            week_rate.bytes_per_day, free_bytes * DAY_S / WEEK_S
+        )
+        return day_rate if is_urgent else week_rate
 
-    def growth(self, now: float, files: int) -> tuple[int, float] | None:
+    def growth(self, now: float, file_bytes: int) -> tuple[int, float] | None:
         """Return bucket growth over about a week as (bytes, seconds); None in the first hour."""
-        start = _start(self.until(now), now, WEEK_S)
-        return None if start is None else (files - start.files, now - start.at)
+        baseline = _start(self.until(now), now, WEEK_S)
+        return None if baseline is None else (file_bytes - baseline.files, now - baseline.at)
 
 
-def _start(samples: Sequence[UsageSample], now: float, seconds: float) -> UsageSample | None:
-    """Return the sample whose age is closest to `seconds`, among those at least an hour old."""
-    old = (sample for sample in samples if now - sample.at >= HOUR_S)
-    return min(old, key=lambda sample: abs(now - sample.at - seconds), default=None)
+def _start(samples: Sequence[UsageSample], now: float, age_s: float) -> UsageSample | None:
+    """Return the sample whose age is closest to `age_s`, among those at least an hour old."""
+    old_samples = (sample for sample in samples if now - sample.at >= HOUR_S)
+    return min(old_samples, key=lambda sample: abs(now - sample.at - age_s), default=None)
 
 
-def seconds_until_full(free: int, bytes_per_day: int | None) -> float | None:
+def seconds_until_full(free_bytes: int, bytes_per_day: int | None) -> float | None:
     """Return the time until a disk is full, or None if its usage is not growing."""
-    return free * DAY_S / bytes_per_day if bytes_per_day and bytes_per_day > 0 else None
+    return free_bytes * DAY_S / bytes_per_day if bytes_per_day and bytes_per_day > 0 else None
 
 
 @attrs.frozen(kw_only=True)
@@ -145,24 +151,29 @@ class Capacity:
 
 def find_capacity(members: Iterable[MemberDisk]) -> Capacity | None:
     """Return the combined capacity of these members, or None if none stores files."""
-    by_id: dict[tuple[str, str], list[MemberDisk]] = {}
+    members_by_disk: dict[tuple[str, str], list[MemberDisk]] = {}
     for member in members:
         if member.share > 0:
-            by_id.setdefault((member.id, "" if member.id else member.node), []).append(member)
-    disks = list(by_id.values())
+            members_by_disk.setdefault((member.id, "" if member.id else member.node), []).append(
+                member
+            )
+    disks = list(members_by_disk.values())
     if not disks:
         return None
-    ends = [
+    fill_times = [
         (seconds, member.node)
-        for users in disks
-        for member in users
+        for disk_members in disks
+        for member in disk_members
         if (seconds := seconds_until_full(member.free, member.bytes_per_day)) is not None
     ]
-    first = min(ends, default=None)
+    first_full = min(fill_times, default=None)
     return Capacity(
-        size=sum(users[0].size for users in disks),
-        free=sum(users[0].free for users in disks),
-        fits=min(round(users[0].free / sum(user.share for user in users)) for users in disks),
-        full_in_s=first[0] if first else None,
-        full_first=first[1] if first else None,
+        size=sum(disk_members[0].size for disk_members in disks),
+        free=sum(disk_members[0].free for disk_members in disks),
+        fits=min(
+            round(disk_members[0].free / sum(member.share for member in disk_members))
+            for disk_members in disks
+        ),
+        full_in_s=first_full[0] if first_full else None,
+        full_first=first_full[1] if first_full else None,
     )

@@ -39,12 +39,14 @@ def usable_bytes(space: DiskSpace) -> int:
     Free inodes also limit the result, at one chunk each. Once half of the inodes are used, the
     average size per used inode is assumed instead.
     """
-    free = max(space.free - RESERVE_BYTES, 0)
-    used = space.inodes - space.inodes_free
+    free_bytes = max(space.free - RESERVE_BYTES, 0)
+    used_inodes = space.inodes - space.inodes_free
     if not space.inodes:
-        return free
-    each = (space.size - space.free) // used if used > space.inodes_free else CHUNK_BYTES
-    return min(free, space.inodes_free * min(each, CHUNK_BYTES))
+        return free_bytes
+    bytes_per_inode = (
+        (space.size - space.free) // used_inodes if used_inodes > space.inodes_free else CHUNK_BYTES
+    )
+    return min(free_bytes, space.inodes_free * min(bytes_per_inode, CHUNK_BYTES))
 
 
 @attrs.define(eq=False)
@@ -74,19 +76,19 @@ class UsageStore:
         """Recompute the disk's growth rate from the history and the current usage."""
         space = self.disk.health.space
         if space is not None:
-            used = space.size - space.free
-            free = usable_bytes(space)
-            self.pace = self.history.disk_growth_rate(self.wall_clock(), used, free)
+            used_bytes = space.size - space.free
+            free_bytes = usable_bytes(space)
+            self.pace = self.history.disk_growth_rate(self.wall_clock(), used_bytes, free_bytes)
             self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
 
     def record_rebalancing(self) -> None:
         """Record that rebalancing is in progress. This is persisted with the next sample."""
         self.history = attrs.evolve(self.history, steady_since=int(self.wall_clock()))
 
-    def add(self, files: int, space: DiskSpace) -> Deferred[None]:
+    def add(self, file_bytes: int, space: DiskSpace) -> Deferred[None]:
         """Add a sample for this moment, and store the history. This works on a full disk too."""
-        sample = UsageSample(int(self.wall_clock()), files, space.size - space.free)
+        sample = UsageSample(int(self.wall_clock()), file_bytes, space.size - space.free)
         self.history = history = self.history.add(sample)
-        rows = (_SAMPLE.pack(*each) for each in history.samples)
+        rows = (_SAMPLE.pack(*sample) for sample in history.samples)
         data = _STEADY_SINCE.pack(history.steady_since) + b"".join(rows)
         return self.committer.submit(frees_space(lambda txn: write_fact(txn, ROOM, data)))

@@ -76,10 +76,10 @@ class CapacityWatch:
 
     async def _sample(self) -> None:
         try:
-            used = await self._count()
+            used_bytes = await self._count()
             space = self.store.disk.health.space
-            if used is not None and space is not None and not self._is_stopped:
-                await self.store.add(used, space)
+            if used_bytes is not None and space is not None and not self._is_stopped:
+                await self.store.add(used_bytes, space)
         except DynamoError as error:
             log.debug("Could not record disk usage: {why}", why=error)
         finally:
@@ -89,32 +89,39 @@ class CapacityWatch:
         """Refresh the bucket totals and return their sum, or None if no member responds."""
         buckets = list(self.buckets.live.values())
         self._counted_at = self.totals.clock.seconds()
-        found = await self.totals.of(buckets) if buckets else {}
-        self._largest = sorted(found.items(), key=lambda item: (-item[1].bytes, item[0]))
-        return sum(total.bytes for total in found.values()) if found or not buckets else None
+        totals = await self.totals.of(buckets) if buckets else {}
+        self._largest = sorted(totals.items(), key=lambda item: (-item[1].bytes, item[0]))
+        return sum(total.bytes for total in totals.values()) if totals or not buckets else None
 
     async def report(self) -> RoomJson:
         """Build the response of `GET /v1/room`. Unknown values are None."""
         view = self.totals.view
         history = self.store.history
         await view.refresh()
-        used = await self._count() if view.joined else None
-        by_code = await self.codes.shares()
-        plain = self._shares()
-        coded = {code: find_capacity(self._disks(shares)) for code, shares in by_code.items()}
+        used_bytes = await self._count() if view.joined else None
+        shares_by_scheme = await self.codes.shares()
+        replica_shares = self._shares()
+        coded_capacities = {
+            scheme: find_capacity(self._disks(shares))
+            for scheme, shares in shares_by_scheme.items()
+        }
         now = self.store.wall_clock()
-        disks = list(self._disks(plain))
+        disks = list(self._disks(replica_shares))
         capacity = find_capacity(disks)
-        growth = None if used is None else history.growth(now, used)
-        reporting = {disk.node for disk in disks}
-        past = [(sample.at, sample.files) for sample in history.until(now)]
+        growth = None if used_bytes is None else history.growth(now, used_bytes)
+        reporting_hosts = {disk.node for disk in disks}
+        past_sizes = [(sample.at, sample.files) for sample in history.until(now)]
         return RoomJson(
-            used=used,
+            used=used_bytes,
             fits=None if capacity is None else capacity.fits,
-            fits_coded={code: each.fits for code, each in coded.items() if each is not None},
+            fits_coded={
+                scheme: coded_capacity.fits
+                for scheme, coded_capacity in coded_capacities.items()
+                if coded_capacity is not None
+            },
             copies=self._copies(),
             disks=None if capacity is None else DisksJson(capacity.size, capacity.free),
-            not_counted=[host for host in self._hosts() if host not in reporting],
+            not_counted=[host for host in self._hosts() if host not in reporting_hosts],
             growth=None if growth is None else GrowthJson(growth[0], round(growth[1] / DAY_S, 3)),
             full_in_seconds=None if capacity is None else capacity.full_in_s,
             full_first=None if capacity is None else capacity.full_first,
@@ -124,8 +131,10 @@ class CapacityWatch:
             ],
             bucket_count=len(self._largest),
             history=[
-                RoomSampleJson(timestamp(int(at * 1000)), size)
-                for at, size in (past if used is None else [*past, (now, used)])
+                RoomSampleJson(timestamp(int(sampled_at * 1000)), size)
+                for sampled_at, size in (
+                    past_sizes if used_bytes is None else [*past_sizes, (now, used_bytes)]
+                )
             ],
         )
 
@@ -138,26 +147,30 @@ class CapacityWatch:
     def _shares(self) -> dict[str, float]:
         """Return the fraction of all files that each ring member stores."""
         ring = self.totals.view.ring
-        owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
-        whole = max(sum(owned.values()), 1)
+        partition_counts = {
+            member.name: ring.partitions_owned(member.name) for member in ring.members
+        }
+        total = max(sum(partition_counts.values()), 1)
         copies = self._copies()
-        return {name: copies * count / whole for name, count in owned.items()}
+        return {name: copies * count / total for name, count in partition_counts.items()}
 
     def _disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
         """Yield the known disks of the members in `shares`."""
         view = self.totals.view
         members = view.members()
         # For a process that is down, use the disk reported by another process of its host.
-        of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
+        host_disks = {host_of(member.name): member.disk for member in members if member.disk}
         for host in {host_of(member.name) for member in view.ring.members if member.size}:
-            of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
-        known = self._file_systems
-        known = {m.name: m.disk.id if m.disk else known.get(m.name, "") for m in members}
-        self._file_systems = known
-        shared = {m.disk.id: m.disk for m in members if m.disk and m.disk.id}
+            host_disks.pop(host, None)  # Each of its processes has a disk of its own.
+        previous_ids = self._file_systems
+        disk_ids = {m.name: m.disk.id if m.disk else previous_ids.get(m.name, "") for m in members}
+        self._file_systems = disk_ids
+        disks_by_id = {m.disk.id: m.disk for m in members if m.disk and m.disk.id}
         for member in members:
             disk = (
-                member.disk or of_hosts.get(host_of(member.name)) or shared.get(known[member.name])
+                member.disk
+                or host_disks.get(host_of(member.name))
+                or disks_by_id.get(disk_ids[member.name])
             )
             if disk is not None and member.name in shares:
                 yield MemberDisk(
@@ -176,9 +189,9 @@ class CapacityWatch:
         member limits the load on each node to one query per second.
         """
         view = self.totals.view
-        last = self._counted_at
+        counted_at = self._counted_at
         if view.joined and (
-            last is None or self.totals.clock.seconds() >= last + len(view.ring.members)
+            counted_at is None or self.totals.clock.seconds() >= counted_at + len(view.ring.members)
         ):
             await self._count()
 
@@ -193,6 +206,12 @@ class CapacityWatch:
                 yield Gauge("disk_free_inodes", {(): space.inodes_free})
             if space.bytes_per_day is not None:
                 yield Gauge("disk_growth_bytes_per_day", {(): space.bytes_per_day})
-        metered = self._largest[:METERED_MAX]
-        yield Gauge("bucket_bytes", {(name,): t.bytes for name, t in metered}, ("bucket",))
-        yield Gauge("bucket_objects", {(name,): t.objects for name, t in metered}, ("bucket",))
+        largest_buckets = self._largest[:METERED_MAX]
+        yield Gauge(
+            "bucket_bytes", {(name,): total.bytes for name, total in largest_buckets}, ("bucket",)
+        )
+        yield Gauge(
+            "bucket_objects",
+            {(name,): total.objects for name, total in largest_buckets},
+            ("bucket",),
+        )

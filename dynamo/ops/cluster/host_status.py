@@ -22,8 +22,11 @@ _ROLES = ("active", "leaving", "joining")
 
 def group_by_host(members: Iterable[MemberStatus]) -> dict[str, list[MemberStatus]]:
     """Return the processes of each host, by name."""
-    named = {member.name: member for member in members}
-    return {host: [named[name] for name in names] for host, names in by_host(named).items()}
+    members_by_name = {member.name: member for member in members}
+    return {
+        host: [members_by_name[name] for name in names]
+        for host, names in by_host(members_by_name).items()
+    }
 
 
 def host_statuses(members: Iterable[MemberStatus]) -> list[MemberStatus]:
@@ -32,24 +35,24 @@ def host_statuses(members: Iterable[MemberStatus]) -> list[MemberStatus]:
 
 def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
     """Combine the statuses of a host's processes. The primary process must come first."""
-    first = processes[0]
-    best = min(processes, key=lambda each: _LIVENESSES.index(each.liveness))
+    primary = processes[0]
+    healthiest = min(processes, key=lambda process: _LIVENESSES.index(process.liveness))
     return attrs.evolve(
-        best,
-        name=host_of(first.name),
-        cluster=first.cluster,
-        incarnation=first.incarnation,
-        role=min((each.role for each in processes), key=_ROLES.index),
-        objects=sum(each.objects for each in processes),
-        bytes=sum(each.bytes for each in processes),
-        hints=sum(each.hints for each in processes),
-        last_heard=min(_known(each.last_heard for each in processes), default=None),
-        started=min(_known(each.started for each in processes), default=None),
-        round_trip=max(_known(each.round_trip for each in processes), default=None),
-        sync=max(_known(each.sync for each in processes), default=None),
-        refill=_add_refills(_known(each.refill for each in processes)),
-        disk=_add_disks(_known(each.disk for each in _storing(processes))),
-        traffic=_add_traffic(_known(each.traffic for each in processes)),
+        healthiest,
+        name=host_of(primary.name),
+        cluster=primary.cluster,
+        incarnation=primary.incarnation,
+        role=min((process.role for process in processes), key=_ROLES.index),
+        objects=sum(process.objects for process in processes),
+        bytes=sum(process.bytes for process in processes),
+        hints=sum(process.hints for process in processes),
+        last_heard=min(_known(process.last_heard for process in processes), default=None),
+        started=min(_known(process.started for process in processes), default=None),
+        round_trip=max(_known(process.round_trip for process in processes), default=None),
+        sync=max(_known(process.sync for process in processes), default=None),
+        refill=_add_refills(_known(process.refill for process in processes)),
+        disk=_add_disks(_known(process.disk for process in _storing(processes))),
+        traffic=_add_traffic(_known(process.traffic for process in processes)),
     )
 
 
@@ -63,16 +66,16 @@ def _known(values: Iterable[T | None]) -> list[T]:
     return [value for value in values if value is not None]
 
 
-def _add_refills(parts: Sequence[Progress]) -> Progress | None:
-    if not parts:
+def _add_refills(refills: Sequence[Progress]) -> Progress | None:
+    if not refills:
         return None
     return Progress(
-        sum(part.partitions_done for part in parts),
-        sum(part.partitions_left for part in parts),
-        sum(part.bytes for part in parts),
-        sum(part.bytes_per_second for part in parts),
-        max(_known(part.seconds_left for part in parts), default=None),
-        next((part.waits_for for part in parts if part.waits_for), ""),
+        sum(refill.partitions_done for refill in refills),
+        sum(refill.partitions_left for refill in refills),
+        sum(refill.bytes for refill in refills),
+        sum(refill.bytes_per_second for refill in refills),
+        max(_known(refill.seconds_left for refill in refills), default=None),
+        next((refill.waits_for for refill in refills if refill.waits_for), ""),
     )
 
 
@@ -81,17 +84,17 @@ def _add_disks(spaces: Sequence[DiskSpace]) -> DiskSpace | None:
     disks = list({space.id: space for space in reversed(spaces)}.values())
     if len(disks) < 2:
         return disks[0] if disks else None
-    paces = _known(disk.bytes_per_day for disk in disks)
+    growth_rates = _known(disk.bytes_per_day for disk in disks)
     size = sum(disk.size for disk in disks)
     free = sum(disk.free for disk in disks)
-    return DiskSpace(size, free, "", sum(paces) if paces else None)
+    return DiskSpace(size, free, "", sum(growth_rates) if growth_rates else None)
 
 
-def _add_traffic(parts: Sequence[TrafficReport]) -> TrafficReport | None:
-    if not parts:
+def _add_traffic(reports: Sequence[TrafficReport]) -> TrafficReport | None:
+    if not reports:
         return None
     return TrafficReport(
-        round(sum(part.requests_per_second for part in parts), 2),
-        max(_known(part.p99 for part in parts), default=None),
-        sum(part.failed_last_hour for part in parts),
+        round(sum(report.requests_per_second for report in reports), 2),
+        max(_known(report.p99 for report in reports), default=None),
+        sum(report.failed_last_hour for report in reports),
     )

@@ -102,42 +102,44 @@ class MemberJson(ProcessJson):
 
 def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
     """Build a node's JSON from the statuses of its processes."""
-    parts = [member_json(process, ring) for process in processes]
-    first = processes[0]
-    if len(parts) == 1 and not (index_of(first.name) or first.disks):
-        return MemberJson(*msgspec.structs.astuple(parts[0]))
-    whole = MemberJson(*msgspec.structs.astuple(member_json(host_status(processes), ring)))
-    whole.partitions = sum(part.partitions for part in parts)
-    whole.processes = parts
-    by_name = {part.name: part for part in parts}
-    named = {member_name(first.name, disk.index): disk for disk in first.disks}
-    whole.disks = [_disk_json(n, disk, by_name.get(n), ring) for n, disk in named.items()] or UNSET
-    return whole
+    process_jsons = [member_json(process, ring) for process in processes]
+    primary = processes[0]
+    if len(process_jsons) == 1 and not (index_of(primary.name) or primary.disks):
+        return MemberJson(*msgspec.structs.astuple(process_jsons[0]))
+    node_json = MemberJson(*msgspec.structs.astuple(member_json(host_status(processes), ring)))
+    node_json.partitions = sum(process.partitions for process in process_jsons)
+    node_json.processes = process_jsons
+    by_name = {process.name: process for process in process_jsons}
+    disks_by_name = {member_name(primary.name, disk.index): disk for disk in primary.disks}
+    node_json.disks = [
+        _disk_json(name, disk, by_name.get(name), ring) for name, disk in disks_by_name.items()
+    ] or UNSET
+    return node_json
 
 
 def _disk_json(name: str, disk: HostDisk, process: ProcessJson | None, ring: Ring) -> DiskJson:
     is_up = process is not None and process.liveness in ("alive", "suspect")
     is_in_use = any(m.name == name and m.size == disk.size for m in ring.members)
-    shown = DiskJson(
+    disk_json = DiskJson(
         name, disk.folder or None, "well", disk.fault or None, disk.size, None, None, 0
     )
     if disk.state != "stays":
-        shown.state = "leaving"
+        disk_json.state = "leaving"
     elif disk.fault or (ring.has_member(name) and not is_up):
-        shown.state = "away"
+        disk_json.state = "away"
     elif not is_in_use:
-        shown.state = "joining"
+        disk_json.state = "joining"
     elif process is not None and process.refill is not None:
-        shown.state = "restoring"
+        disk_json.state = "restoring"
     elif process is not None and process.disk and usable_bytes(process.disk) < PROBE_BYTES:
-        shown.state = "full"
+        disk_json.state = "full"
     if process is not None:
-        shown.partitions = process.partitions
+        disk_json.partitions = process.partitions
         if process.disk is not None:
-            shown.size = process.disk.size
-            shown.free = process.disk.free
-            shown.objects = process.objects
-    return shown
+            disk_json.size = process.disk.size
+            disk_json.free = process.disk.free
+            disk_json.objects = process.objects
+    return disk_json
 
 
 def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
@@ -158,13 +160,13 @@ def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
 def traffic_json(members: Collection[MemberJson]) -> dict[str, Any]:
     """Sum the request statistics that the members report. `p99` is the maximum."""
 
-    def known(field: str) -> list[Any]:
+    def reported_values(field: str) -> list[Any]:
         return [value for member in members if (value := getattr(member, field)) is not None]
 
-    rates = known("requests_per_second")
-    failed = known("failed_last_hour")
+    rates = reported_values("requests_per_second")
+    failure_counts = reported_values("failed_last_hour")
     return {
         "requests_per_second": round(sum(rates), 2) if rates else None,
-        "p99": max(known("p99"), default=None),
-        "failed_last_hour": sum(failed) if failed else None,
+        "p99": max(reported_values("p99"), default=None),
+        "failed_last_hour": sum(failure_counts) if failure_counts else None,
     }

@@ -60,17 +60,17 @@ class OperatorApi:
     """The routes for operators. `asks_for_keys` is True if clients need an access key."""
 
     def __init__(
-        self, kernel: Kernel, config: Config, check: SelfCheck, *, asks_for_keys: bool
+        self, kernel: Kernel, config: Config, self_check: SelfCheck, *, asks_for_keys: bool
     ) -> None:
         self.kernel = kernel
         self.view = kernel.cluster.view
-        self.check = check
+        self.check = self_check
         self._asks_for_keys = asks_for_keys
         self._warnings = tuple(warnings(config, asks_for_keys=asks_for_keys))
-        scraped = SharedPage(kernel.env.reactor, kernel.env.metrics.pieces)
-        compared = SharedPage(kernel.env.reactor, self._comparisons)
-        check.processes.topics["metrics"] = lambda _: scraped.get()
-        check.processes.topics["repair"] = lambda _: compared.get()
+        metrics_page = SharedPage(kernel.env.reactor, kernel.env.metrics.pieces)
+        repair_page = SharedPage(kernel.env.reactor, self._comparisons)
+        self_check.processes.topics["metrics"] = lambda _: metrics_page.get()
+        self_check.processes.topics["repair"] = lambda _: repair_page.get()
 
     app = ApiRoutes()
 
@@ -88,21 +88,23 @@ class OperatorApi:
     )
     def check_readiness(self, request: Request) -> Answer:
         """Check that the node can serve clients."""
-        why = self.check.why_host_not_ready()
-        content = HealthJson("ready", node=self._name(request))
+        problem = self.check.why_host_not_ready()
+        health = HealthJson("ready", node=self._name(request))
         # Failing buckets do not change the status, or a balancer would drop all nodes at once.
         buckets = self.check.redundancy.unavailable_buckets()
         if self.view.joined and any(buckets.values()):
-            content.failing = [kind for kind, names in buckets.items() if names]
+            health.failing = [kind for kind, actor_names in buckets.items() if actor_names]
             if request.access.kind in ("everybody", "admin"):
-                content.unavailable_buckets = {k: v[:BUCKETS_MAX] for k, v in buckets.items()}
-        if why is None:
-            return json_answer(content)
-        content.status = "not ready"
-        content.problem = why.code
+                health.unavailable_buckets = {
+                    kind: names[:BUCKETS_MAX] for kind, names in buckets.items()
+                }
+        if problem is None:
+            return json_answer(health)
+        health.status = "not ready"
+        health.problem = problem.code
         if request.access.kind != "nobody":
-            content.detail = why.says
-        return json_answer(content, 503, [RETRY_AFTER])
+            health.detail = problem.says
+        return json_answer(health, 503, [RETRY_AFTER])
 
     def _name(self, request: Request) -> str | UnsetType:
         """Return the node's name, unless the client is unauthenticated."""
@@ -116,8 +118,10 @@ class OperatorApi:
     )
     async def get_metrics(self, request: Request) -> Answer:
         """Get the metrics of this node."""
-        check = self.check
-        await all_results([check.room.count_for_metrics(), check.redundancy.refresh_if_old()])
+        self_check = self.check
+        await all_results(
+            [self_check.room.count_for_metrics(), self_check.redundancy.refresh_if_old()]
+        )
         return Answer(200, TEXT, await self.check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
@@ -134,7 +138,7 @@ class OperatorApi:
         ring = self.view.ring
         hosts = group_by_host(self.view.members())
         changes = self.kernel.cluster.ring_changes
-        content = ClusterJson(
+        cluster_json = ClusterJson(
             cluster=self.kernel.settings.cluster.name,
             node=host_of(self.view.name),
             process=self.view.name,
@@ -148,13 +152,13 @@ class OperatorApi:
             last_backup=self._last_backup(),
             evicted=[member.name for member in self.view.layout.evicted],
         )
-        return json_answer(content)
+        return json_answer(cluster_json)
 
     def _last_backup(self) -> BackupAgeJson | None:
-        if (last := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:
+        if (backup := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:
             return None
-        age_s = last.age_s(self.kernel.coordinator.wall_ms())
-        return BackupAgeJson(timestamp(last.time_ms), age_s, last.pruning_blocked)
+        age_s = backup.age_s(self.kernel.coordinator.wall_ms())
+        return BackupAgeJson(timestamp(backup.time_ms), age_s, backup.pruning_blocked)
 
     def _gossip(self) -> GossipJson:
         view = self.view
@@ -162,13 +166,18 @@ class OperatorApi:
         return GossipJson(
             health_score=gossip.swim.health_score,
             suspected=view.suspected_members(),
-            packets={f"{way} {kind}": n for (way, kind), n in sorted(gossip.packets.items())},
+            packets={
+                f"{direction} {kind}": count
+                for (direction, kind), count in sorted(gossip.packets.items())
+            },
             bytes=dict(gossip.bytes),
             dropped=dict(gossip.dropped),
             counts=gossip.swim.counters,
             events=[
-                MemberEventJson(timestamp(int(each.at * 1000)), each.member, each.event, each.cause)
-                for each in view.events
+                MemberEventJson(
+                    timestamp(int(event.at * 1000)), event.member, event.event, event.cause
+                )
+                for event in view.events
             ],
         )
 
@@ -182,13 +191,15 @@ class OperatorApi:
 
     def _comparisons(self) -> Iterable[bytes]:
         """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
-        before = b""
+        separator = b""
         for report in self.kernel.background.anti_entropy.iter_reports():
             owners = hosts_of(report["owners"])
-            equal = _time(report["last_equal"])
-            shown = ComparedPartitionJson(report["id"], owners, equal, report["differing"])
-            yield before + msgspec.json.encode(shown)
-            before = b","
+            last_equal = _time(report["last_equal"])
+            partition_json = ComparedPartitionJson(
+                report["id"], owners, last_equal, report["differing"]
+            )
+            yield separator + msgspec.json.encode(partition_json)
+            separator = b","
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
     @describe("Cluster", needs="read", answers={200: PlacementJson})
@@ -207,22 +218,25 @@ class OperatorApi:
                 for version in record.siblings():
                     permissions_of(request).require_stored(name, file, version)
         locations = await self.kernel.redundancy.locator.locate_key(*record_id, PATIENCE_S / 2)
-        shown = short_names(actors)
+        actor_names = short_names(actors)
         hosts = group_by_host(self.view.members())
         replicas = [
-            _host_replica_json(host, hosts.get(host, ()), replies, shown, is_latest)
+            _host_replica_json(host, hosts.get(host, ()), replies, actor_names, is_latest)
             for host in hosts_of(replies)
         ]
         owners = hosts_of(preference.owners)
         fallbacks = hosts_of(t.name for t in preference.targets if t.fallback_for)
         stand_ins = [host for host in fallbacks if host not in owners]
-        damaged = hosts_of(name for each in locations for name in each.damaged_members)
+        damaged_hosts = hosts_of(
+            name for location in locations for name in location.damaged_members
+        )
         placement = PlacementJson(
-            self.view.ring.partition(*record_id), owners, stand_ins, replicas, damaged
+            self.view.ring.partition(*record_id), owners, stand_ins, replicas, damaged_hosts
         )
         if self.view.protocol.all_support(REDUNDANCY_REPORTS):
             placement.state = min(
-                locations, key=lambda each: (each.spare >= 0, each.spare - each.target)
+                locations,
+                key=lambda location: (location.spare >= 0, location.spare - location.target),
             ).state
         return json_answer(placement)
 
@@ -241,39 +255,43 @@ def _host_replica_json(
     host: str,
     processes: Sequence[MemberStatus],
     replies: Mapping[str, InspectReply | Exception],
-    names: Mapping[str, str],
+    actor_names: Mapping[str, str],
     is_latest: bool,
 ) -> ReplicaJson:
     """Return a host's replica of a key, or the error from querying it.
 
-    `replies` covers all queried members. `names` maps actors to display names.
+    `replies` covers all queried members. `actor_names` maps actors to display names.
     """
-    asked = {name: reply for name, reply in replies.items() if host_of(name) == host}
+    host_replies = {name: reply for name, reply in replies.items() if host_of(name) == host}
     liveness = host_status(processes).liveness if processes else "dead"
     replica_json = ReplicaJson(name=host, liveness=liveness)
     if len(processes) > 1:
-        replica_json.processes = list(asked)
-    if answers := [reply for reply in asked.values() if not isinstance(reply, Exception)]:
-        kept_for = hosts_of(owner for reply in answers for owner in reply.hint_for)
-        record = _record_of(answers, is_latest)
-        replica_json.versions = _versions_json(record, names)
-        replica_json.context = {names[actor]: n for actor, n in record.context.items()}
-        replica_json.hint_for = [owner for owner in kept_for if owner != host]
-        replica_json.last_exchange = _time(answers[0].exchanged)
+        replica_json.processes = list(host_replies)
+    if good_replies := [
+        reply for reply in host_replies.values() if not isinstance(reply, Exception)
+    ]:
+        hinted_owners = hosts_of(owner for reply in good_replies for owner in reply.hint_for)
+        record = _record_of(good_replies, is_latest)
+        replica_json.versions = _versions_json(record, actor_names)
+        replica_json.context = {
+            actor_names[actor]: counter for actor, counter in record.context.items()
+        }
+        replica_json.hint_for = [owner for owner in hinted_owners if owner != host]
+        replica_json.last_exchange = _time(good_replies[0].exchanged)
         return replica_json
-    name, error = next(iter(asked.items()))
-    why = str(error) if isinstance(error, DynamoError) else "did not respond in time"
+    name, error = next(iter(host_replies.items()))
+    reason = str(error) if isinstance(error, DynamoError) else "did not respond in time"
     if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
-        why = f"its process {index_of(name) + 1} is down"
-    replica_json.error = why
+        reason = f"its process {index_of(name) + 1} is down"
+    replica_json.error = reason
     return replica_json
 
 
-def _versions_json(record: Record, names: Mapping[str, str]) -> list[HeldVersionJson]:
+def _versions_json(record: Record, actor_names: Mapping[str, str]) -> list[HeldVersionJson]:
     return [
         HeldVersionJson(
             id=version.id,
-            clock={names[version.actor]: version.counter},
+            clock={actor_names[version.actor]: version.counter},
             modified=timestamp(wall_ms_of(version.stamp)),
             size=version.size,
             etag=version.etag,

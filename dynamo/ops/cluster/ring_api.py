@@ -234,52 +234,56 @@ class RingApi:
     )
     async def plan_change(self, request: Request) -> Answer:
         """Estimate how much data a ring change would move. Specify exactly one change."""
-        given = read_query(request, PARAMETERS)
-        change = read_change(given)
-        limit = read_count("limit", given.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
+        params = read_query(request, PARAMETERS)
+        change = read_change(params)
+        limit = read_count("limit", params.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
         await self.view.refresh()
-        coded = await self.codes.forecast()
+        forecast = await self.codes.forecast()
         layout = layout_of(self.view)
         members = {m.name: m for m in self.view.members()}
-        words = {name: str(member.liveness) for name, member in members.items()}
+        livenesses = {name: str(member.liveness) for name, member in members.items()}
         # A node that is already running has announced its processes.
-        count = len(by_host(members).get(change.name, ()))
-        change = _split_names(msgspec.structs.replace(change, processes=max(count, 1)), layout)
-        wanted = members_after(change, layout, _joiner(change.name, members))
+        process_count = len(by_host(members).get(change.name, ()))
+        change = _split_names(
+            msgspec.structs.replace(change, processes=max(process_count, 1)), layout
+        )
+        next_members = members_after(change, layout, _joiner(change.name, members))
         # The node that is to join need not be running yet. The plan counts it as up.
-        alive = {m.name for m in wanted if m.name not in words or words[m.name] in HERE}
-        alive |= {name for name, word in words.items() if word in HERE}
+        alive = {
+            m.name for m in next_members if m.name not in livenesses or livenesses[m.name] in HERE
+        }
+        alive |= {name for name, liveness in livenesses.items() if liveness in HERE}
         restoring = {name for name, member in members.items() if member.refill is not None}
-        held = _held(members.values(), coded or Forecast())
+        stored_data = _held(members.values(), forecast or Forecast())
         ring = self.view.ring
         rates = _rates(self.underway())
-        least = min(self.copy_counts(), default=None)
-        why = self._find_refusal(change, layout, words)
+        min_replicas = min(self.copy_counts(), default=None)
+        refusal = self._find_refusal(change, layout, livenesses)
 
         def compute() -> _Plan:
-            made = plan(
+            change_plan = plan(
                 ring,
-                wanted,
+                next_members,
                 alive=alive,
-                held=held,
+                held=stored_data,
                 rates=rates,
                 limit=limit,
                 restoring=restoring,
-                copies_least=least,
+                copies_least=min_replicas,
             )
             fragments = FragmentMoves()
-            if coded is not None:
-                after = Ring(wanted, ring.partitions, ring.copies)
-                fragments = coded.plan_change(ring, after, alive - restoring)
-            return _plan_json(made, why, fragments, rates)
+            if forecast is not None:
+                next_ring = Ring(next_members, ring.partitions, ring.copies)
+                fragments = forecast.plan_change(ring, next_ring, alive - restoring)
+            return _plan_json(change_plan, refusal, fragments, rates)
 
-        content = await self._compute_plan(compute)
+        plan_json = await self._compute_plan(compute)
         if change.kind == "remove":
-            content.loss = await self._describe_loss(change.hosts) or None
+            plan_json.loss = await self._describe_loss(change.hosts) or None
         if change.kind == "remove" or change.kind == "leave":
             votes = await self.changing.find_missing_votes(change.kind, change.hosts, True)
-            content.missing_votes = votes or UNSET
-        return json_answer(content)
+            plan_json.missing_votes = votes or UNSET
+        return json_answer(plan_json)
 
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
@@ -287,18 +291,18 @@ class RingApi:
     )
     async def leave_cluster(self, request: Request) -> Answer:
         """Start or cancel the decommissioning of this node."""
-        asked = await read_json(request, _Leave)
-        if asked.cancel and asked.force:
+        body = await read_json(request, _Leave)
+        if body.cancel and body.force:
             raise BadRequest("bad_body", "Specify either cancel or force, not both.")
         name = host_of(self.view.name)
-        await self._require_votes("cancel" if asked.cancel else "leave", [name], asked.force)
-        changing = self._ring_control(request)
-        if asked.cancel:
+        await self._require_votes("cancel" if body.cancel else "leave", [name], body.force)
+        ring_changes = self._ring_control(request)
+        if body.cancel:
             return self._answer_started(
-                await self._wait_for_start(changing.cancel_leave()), f"{name} stays in the ring"
+                await self._wait_for_start(ring_changes.cancel_leave()), f"{name} stays in the ring"
             )
         return self._answer_started(
-            await self._wait_for_start(changing.leave(force=asked.force)),
+            await self._wait_for_start(ring_changes.leave(force=body.force)),
             f"{name} serves until the other members have copied its data, and then leaves the ring",
         )
 
@@ -308,20 +312,20 @@ class RingApi:
     )
     async def remove_member(self, request: Request) -> Answer:
         """Start removing dead nodes from the ring."""
-        asked = await read_json(request, _Remove)
-        hosts = asked.list_hosts()
+        body = await read_json(request, _Remove)
+        hosts = body.list_hosts()
         names = format_names(hosts)
         its, it, leaves = ("its", "it", "leaves") if len(hosts) == 1 else ("their", "them", "leave")
-        if not asked.accept_loss and (loss := await self._describe_loss(hosts)):
+        if not body.accept_loss and (loss := await self._describe_loss(hosts)):
             raise Refused(
                 "last_copies",
                 f"{names} cannot hand over {its} data. {loss} Try to start {it} again first. "
                 f'Only if {its} disks are permanently lost, send {{"accept_loss": true}}.',
             )
-        await self._require_votes("remove", hosts, asked.force)
+        await self._require_votes("remove", hosts, body.force)
         return self._answer_started(
             await self._wait_for_start(
-                self._ring_control(request).remove(*hosts, force=asked.force)
+                self._ring_control(request).remove(*hosts, force=body.force)
             ),
             f"{names} {leaves} the ring once the other members have re-replicated {its} data",
         )
@@ -350,15 +354,15 @@ class RingApi:
         """
         view = self.view
         members = {host: view.ring.members_of(host) for host in hosts}
-        dead = [
+        dead_hosts = [
             host
             for host, names in members.items()
             if names and host not in view.layout.removed and not any(map(view.is_healthy, names))
         ]
-        if not dead:
+        if not dead_hosts:
             return ""
         survey = await self.redundancy.survey()
-        losses = {host: survey.describe_loss(members[host]) for host in dead}
+        losses = {host: survey.describe_loss(members[host]) for host in dead_hosts}
         if len(hosts) == 1:
             return losses[hosts[0]]
         return " ".join(f"{host}: {loss}" for host, loss in losses.items() if loss)
@@ -375,18 +379,18 @@ class RingApi:
         """
         try:
             return await change
-        except Refused as refused:
-            if refused.code != "change_under_way":
+        except Refused as error:
+            if error.code != "change_under_way":
                 raise
             await self.view.refresh()
-            present = change_json(self.view, self.changing, self.underway())
-            raise Refused(refused.code, f"{refused} {_until(present)}".rstrip()) from None
+            current_change = change_json(self.view, self.changing, self.underway())
+            raise Refused(error.code, f"{error} {_until(current_change)}".rstrip()) from None
 
-    def _answer_started(self, layout: Layout, what: str) -> Answer:
-        detail = f"{what}. GET /v1/cluster shows the progress under `change`."
+    def _answer_started(self, layout: Layout, summary: str) -> Answer:
+        detail = f"{summary}. GET /v1/cluster shows the progress under `change`."
         node = host_of(self.view.name)
-        content = _StartedChange("Success", node, layout.version, layout.stage, detail)
-        return json_answer(content, 202)
+        started_change = _StartedChange("Success", node, layout.version, layout.stage, detail)
+        return json_answer(started_change, 202)
 
     async def _compute_plan(self, work: Callable[[], _Plan]) -> _Plan:
         """Compute a plan in a thread. Raise `Overloaded` if another is being computed.
@@ -396,47 +400,51 @@ class RingApi:
         if self._planning:
             raise Overloaded("queue for ring plans")
         self._planning = True
-        waiting: Deferred[_Plan] = Deferred()
-        self.in_thread(work).addBoth(self._planned, waiting)
-        return await waiting
+        plan_ready: Deferred[_Plan] = Deferred()
+        self.in_thread(work).addBoth(self._planned, plan_ready)
+        return await plan_ready
 
-    def _planned(self, result: Any, waiting: Deferred[_Plan]) -> None:
+    def _planned(self, result: Any, plan_ready: Deferred[_Plan]) -> None:
         self._planning = False
-        waiting.callback(result)
+        plan_ready.callback(result)
 
 
 def change_json(
-    view: ClusterView, changing: RingChanges, underway: RingChangeStatus
+    view: ClusterView, ring_changes: RingChanges, progress: RingChangeStatus
 ) -> RingChangeJson | None:
     """Return the JSON for the ring change in progress, or None."""
     layout = layout_of(view)
     if layout.stage == "steady":
         return None
-    before = layout.members if layout.stage == "coming" else layout.second_members
-    coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
-    waits = changing.layouts.waits_for()
-    missing = hosts_of(changing.layouts.missing_members())
-    is_any_down = not all(view.is_healthy(name) for name in changing.layouts.missing_members())
-    with_disks = {host_of(member.name) for member in layout.next_members if member.size}
+    previous_members = layout.members if layout.stage == "coming" else layout.second_members
+    next_hosts, previous_hosts = (
+        by_host(m.name for m in ring) for ring in (layout.next_members, previous_members)
+    )
+    wait_reasons = ring_changes.layouts.waits_for()
+    missing_hosts = hosts_of(ring_changes.layouts.missing_members())
+    is_any_down = not all(view.is_healthy(name) for name in ring_changes.layouts.missing_members())
+    hosts_with_disks = {host_of(member.name) for member in layout.next_members if member.size}
     return RingChangeJson(
         layout=layout.version,
         stage=layout.stage,
-        joining=[host for host in coming if host not in going],
-        leaving=[host for host in going if host not in coming],
+        joining=[host for host in next_hosts if host not in previous_hosts],
+        leaving=[host for host in previous_hosts if host not in next_hosts],
         regrouping=[
-            h for h, ns in coming.items() if going.get(h, ns) != ns and h not in with_disks
+            host
+            for host, names in next_hosts.items()
+            if previous_hosts.get(host, names) != names and host not in hosts_with_disks
         ],
-        waits_for=waits if is_any_down else [*waits, *underway.waits_for],
-        missing=missing,
+        waits_for=wait_reasons if is_any_down else [*wait_reasons, *progress.waits_for],
+        missing=missing_hosts,
         transfers=[
             msgspec.structs.replace(move, source=host_of(move.source), target=host_of(move.target))
-            for move in underway.transfers
+            for move in progress.transfers
         ],
-        partitions_left=underway.partitions_left,
-        bytes=underway.bytes,
-        seconds_left=None if missing else underway.seconds_left,
-        records_verified=underway.records_verified,
-        records_left=underway.records_left,
+        partitions_left=progress.partitions_left,
+        bytes=progress.bytes,
+        seconds_left=None if missing_hosts else progress.seconds_left,
+        records_verified=progress.records_verified,
+        records_left=progress.records_left,
     )
 
 
@@ -444,9 +452,13 @@ def _until(change: RingChangeJson | None) -> str:
     """Describe what a ring change is waiting for, and its estimated end."""
     if change is None:
         return ""
-    left = change.seconds_left
-    end = "" if left is None else f"The change in progress is expected to finish in {left:.0f} s."
-    return " ".join([*change.waits_for, end]).strip()
+    seconds_left = change.seconds_left
+    estimate = (
+        ""
+        if seconds_left is None
+        else f"The change in progress is expected to finish in {seconds_left:.0f} s."
+    )
+    return " ".join([*change.waits_for, estimate]).strip()
 
 
 def layout_of(view: ClusterView) -> Layout:
@@ -454,21 +466,23 @@ def layout_of(view: ClusterView) -> Layout:
     return view.layout if view.layout.version else Layout(members=view.ring.members)
 
 
-def read_change(given: Mapping[str, str]) -> RingChange:
+def read_change(params: Mapping[str, str]) -> RingChange:
     """Parse query parameters into exactly one ring change, or raise `BadRequest`.
 
     With `join`, `zone` and `weight` describe the joining node instead of being separate changes.
     """
-    joining = "join" in given
-    asked = [k for k in CHANGES if k in given and not (joining and k in ("weight", "zone"))]
-    if len(asked) != 1:
-        what = "more than one change" if asked else "no change"
-        raise _bad(f"There is {what} to plan. Send exactly one of {', '.join(CHANGES)}.")
-    kind = asked[0]
-    name = given[kind]
-    zone = given.get("zone")
-    weight = given.get("weight")
-    if not joining and kind in ("weight", "zone"):
+    is_join = "join" in params
+    kinds = [
+        kind for kind in CHANGES if kind in params and not (is_join and kind in ("weight", "zone"))
+    ]
+    if len(kinds) != 1:
+        amount = "more than one change" if kinds else "no change"
+        raise _bad(f"There is {amount} to plan. Send exactly one of {', '.join(CHANGES)}.")
+    kind = kinds[0]
+    name = params[kind]
+    zone = params.get("zone")
+    weight = params.get("weight")
+    if not is_join and kind in ("weight", "zone"):
         name, colon, value = name.rpartition(":")
         if not (colon and name and value):
             raise _bad(f"{kind} must be the member's name, a colon, and its new {kind}.")
@@ -497,52 +511,54 @@ def _weight(text: str) -> float:
 
 def _joiner(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
     """Return a joining node with the zone and weight that it announced, or the default ones."""
-    known = members.get(name)
-    zone = known.zone if known is not None else NEWCOMER.zone
-    return RingMember(name, zone, known.weight if known is not None else NEWCOMER.weight)
+    member = members.get(name)
+    zone = member.zone if member is not None else NEWCOMER.zone
+    return RingMember(name, zone, member.weight if member is not None else NEWCOMER.weight)
 
 
-def _held(members: Iterable[MemberStatus], coded: Forecast) -> dict[str, Held]:
+def _held(members: Iterable[MemberStatus], forecast: Forecast) -> dict[str, Held]:
     """Return the replicated data that each member reports, excluding erasure-coded files.
 
     Down members (stale numbers) and recovering members (incomplete data) are omitted.
     """
     return {
-        m.name: Held(m.objects, max(m.bytes - coded.coded_bytes(m.name), 0))
+        m.name: Held(m.objects, max(m.bytes - forecast.coded_bytes(m.name), 0))
         for m in members
         if m.liveness in HERE and m.refill is None
     }
 
 
-def _rates(underway: RingChangeStatus) -> Rates:
+def _rates(progress: RingChangeStatus) -> Rates:
     """Return the rate at which one member receives data.
 
     It is measured on transfers in progress. If there are none, it is `ASSUMED_RATES`.
     """
-    taking: dict[str, float] = {}
-    for transfer in underway.transfers:
-        before = taking.get(transfer.target, 0.0)
-        taking[transfer.target] = before + transfer.bytes_per_second
-    measured = sum(taking.values()) / len(taking) if taking else 0.0
-    return Rates(inf, measured) if measured > 0 else ASSUMED_RATES
+    rates_by_target: dict[str, float] = {}
+    for transfer in progress.transfers:
+        rate = rates_by_target.get(transfer.target, 0.0)
+        rates_by_target[transfer.target] = rate + transfer.bytes_per_second
+    mean_rate = sum(rates_by_target.values()) / len(rates_by_target) if rates_by_target else 0.0
+    return Rates(inf, mean_rate) if mean_rate > 0 else ASSUMED_RATES
 
 
-def _plan_json(made: ChangePlan, why: str | None, fragments: FragmentMoves, rates: Rates) -> _Plan:
-    ratio = made.ratio
+def _plan_json(
+    change_plan: ChangePlan, refusal: str | None, fragments: FragmentMoves, rates: Rates
+) -> _Plan:
+    ratio = change_plan.ratio
     return _Plan(
         moves=[
             _Move(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
-            for m in made.moves
+            for m in change_plan.moves
         ],
-        more=made.moved - len(made.moves),
-        bytes=made.bytes + fragments.bytes,
-        lowest_copies=made.lowest_copies,
-        seconds=round(made.seconds + fragments.most_bytes / rates.bytes, 1),
-        moved_share=round(made.moved_share, 6),
-        ideal_share=round(made.ideal_share, 6),
+        more=change_plan.moved - len(change_plan.moves),
+        bytes=change_plan.bytes + fragments.bytes,
+        lowest_copies=change_plan.lowest_copies,
+        seconds=round(change_plan.seconds + fragments.most_bytes / rates.bytes, 1),
+        moved_share=round(change_plan.moved_share, 6),
+        ideal_share=round(change_plan.ideal_share, 6),
         moved_to_ideal=None if ratio is None else round(ratio, 3),
-        ring_version=_RingVersions(made.now, made.then),
-        why_not=why,
+        ring_version=_RingVersions(change_plan.now, change_plan.then),
+        why_not=refusal,
         fragment_bytes=fragments.bytes,
         fragments_fit=fragments.fit,
         notes=list(fragments.notes),

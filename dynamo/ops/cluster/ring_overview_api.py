@@ -73,62 +73,73 @@ class RingOverviewApi:
         only)."""
         view = self._view
         ring = view.ring
-        coming = view.second_ring if view.layout.stage == "coming" else None
+        next_ring = view.second_ring if view.layout.stage == "coming" else None
         if ring.partitions <= ROWS_MAX:
-            return ring, coming, frozenset()
+            return ring, next_ring, frozenset()
         names = (member.name for member in ring.members)
-        away = (name for name in names if not (view.is_healthy(name) or view.is_doubtful(name)))
-        return ring, coming, frozenset(away)
+        down_members = (
+            name for name in names if not (view.is_healthy(name) or view.is_doubtful(name))
+        )
+        return ring, next_ring, frozenset(down_members)
 
-    def _etag(self, ring: Ring, coming: Ring | None, away: frozenset[str]) -> str:
-        then = "" if coming is None else coming.version
-        state = msgspec.msgpack.encode((ring.version, then, sorted(away)))
+    def _etag(self, ring: Ring, next_ring: Ring | None, down_members: frozenset[str]) -> str:
+        next_version = "" if next_ring is None else next_ring.version
+        state = msgspec.msgpack.encode((ring.version, next_version, sorted(down_members)))
         return f'"{blake2b(state, digest_size=8).hexdigest()}"'
 
     def _draw(self) -> Iterable[bytes]:
         """Build the response incrementally, and cache it in `_drawn`."""
-        ring, coming, away = self._state()
+        ring, next_ring, down_members = self._state()
         partitions = []
-        for partition in partitions_to_show(ring, coming, away):
+        for partition in partitions_to_show(ring, next_ring, down_members):
             partitions.append(partition)
             yield b""
-        names = {host_of(m.name) for each in (ring, coming) if each for m in each.members}
-        numbers = {name: number for number, name in enumerate(sorted(names))}
-        content = _RingOverview(
+        names = {
+            host_of(m.name)
+            for known_ring in (ring, next_ring)
+            if known_ring
+            for m in known_ring.members
+        }
+        positions = {name: position for position, name in enumerate(sorted(names))}
+        overview = _RingOverview(
             version=ring.version,
             partitions=ring.partitions,
             copies=ring.copies,
-            members=list(numbers),
-            owners=_rows(ring, partitions, numbers),
-            next_owners=None if coming is None else _rows(coming, partitions, numbers),
+            members=list(positions),
+            owners=_rows(ring, partitions, positions),
+            next_owners=None if next_ring is None else _rows(next_ring, partitions, positions),
         )
-        self._drawn = self._etag(ring, coming, away), msgspec.json.encode(content)
+        self._drawn = self._etag(ring, next_ring, down_members), msgspec.json.encode(overview)
 
 
-def _rows(ring: Ring, partitions: Sequence[int], numbers: dict[str, int]) -> list[list[int]]:
+def _rows(ring: Ring, partitions: Sequence[int], positions: dict[str, int]) -> list[list[int]]:
     """Return the owners of each partition, as indexes into the response's member list."""
-    return [[numbers[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]
+    return [[positions[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]
 
 
 def partitions_to_show(
-    ring: Ring, coming: Ring | None, away: frozenset[str], rows_max: int = ROWS_MAX
+    ring: Ring, next_ring: Ring | None, down_members: frozenset[str], rows_max: int = ROWS_MAX
 ) -> Iterator[int]:
     """Yield one representative partition per row, in order. `rows_max` is a power of two.
 
-    Each row covers an equal range, and shows the partition with the most owners in `away`. Ties go
-    to the partition with the most new owners in the `coming` ring.
+    Each row covers an equal range, and shows the partition with the most owners down. Ties go to
+    the partition with the most new owners in `next_ring`.
     """
-    size = max(1, ring.partitions // rows_max)
-    if size == 1 or (not away and coming is None):
-        yield from range(0, ring.partitions, size)
+    row_size = max(1, ring.partitions // rows_max)
+    if row_size == 1 or (not down_members and next_ring is None):
+        yield from range(0, ring.partitions, row_size)
         return
 
     def urgency(partition: int) -> tuple[int, int]:
         owners = ring.owners(partition, ring.copies)
-        missing = 0 if away.isdisjoint(owners) else len(away.intersection(owners))
-        if coming is None:
-            return missing, 0
-        return missing, len(set(coming.owners(partition, coming.copies)).difference(owners))
+        down_count = (
+            0 if down_members.isdisjoint(owners) else len(down_members.intersection(owners))
+        )
+        if next_ring is None:
+            return down_count, 0
+        return down_count, len(
+            set(next_ring.owners(partition, next_ring.copies)).difference(owners)
+        )
 
-    for first in range(0, ring.partitions, size):
-        yield max(range(first, first + size), key=urgency)
+    for row_start in range(0, ring.partitions, row_size):
+        yield max(range(row_start, row_start + row_size), key=urgency)

@@ -63,20 +63,22 @@ class RoutingApi:
         """
         if request.access.kind == "nobody":  # Even a public bucket does not reveal addresses.
             raise AccessDenied("no_credentials", "You need an access key to see the ring.")
-        known = read_query(request, PARAMETERS).get("known")
-        found = await self.coordinator.find_bucket(decode_bucket(bucket))
+        known_version = read_query(request, PARAMETERS).get("known")
+        bucket_record = await self.coordinator.find_bucket(decode_bucket(bucket))
         ring = self.view.ring
-        addresses = {each.name: each.api for each in self.view.members() if self._is_serving(each)}
-        content = _BucketRing(
+        addresses = {
+            member.name: member.api for member in self.view.members() if self._is_serving(member)
+        }
+        bucket_ring = _BucketRing(
             # The oldest clusters sign context tokens with their lineage id, so it is hashed.
             cluster_id=blake2b(b"%d" % self.view.layout.birth, digest_size=8).hexdigest(),
-            bucket_id=found.bucket_id.hex(),
-            n=found.properties.n or ring.copies,
+            bucket_id=bucket_record.bucket_id.hex(),
+            n=bucket_record.properties.n or ring.copies,
             addresses=[addresses.get(member.name) for member in ring.members],
             version=ring.version,
-            owners=None if known == ring.version else self._list_owners(ring),
+            owners=None if known_version == ring.version else self._list_owners(ring),
         )
-        return json_answer(content, headers=[(b"Cache-Control", b"no-store")])
+        return json_answer(bucket_ring, headers=[(b"Cache-Control", b"no-store")])
 
     def _is_serving(self, member: MemberStatus) -> bool:
         is_complete = member.role == "active" and member.refill is None

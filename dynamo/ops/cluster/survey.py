@@ -26,16 +26,18 @@ def count_members(view: ClusterView) -> int:
 async def ask_all_members(
     view: ClusterView,
     clock: IReactorTime,
-    question: PeerRequest[Reply],
-    seconds: float,
+    request: PeerRequest[Reply],
+    timeout_s: float,
 ) -> tuple[dict[str, Reply], list[SilentNode]]:
     """Return the replies by member name, and the members that failed or timed out."""
     livenesses = {member.name: member.liveness for member in view.members()}
-    asked = [name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")]
-    replies, errors = await ask_members(view, clock, asked, question, seconds)
-    missing = sorted({*view.layout.names(), *asked} - replies.keys())
-    whys = (_why(errors.get(name)) if name in asked else "is down" for name in missing)
-    return replies, list(map(SilentNode, missing, whys))
+    live_members = [
+        name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")
+    ]
+    replies, errors = await ask_members(view, clock, live_members, request, timeout_s)
+    missing = sorted({*view.layout.names(), *live_members} - replies.keys())
+    reasons = (_why(errors.get(name)) if name in live_members else "is down" for name in missing)
+    return replies, list(map(SilentNode, missing, reasons))
 
 
 def _why(error: BaseException | None) -> str:

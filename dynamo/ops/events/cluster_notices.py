@@ -64,8 +64,14 @@ class ClusterNotices:
         ring = self._view.ring
         if view.layout is self._ring_notices.layout:
             return
-        owned = ring.partitions_owned(view.name) if ring.has_member(view.name) else 0
-        copy_bytes = view.identity.records.totals()[1] / owned if owned else 0.0
-        dead = [m.name for m in host_statuses(view.members()) if m.liveness in ("dead", "left")]
+        partition_count = ring.partitions_owned(view.name) if ring.has_member(view.name) else 0
+        replica_bytes = (
+            view.identity.records.totals()[1] / partition_count if partition_count else 0.0
+        )
+        dead_hosts = [
+            m.name for m in host_statuses(view.members()) if m.liveness in ("dead", "left")
+        ]
         rings = ring, view.second_ring
-        self._ring_notices.follow(view.layout, self._clock.seconds(), rings, copy_bytes, dead)
+        self._ring_notices.follow(
+            view.layout, self._clock.seconds(), rings, replica_bytes, dead_hosts
+        )

@@ -83,39 +83,43 @@ class ClusterWatch:
         revision = self.view.peers.revision
         updates = {member.name: member for member in view.members_after(self._revision)}
         is_ring_new = self._revision < 0
-        changed = set()
+        changed_hosts = set()
         for name, member in updates.items():
-            before = self._members.get(name, member)
-            is_alike = _is_alike(before.round_trip, member.round_trip)
-            lasting = attrs.evolve(
-                member, last_heard=None, round_trip=(before if is_alike else member).round_trip
+            previous = self._members.get(name, member)
+            is_jitter = _is_alike(previous.round_trip, member.round_trip)
+            stable_status = attrs.evolve(
+                member, last_heard=None, round_trip=(previous if is_jitter else member).round_trip
             )
-            if is_ring_new or self._members.get(name) != lasting:
-                self._members[name] = lasting
-                changed.add(host_of(name))
+            if is_ring_new or self._members.get(name) != stable_status:
+                self._members[name] = stable_status
+                changed_hosts.add(host_of(name))
         if revision != self._revision:
             self._revision = revision
             self.hear(view.peers.infos())
-            changed |= self._forget_unlisted()
-        shown = (
-            updates.get(name, m) for name, m in self._members.items() if host_of(name) in changed
+            changed_hosts |= self._forget_unlisted()
+        changed_members = (
+            updates.get(name, m)
+            for name, m in self._members.items()
+            if host_of(name) in changed_hosts
         )
-        for host, processes in group_by_host(shown if changed else ()).items():
+        for host, processes in group_by_host(changed_members if changed_hosts else ()).items():
             self._hosts[host] = host_json(processes, view.ring)
             self.log.set_state("members", host, encode(self._hosts[host]))
-        return bool(changed)
+        return bool(changed_hosts)
 
     def _forget_unlisted(self) -> set[str]:
         """Forget the members that are not listed any more, and return their hosts."""
         view = self.view
-        listed = {view.name, *(known.member.name for known in view.peers.listed(view.layout))}
-        gone = self._members.keys() - listed
-        for name in gone:
+        names = {view.name, *(peer.member.name for peer in view.peers.listed(view.layout))}
+        stale_names = self._members.keys() - names
+        for name in stale_names:
             del self._members[name]
-        for host in set(map(host_of, gone)) - set(map(host_of, listed)) if gone else ():
+        for host in (
+            set(map(host_of, stale_names)) - set(map(host_of, names)) if stale_names else ()
+        ):
             del self._hosts[host]
             self.log.remove_state("members", host)
-        return set(map(host_of, gone))
+        return set(map(host_of, stale_names))
 
     def _ask_next(self) -> None:
         """Request one host's statistics. The next poll publishes the response."""
@@ -123,13 +127,13 @@ class ClusterWatch:
         peers = self.view.peers
         if not self._to_ask and now >= self._next_round:
             self._next_round = now + ROUND_S
-            running = (name for name, known in peers.by_name.items() if known.is_running)
-            self._to_ask = list(by_host(running).values())
+            running_names = (name for name, peer in peers.by_name.items() if peer.is_running)
+            self._to_ask = list(by_host(running_names).values())
         for name in self._to_ask.pop() if self._to_ask else ():
-            known = peers.by_name.get(name)
-            if known is not None and known.is_running:
-                self.view.handshakes.begin(known)
+            peer = peers.by_name.get(name)
+            if peer is not None and peer.is_running:
+                self.view.handshakes.begin(peer)
 
 
-def _is_alike(one: float | None, other: float | None) -> bool:
-    return one is not None and other is not None and abs(one - other) < JITTER_S
+def _is_alike(old_s: float | None, new_s: float | None) -> bool:
+    return old_s is not None and new_s is not None and abs(old_s - new_s) < JITTER_S

@@ -22,10 +22,10 @@ class Repeats:
     def is_repeat(self, reporter: str, report: NoticeReport) -> bool:
         """Record a report, and return True if it is a duplicate."""
         key = host_of(reporter), without_measures(report.text)
-        at, reporters = self._told.get(key, (report.at, {reporter}))
+        first_reported_at, reporters = self._told.get(key, (report.at, {reporter}))
         # A bucket may be recreated through another process, which is a distinct event.
-        is_news = reporter in reporters or report.kind.startswith("bucket_")
-        if is_news or abs(report.at - at) > TOGETHER_S:
+        is_distinct = reporter in reporters or report.kind.startswith("bucket_")
+        if is_distinct or abs(report.at - first_reported_at) > TOGETHER_S:
             self._told[key] = report.at, {reporter}
             return False
         reporters.add(reporter)

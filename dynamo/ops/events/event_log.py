@@ -42,16 +42,16 @@ class EventLog:
         self._states: dict[tuple[str, str], Event] = {}
         """The current state events by (kind, name), in sequence order."""
 
-    def add_notice(self, kind: str, data: bytes, at: float = 0.0) -> None:
+    def add_notice(self, kind: str, data: bytes, occurred_at: float = 0.0) -> None:
         """Append a notice, evicting the oldest if the log is full."""
-        self._notices.append(self._next(kind, data, at))
+        self._notices.append(self._next(kind, data, occurred_at))
         if len(self._notices) > self._kept:
             self._first_whole = max(self._first_whole, self._notices.popleft().number)
 
     def set_state(self, kind: str, name: str, data: bytes) -> None:
         """Record a subject's state, unless it is unchanged."""
-        known = self._states.get((kind, name))
-        if known is None or known.data != data:
+        current = self._states.get((kind, name))
+        if current is None or current.data != data:
             self._states.pop((kind, name), None)
             self._states[kind, name] = self._next(kind, data)
 
@@ -65,13 +65,13 @@ class EventLog:
         """Return the events after `number`, or None if it is unknown or some were evicted."""
         if not self._first_whole <= number <= self.last:
             return None
-        found: list[Event] = []
+        newer_events: list[Event] = []
         for events in (self._notices, self._states.values()):
             for event in reversed(events):
                 if event.number <= number:
                     break
-                found.append(event)
-        return sorted(found, key=_number)
+                newer_events.append(event)
+        return sorted(newer_events, key=_number)
 
     def states(self) -> list[Event]:
         """Return the current states in sequence order."""
@@ -79,11 +79,12 @@ class EventLog:
 
     def latest_notices(self, count: int) -> list[Event]:
         """Return the newest `count` notices by timestamp, since remote ones may arrive late."""
-        return sorted(self._notices, key=lambda e: (e.at, e.number), reverse=True)[:count]
+        notices = sorted(self._notices, key=lambda event: (event.at, event.number), reverse=True)
+        return notices[:count]
 
-    def _next(self, kind: str, data: bytes, at: float = 0.0) -> Event:
+    def _next(self, kind: str, data: bytes, occurred_at: float = 0.0) -> Event:
         self.last += 1
-        return Event(self.last, kind, data, at)
+        return Event(self.last, kind, data, occurred_at)
 
 
 def _number(event: Event) -> int:

@@ -75,15 +75,15 @@ class _Stream:
 class EventStreams:
     """The event streams of one node.
 
-    `look()` updates the states in `log`. `boot` identifies this process run, because sequence
+    `poll()` updates the states in `log`. `boot` identifies this process run, because sequence
     numbers restart with each run. `greeting` is the payload of the `hello` event.
     """
 
     def __init__(
-        self, log: EventLog, look: Callable[[], None], clock: Any, boot: str, greeting: Any
+        self, log: EventLog, poll: Callable[[], None], clock: Any, boot: str, greeting: Any
     ) -> None:
         self._log = log
-        self._look = look
+        self._look = poll
         self._clock = clock
         self._boot = boot.encode()
         self._greeting = msgspec.json.encode(greeting)
@@ -107,10 +107,10 @@ class EventStreams:
             self._poll_now()
         request.begin_endless(200, HEADERS, UNHEARD_S)
         hello = b"retry: %d\nevent: hello\ndata: %b\n\n" % (RETRY_MS, self._greeting)
-        known = request.header(b"last-event-id")
-        events = self._missed(self._number(known)) if known else self._states()
-        seen = self._log.last if request.offer(hello + events) else -1
-        stream = _Stream(request, seen, now, Deferred())
+        last_event_id = request.header(b"last-event-id")
+        events = self._missed(self._number(last_event_id)) if last_event_id else self._states()
+        last_sent = self._log.last if request.offer(hello + events) else -1
+        stream = _Stream(request, last_sent, now, Deferred())
         self._streams.append(stream)
         if len(self._streams) == 1:
             self._ticks.wake(self._until_next_tick_s())
@@ -140,39 +140,39 @@ class EventStreams:
         return self._until_next_tick_s() if self._streams else None
 
     def _poll_now(self) -> None:
-        began = self._clock.seconds()
-        self._rests_until = began + BEAT_S
+        started_at = self._clock.seconds()
+        self._rests_until = started_at + BEAT_S
         self._look()
         now = self._clock.seconds()
-        self._took.append(now - began)
-        self._rests_until = max(began + BEAT_S, now + min(REST * min(self._took), REST_MAX_S))
+        self._took.append(now - started_at)
+        self._rests_until = max(started_at + BEAT_S, now + min(REST * min(self._took), REST_MAX_S))
 
     def _send(self) -> None:
         """Send pending events to each client whose send buffer has drained."""
         now = self._clock.seconds()
-        last = self._log.last
-        missed: dict[int, bytes] = {}
+        last_number = self._log.last
+        backlogs: dict[int, bytes] = {}
         for stream in list(self._streams):
             if _has_ended(stream.request):
                 stream.ended.callback(None)
-            elif stream.seen < last:
-                if stream.seen not in missed:
-                    missed[stream.seen] = self._missed(stream.seen)
-                if stream.request.offer(missed[stream.seen]):
-                    stream.seen = last
+            elif stream.seen < last_number:
+                if stream.seen not in backlogs:
+                    backlogs[stream.seen] = self._missed(stream.seen)
+                if stream.request.offer(backlogs[stream.seen]):
+                    stream.seen = last_number
                     stream.sent_at = now
             elif now - stream.sent_at >= HEARTBEAT_S and stream.request.offer(b":\n\n"):
                 stream.sent_at = now
 
-    def _number(self, known: str) -> int:
+    def _number(self, last_event_id: str) -> int:
         """Return the sequence number in an event ID, or -1 if this process did not issue the ID."""
-        boot, _, number = known.rpartition(".")
-        mine = boot.encode("latin-1") == self._boot and number.isascii() and number.isdecimal()
-        return int(number) if mine and len(number) < 20 else -1
+        boot, _, number = last_event_id.rpartition(".")
+        is_own_id = boot.encode("latin-1") == self._boot and number.isascii() and number.isdecimal()
+        return int(number) if is_own_id and len(number) < 20 else -1
 
-    def _missed(self, seen: int) -> bytes:
-        """Encode the events after sequence number `seen`, or a full resync if some were evicted."""
-        events = self._log.after(seen)
+    def _missed(self, last_sent: int) -> bytes:
+        """Encode the events after `last_sent`, or a full resync if some were evicted."""
+        events = self._log.after(last_sent)
         if events is None:
             return b"event: reset\ndata: {}\n\n" + self._states()
         return self._format(events)
@@ -207,16 +207,16 @@ def _has_ended(request: Request) -> bool:
 
 def _blocks(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
     """Yield the kind and the content of each event to send, and for a notice its number."""
-    lists: dict[str, list[bytes]] = {}
+    states_by_kind: dict[str, list[bytes]] = {}
     notices = []
     for event in events:
         if event.kind == "happened":
             notices.append((event.kind, event.data, event.number))
         else:
-            lists.setdefault(event.kind, []).append(event.data)
-    for kind, found in lists.items():
+            states_by_kind.setdefault(event.kind, []).append(event.data)
+    for kind, payloads in states_by_kind.items():
         if kind == "members":
-            yield kind, b'{"members":[%b]}' % b",".join(found), 0
+            yield kind, b'{"members":[%b]}' % b",".join(payloads), 0
         else:
-            yield kind, found[-1], 0
+            yield kind, payloads[-1], 0
     yield from notices

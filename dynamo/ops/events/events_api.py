@@ -80,9 +80,9 @@ class EventsApi:
         - `happened`: a human-readable notice
         - `reset`: events were dropped. Reload all state
         """
-        given = read_query(request, PARAMETERS)
-        if "past" in given:
-            count = str(read_count("past", given["past"], KEPT))
+        params = read_query(request, PARAMETERS)
+        if "past" in params:
+            count = str(read_count("past", params["past"], KEPT))
             # The longest-running process has the most complete history.
             body = await self.processes.ask_oldest_process("past", count)
             return Answer(200, [(b"Content-Type", JSON)], body)
@@ -92,5 +92,5 @@ class EventsApi:
 
     async def _past(self, count: str) -> bytes:
         await self.refresh()
-        latest = self.log.latest_notices(int(count))
-        return b'{"events":[%b]}' % b",".join([event.data for event in latest])
+        notices = self.log.latest_notices(int(count))
+        return b'{"events":[%b]}' % b",".join([event.data for event in notices])

@@ -23,8 +23,8 @@ SIZE_MIN = 1_000_000
 class RingNotices:
     """Emits a notice when a ring change starts or ends. `layout` is the layout at startup."""
 
-    def __init__(self, tell: Tell, layout: Layout) -> None:
-        self._tell = tell
+    def __init__(self, report: Tell, layout: Layout) -> None:
+        self._tell = report
         self.layout = layout
         """The last layout passed to `follow`."""
 
@@ -44,26 +44,30 @@ class RingNotices:
         """The nodes that were down when the current change started."""
 
     def follow(
-        self, layout: Layout, now: float, rings: Rings, copy_bytes: float, dead: Iterable[str]
+        self,
+        layout: Layout,
+        now: float,
+        rings: Rings,
+        replica_bytes: float,
+        dead_hosts: Iterable[str],
     ) -> None:
         """Emit the notices for a new layout, if it differs from the last one.
 
-        `rings` are the layout's rings, `copy_bytes` is the average size of a partition replica, and
-        `dead` lists the nodes that are down.
+        `rings` are the layout's rings. `replica_bytes` is the average size of a partition replica.
         """
-        old, self.layout = self.layout, layout
-        if layout == old:
+        old_layout, self.layout = self.layout, layout
+        if layout == old_layout:
             return
-        if layout.birth != old.birth:
+        if layout.birth != old_layout.birth:
             self._settled = layout.members
             if layout.version == 1:
                 self._tell(cluster_founded(hosts_of(layout.names())))
         if layout.stage != "going" and layout.members != self._settled:
             # This also ends a change whose last steps this node has missed.
             change = self._change(layout.members)
-            size = self._size or self._moved * copy_bytes
-            seconds = None if self._began is None else now - self._began
-            self._tell(ring_changed(change, size, seconds))
+            size = self._size or self._moved * replica_bytes
+            duration_s = None if self._began is None else now - self._began
+            self._tell(ring_changed(change, size, duration_s))
             self._settled = layout.members
             self._began = None
             self._moved = 0
@@ -71,8 +75,8 @@ class RingNotices:
         if layout.stage == "coming":
             self._began = now if self._began is None else self._began
             self._moved = _moved_copies(*rings)
-            self._dead = frozenset(dead)
-            self._size = self._moved * copy_bytes
+            self._dead = frozenset(dead_hosts)
+            self._size = self._moved * replica_bytes
             self._tell(ring_changing(self._change(layout.second_members), self._size))
         elif layout.stage == "steady" and self._began is not None:
             self._tell(ring_change_cancelled(host_of(layout.names()[0])))
@@ -82,18 +86,26 @@ class RingNotices:
 
     def _change(self, members: Iterable[RingMember]) -> MembersChange:
         """Compare the given members with the membership after the last completed ring change."""
-        old = _by_host(self._settled)
-        new = _by_host(members)
-        gone = sorted(old.keys() - new.keys())
-        changed = sorted(n for n in new.keys() & old.keys() if new[n] != old[n])
-        with_disks = tuple(name for name in changed if any(member.size for member in new[name]))
-        changed = [name for name in changed if name not in with_disks]
+        old_hosts = _by_host(self._settled)
+        new_hosts = _by_host(members)
+        departed_hosts = sorted(old_hosts.keys() - new_hosts.keys())
+        changed_hosts = sorted(
+            n for n in new_hosts.keys() & old_hosts.keys() if new_hosts[n] != old_hosts[n]
+        )
+        with_disks = tuple(
+            name for name in changed_hosts if any(member.size for member in new_hosts[name])
+        )
+        changed_hosts = [name for name in changed_hosts if name not in with_disks]
         return MembersChange(
-            joined=tuple(sorted(new.keys() - old.keys())),
-            left=tuple(name for name in gone if name not in self._dead),
-            removed=tuple(name for name in gone if name in self._dead),
-            resized=tuple(name for name in changed if new[name][0] != old[name][0]),
-            regrouped=tuple(name for name in changed if new[name][0] == old[name][0]),
+            joined=tuple(sorted(new_hosts.keys() - old_hosts.keys())),
+            left=tuple(name for name in departed_hosts if name not in self._dead),
+            removed=tuple(name for name in departed_hosts if name in self._dead),
+            resized=tuple(
+                name for name in changed_hosts if new_hosts[name][0] != old_hosts[name][0]
+            ),
+            regrouped=tuple(
+                name for name in changed_hosts if new_hosts[name][0] == old_hosts[name][0]
+            ),
             with_disks=with_disks,
         )
 
@@ -161,44 +173,49 @@ def cluster_founded(names: Sequence[str]) -> Notice:
 
 def ring_changing(change: MembersChange, size: float) -> Notice:
     """Return the notice for the start of a ring change that moves about `size` bytes."""
-    kind, node, text = _members_changed(change, 0)
-    move = f" About {format_size(size)} will move." if size >= SIZE_MIN else ""
-    return Notice(kind, node, text + move)
+    kind, node, message = _members_changed(change, 0)
+    size_note = f" About {format_size(size)} will move." if size >= SIZE_MIN else ""
+    return Notice(kind, node, message + size_note)
 
 
-def ring_changed(change: MembersChange, size: float, seconds: float | None) -> Notice:
-    """Return the notice for a completed ring change. `seconds` is its duration, if known."""
-    kind, node, text = _members_changed(change, 1)
-    took = "" if seconds is None else f" in {format_time(seconds)}"
+def ring_changed(change: MembersChange, size: float, duration_s: float | None) -> Notice:
+    """Return the notice for a completed ring change. `duration_s` is its duration, if known."""
+    kind, node, message = _members_changed(change, 1)
+    duration_note = "" if duration_s is None else f" in {format_time(duration_s)}"
     if size >= SIZE_MIN:
-        text += f" About {format_size(size)} moved{took}."
-    return Notice(kind, node, text)
+        message += f" About {format_size(size)} moved{duration_note}."
+    return Notice(kind, node, message)
 
 
 def ring_change_cancelled(node: str) -> Notice:
     return Notice("cancelled", node, "The ring change was cancelled.")
 
 
-def _members_changed(change: MembersChange, done: Literal[0, 1]) -> tuple[str, str, str]:
+def _members_changed(change: MembersChange, phase: Literal[0, 1]) -> tuple[str, str, str]:
     """Return the event type, the first affected node and the message for a ring change notice."""
-    found = []
-    for names, words in zip(attrs.astuple(change, recurse=False), _CHANGES, strict=True):
-        kind, one, many = words[done]
+    notices = []
+    for names, templates in zip(attrs.astuple(change, recurse=False), _CHANGES, strict=True):
+        kind, singular, plural = templates[phase]
         if names:
-            text = f"{format_names(names)} {one if len(names) == 1 else many}."
-            found.append((kind, names[0], text))
-    return found[0][0], found[0][1], " ".join(text for _, _, text in found)
+            message = f"{format_names(names)} {singular if len(names) == 1 else plural}."
+            notices.append((kind, names[0], message))
+    return notices[0][0], notices[0][1], " ".join(message for _, _, message in notices)
 
 
 def _by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
-    named = {member.name: member for member in members}
-    return {host: [named[name] for name in names] for host, names in by_host(named).items()}
+    members_by_name = {member.name: member for member in members}
+    return {
+        host: [members_by_name[name] for name in names]
+        for host, names in by_host(members_by_name).items()
+    }
 
 
-def _moved_copies(old: Ring, new: Ring | None) -> int:
+def _moved_copies(old_ring: Ring, new_ring: Ring | None) -> int:
     """Return a lower bound on the partition replicas that change owner."""
-    if new is None:
+    if new_ring is None:
         return 0
-    before = {m.name: old.partitions_owned(m.name) for m in old.members}
-    gains = (new.partitions_owned(m.name) - before.get(m.name, 0) for m in new.members)
+    old_counts = {m.name: old_ring.partitions_owned(m.name) for m in old_ring.members}
+    gains = (
+        new_ring.partitions_owned(m.name) - old_counts.get(m.name, 0) for m in new_ring.members
+    )
     return sum(gain for gain in gains if gain > 0)

@@ -81,9 +81,9 @@ class ProblemsApi:
         return json_answer(problems_json(self.problems))
 
 
-def problems_json(known: KnownProblems) -> ProblemsJson:
-    problems = [_problem_json(*found) for found in known.latest()]
-    return ProblemsJson(problems, known.partitions(), known.tolerance())
+def problems_json(source: KnownProblems) -> ProblemsJson:
+    problems = [_problem_json(*timed_problem) for timed_problem in source.latest()]
+    return ProblemsJson(problems, source.partitions(), source.tolerance())
 
 
 def _problem_json(problem: Problem, since: float) -> _Problem:

@@ -60,14 +60,14 @@ class Examiner:
         self,
         kernel: Kernel,
         config: Config,
-        room: UsageStore,
+        usage_store: UsageStore,
         certificate: FileCertificate | IssuedCertificate | None,
         *,
         asks_for_keys: bool,
     ) -> None:
         self._kernel = kernel
         self._config = config
-        self._room = room
+        self._room = usage_store
         self._asks_for_keys = asks_for_keys
         self.speed = SpeedWatch(kernel)
         self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
@@ -95,11 +95,11 @@ class Examiner:
         """Return the present state of this node and its peers, from which problems are derived."""
         config = self._config
         runner = self._background.runner
-        reap = self._background.tombstone_collector
+        tombstone_collector = self._background.tombstone_collector
         listen = config.listen
-        open_at = "" if listen.cluster.is_loopback else str(listen.cluster)
+        exposed_address = "" if listen.cluster.is_loopback else str(listen.cluster)
         scrub = self._background.scrub.schedule
-        tombstones_wait = self._lasting("tombstones", reap.waits_for)
+        tombstones_wait = self._lasting("tombstones", tombstone_collector.waits_for)
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
         return attrs.evolve(
@@ -126,27 +126,28 @@ class Examiner:
             unreached_by=tuple(self._view.own.complainers(UNREACHED_S)),
             copies_least=min(copy_counts, default=0),
             copies_most=max(copy_counts, default=0),
-            tombstones=reap.pending() if tombstones_wait else 0,
+            tombstones=tombstone_collector.pending() if tombstones_wait else 0,
             tombstones_wait=tombstones_wait,
             late_scrub_age_s=scrub.age() if scrub.is_late() else 0.0,
             log_fault=write_error(),
             flooded_at=str(listen.cluster) if self._view.gossip.is_flooded else "",
             releases=self._releases(),
             crowded=self._crowded(),
-            open_at="" if config.cluster.secrets else open_at,
+            open_at="" if config.cluster.secrets else exposed_address,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._asks_for_keys,
             certificates_end_s={
-                use: shown.expires - self._wall_clock() for use, shown in self.certificates.items()
+                use: certificate.expires - self._wall_clock()
+                for use, certificate in self.certificates.items()
             },
         )
 
     def _count_partitions(self, availability: Availability) -> Partitions:
         ring = self._view.ring
         down = assess_reachability(self._view, self._defaults).down if ring.members else ()
-        short = len(ring.partitions_of(frozenset(down)) - availability.unreadable)
+        degraded = len(ring.partitions_of(frozenset(down)) - availability.unreadable)
         unreadable = len(availability.unreadable)
-        return Partitions(ring.partitions - short - unreadable, short, unreadable)
+        return Partitions(ring.partitions - degraded - unreadable, degraded, unreadable)
 
     def check_disk(self) -> None:
         """Start a disk check, unless one is still running."""
@@ -160,23 +161,23 @@ class Examiner:
     def disk_state(self) -> DiskState:
         health = self._disk.health
         corruption_repair = self._background.corruption_repair
-        waited = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
+        waited_s = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
         space = health.space
-        pace = self._room.pace
+        growth = self._room.pace
         node = self._config.node
-        free = usable_bytes(space) if space else 0
+        free_bytes = usable_bytes(space) if space else 0
         is_listed = bool(self._kernel.env.disks.listed)
         return DiskState(
             where=str(node.data_dir),
             is_listed=is_listed,
             faults=health.failing,
-            silent_s=waited if waited >= HANGS_S else 0.0,
+            silent_s=waited_s if waited_s >= HANGS_S else 0.0,
             full=health.full,
             reserve=RESERVE_BYTES,
-            full_in_s=seconds_until_full(free, pace.bytes_per_day) if pace else None,
-            growth_history_s=pace.known_s if pace else 0.0,
+            full_in_s=seconds_until_full(free_bytes, growth.bytes_per_day) if growth else None,
+            growth_history_s=growth.known_s if growth else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,
-            free=free,
+            free=free_bytes,
             inodes=space.inodes if space else 0,
             inodes_free=space.inodes_free if space else 0,
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
@@ -203,82 +204,88 @@ class Examiner:
         names = () if self._kernel.env.disks.listed else view.layout.members_of(view.name)
         peers = filter(None, map(view.peers.by_name.get, names))
         spaces += [peer.info.disk for peer in peers if peer.info is not None]
-        users = Counter(space.id for space in spaces if space is not None)
-        return tuple(space.size // users[space.id] for space in spaces if space is not None)
+        sharers = Counter(space.id for space in spaces if space is not None)
+        return tuple(space.size // sharers[space.id] for space in spaces if space is not None)
 
     def _neighbours(self) -> Iterable[Neighbour]:
         now = self._clock.seconds()
-        wall = self._wall_clock()
+        wall_time = self._wall_clock()
         layout = self._view.layout
-        keeps = {hello.name: hello.hints for hello in self._view.peers.infos()}
-        keeps[self._view.name] = self._records.hints.counts
-        blocked = self._view.members_without_udp()
-        died = self._view.notices.died
-        for name, known in sorted(self._view.peers.by_name.items()):
-            if known.is_running or not layout.knows(name):
+        hints_by_holder = {hello.name: hello.hints for hello in self._view.peers.infos()}
+        hints_by_holder[self._view.name] = self._records.hints.counts
+        udp_blocked = self._view.members_without_udp()
+        deaths = self._view.notices.died
+        for name, peer in sorted(self._view.peers.by_name.items()):
+            if peer.is_running or not layout.knows(name):
                 self._down_since.pop(name, None)
-                away_s = 0.0
+                downtime_s = 0.0
             else:
                 # It must be above 0 from the start, because 0 means that the member is up.
-                away_s = max(now - self._down_since.setdefault(name, now), 0.001)
-            keepers = [who for who, hints in keeps.items() if hints.get(name)] if away_s else []
-            refill = known.info.refill if known.info is not None and known.is_running else None
+                downtime_s = max(now - self._down_since.setdefault(name, now), 0.001)
+            hint_holders = (
+                [holder for holder, hints in hints_by_holder.items() if hints.get(name)]
+                if downtime_s
+                else []
+            )
+            refill = peer.info.refill if peer.info is not None and peer.is_running else None
             yield Neighbour(
                 name=name,
-                liveness=str(known.member.liveness.word),
-                away_s=away_s,
-                kept=sum(keeps[who][name] for who in keepers),
-                keepers=tuple(sorted(keepers)),
-                mismatch=self._mismatch(known) if known.is_running else "",
-                clock_ahead_s=known.clock_ahead(wall, now) if known.is_running else 0.0,
+                liveness=str(peer.member.liveness.word),
+                away_s=downtime_s,
+                kept=sum(hints_by_holder[holder][name] for holder in hint_holders),
+                keepers=tuple(sorted(hint_holders)),
+                mismatch=self._mismatch(peer) if peer.is_running else "",
+                clock_ahead_s=peer.clock_ahead(wall_time, now) if peer.is_running else 0.0,
                 refilling=refill.partitions_left if refill is not None else 0,
-                zone=known.member.zone,
-                died_s=now - died[name] if name in died and layout.knows(name) else None,
-                undelivered=self._undelivered(name, known, now),
-                udp_blocked=self._is_udp_blocked(known, blocked),
-                address=known.member.address,
-                tcp_blocked=self._is_tcp_blocked(known),
+                zone=peer.member.zone,
+                died_s=now - deaths[name] if name in deaths and layout.knows(name) else None,
+                undelivered=self._undelivered(name, peer, now),
+                udp_blocked=self._is_udp_blocked(peer, udp_blocked),
+                address=peer.member.address,
+                tcp_blocked=self._is_tcp_blocked(peer),
                 is_of_other_family=self._view.gossip.resolver.is_of_other_family(
-                    known.member.address
+                    peer.member.address
                 ),
                 is_removed=name in layout.removed,
-                speed=self.speed.report_of(known),
-                round_trip_s=self.speed.round_trip_s(known),
-                takes_connections=self.speed.takes_connections(known),
+                speed=self.speed.report_of(peer),
+                round_trip_s=self.speed.round_trip_s(peer),
+                takes_connections=self.speed.takes_connections(peer),
             )
 
-    def _is_tcp_blocked(self, known: PeerState) -> bool:
+    def _is_tcp_blocked(self, peer: PeerState) -> bool:
         """Return True if a member's TCP port is unresponsive although its gossip arrives."""
-        if known.member.liveness is not Liveness.ALIVE or known.failing_since is None:
+        if peer.member.liveness is not Liveness.ALIVE or peer.failing_since is None:
             return False
-        return self._view.gossip.heard.get(known.member.name, 0.0) > known.failing_since
+        return self._view.gossip.heard.get(peer.member.name, 0.0) > peer.failing_since
 
-    def _is_udp_blocked(self, known: PeerState, blocked: Container[str]) -> bool:
+    def _is_udp_blocked(self, peer: PeerState, udp_blocked: Container[str]) -> bool:
         """Return True if a member stays reachable over TCP only, without a UDP flood."""
-        name = known.member.name
-        floods = self._view.gossip.is_flooded or (known.info is not None and known.info.flooded)
-        why = name if name in blocked and not floods else ""
-        return self._lasting(f"UDP to {name}", why, UDP_BLOCKED_S) != ""
+        name = peer.member.name
+        is_flooded = self._view.gossip.is_flooded or (peer.info is not None and peer.info.flooded)
+        reason = name if name in udp_blocked and not is_flooded else ""
+        return self._lasting(f"UDP to {name}", reason, UDP_BLOCKED_S) != ""
 
-    def _undelivered(self, name: str, known: PeerState, now: float) -> int:
+    def _undelivered(self, name: str, peer: PeerState, now: float) -> int:
         """Return the number of overdue hints for a member that is up."""
         handoff = self._background.hinted_handoff
-        what = f"hints for {name}"
+        condition = f"hints for {name}"
         count = self._records.hints.counts.get(name, 0)
-        if not count or not known.is_running:
-            self._waits.pop(what, None)
+        if not count or not peer.is_running:
+            self._waits.pop(condition, None)
             return 0
-        since = max(self._waits.setdefault(what, now), handoff.delivered_at.get(name, 0.0))
+        since = max(self._waits.setdefault(condition, now), handoff.delivered_at.get(name, 0.0))
         return count if now - since >= WAITS_S else handoff.undeliverable().get(name, 0)
 
     def _releases(self) -> dict[str, tuple[str, ...]]:
         """Return the nodes by release, if the cluster has run mixed releases for over a day."""
-        found: dict[str, list[str]] = {__version__: [self._view.name]}
-        for known in self._view.peers.by_name.values():
-            if known.is_running and known.info is not None:
-                found.setdefault(known.info.version, []).append(known.member.name)
-        mixed = self._lasting("releases", "mixed" if len(found) > 1 else "", DAY_S)
-        return {release: tuple(names) for release, names in found.items()} if mixed else {}
+        names_by_release: dict[str, list[str]] = {__version__: [self._view.name]}
+        for peer in self._view.peers.by_name.values():
+            if peer.is_running and peer.info is not None:
+                names_by_release.setdefault(peer.info.version, []).append(peer.member.name)
+        mixed = self._lasting("releases", "mixed" if len(names_by_release) > 1 else "", DAY_S)
+        return (
+            {release: tuple(names) for release, names in names_by_release.items()} if mixed else {}
+        )
 
     def _crowded(self) -> dict[str, int]:
         """Return the sibling count of each file that has many siblings."""
@@ -289,14 +296,14 @@ class Examiner:
             if bucket_id in buckets
         }
 
-    def _mismatch(self, known: PeerState) -> str:
-        copies = known.info.copies if known.info else 0
-        mine = self._config.replication.n
-        if known.problem or copies in (0, mine):
-            return known.problem
+    def _mismatch(self, peer: PeerState) -> str:
+        copies = peer.info.copies if peer.info else 0
+        local_copies = self._config.replication.n
+        if peer.problem or copies in (0, local_copies):
+            return peer.problem
         return (
-            f"has replication.n {copies} and this node has {mine}, so they disagree on where "
-            "replicas are stored"
+            f"has replication.n {copies} and this node has {local_copies}, so they disagree on "
+            "where replicas are stored"
         )
 
     def _change_waits(self) -> Iterable[str]:
@@ -305,54 +312,62 @@ class Examiner:
             return ()
         layouts = self._view.layouts
         is_blocked = bool(layouts.missing_members())
-        whys = layouts.waits_for()
+        wait_reasons = layouts.waits_for()
         is_down = not all(map(self._view.is_healthy, layouts.missing_members()))
         progress = change_progress(self._kernel)
         if progress.work_done != self._change_work_done and not is_blocked:
             self._waits.pop("change", None)
         self._change_work_done = progress.work_done
-        why = " ".join(dict.fromkeys(whys if is_down else (*whys, *progress.waits_for)))
-        return filter(None, (self._lasting("change", why, LOOK_S if is_blocked else WAITS_S),))
+        reason = " ".join(
+            dict.fromkeys(wait_reasons if is_down else (*wait_reasons, *progress.waits_for))
+        )
+        return filter(None, (self._lasting("change", reason, LOOK_S if is_blocked else WAITS_S),))
 
-    def _lasting(self, what: str, why: str, seconds: float = WAITS_S) -> str:
-        """Return the given reason once its condition has persisted for `seconds`, otherwise ""."""
-        if not why:
-            self._waits.pop(what, None)
+    def _lasting(self, condition: str, reason: str, threshold_s: float = WAITS_S) -> str:
+        """Return `reason` once its condition has persisted for `threshold_s`, otherwise ""."""
+        if not reason:
+            self._waits.pop(condition, None)
             return ""
         now = self._clock.seconds()
-        return why if now - self._waits.setdefault(what, now) >= seconds else ""
+        return reason if now - self._waits.setdefault(condition, now) >= threshold_s else ""
 
 
 def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
     """Return a membership-only snapshot for the readiness check, using the default quorum."""
-    me = host_of(view.name)
+    host_name = host_of(view.name)
     if not view.joined:
-        why = view.why_not_joined()
+        reason = view.why_not_joined()
         if view.admission.is_displaced:
-            return Snapshot(name=me, joined=False, why_not_joined=why, directory_fault="replaced")
+            return Snapshot(
+                name=host_name, joined=False, why_not_joined=reason, directory_fault="replaced"
+            )
         if view.admission.is_outdated:
-            return Snapshot(name=me, joined=False, why_not_joined=why, directory_fault="outdated")
-        differs = any(known.problem for known in view.peers.by_name.values())
+            return Snapshot(
+                name=host_name, joined=False, why_not_joined=reason, directory_fault="outdated"
+            )
+        has_mismatch = any(peer.problem for peer in view.peers.by_name.values())
         if view.tcp_fallback.refusal:
-            why = f"{why} {view.tcp_fallback.refusal}"
-            differs = True
-        return Snapshot(name=me, joined=False, why_not_joined=why, mismatch=differs)
+            reason = f"{reason} {view.tcp_fallback.refusal}"
+            has_mismatch = True
+        return Snapshot(name=host_name, joined=False, why_not_joined=reason, mismatch=has_mismatch)
     hosts = by_host(member.name for member in view.ring.members)
     reach = assess_reachability(view, defaults)
-    gone = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))
+    down_hosts = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))
     return Snapshot(
-        name=me,
-        role=view.layout.role(me),
+        name=host_name,
+        role=view.layout.role(host_name),
         copies=reach.replicas,
         needed=reach.hosts_needed,
         members=len(hosts),
         alive=reach.hosts_up,
-        silent=gone,
-        silent_processes=tuple(sorted(name for name in reach.down if host_of(name) not in gone)),
+        silent=down_hosts,
+        silent_processes=tuple(
+            sorted(name for name in reach.down if host_of(name) not in down_hosts)
+        ),
     )
 
 
 def why_not_ready(view: Membership, defaults: Defaults) -> str:
     """Return a sentence that says why this node cannot reach its default quorum, or ""."""
-    found = serving_problems(snapshot_members(view, defaults))
-    return next((problem.says for problem in found if problem.stops), "")
+    problems = serving_problems(snapshot_members(view, defaults))
+    return next((problem.says for problem in problems if problem.stops), "")

@@ -33,24 +33,24 @@ LOGGED_ONLY = frozenset(
 """Problems that are only logged, because they are harmless or covered by another notice."""
 
 
-def problem_began(problem: Problem, me: str) -> Notice:
-    """Return the notice for a new problem detected by node `me`."""
+def problem_began(problem: Problem, local_name: str) -> Notice:
+    """Return the notice for a new problem detected by this node."""
     level: Literal["info", "warn", "error"] = "info"
     if problem.severity != "note":
         level = "error" if problem.severity == "bad" else "warn"
     code = problem.code
-    text = f"{problem.says} {problem.means}"
-    own = code in OWN_PROBLEMS
-    quiet = code in LOGGED_ONLY
-    node = me if own else problem.about
-    return Notice("problem_began", node, text, level=level, own=own, quiet=quiet)
+    message = f"{problem.says} {problem.means}"
+    is_own = code in OWN_PROBLEMS
+    is_quiet = code in LOGGED_ONLY
+    node = local_name if is_own else problem.about
+    return Notice("problem_began", node, message, level=level, own=is_own, quiet=is_quiet)
 
 
-def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
-    """Return the notice that a problem seen by node `me` was resolved after `seconds`."""
+def problem_ended(problem: Problem, local_name: str, duration_s: float) -> Notice:
+    """Return the notice that a problem seen by this node was resolved after `duration_s`."""
     code = problem.code
-    text = f"Resolved after {format_time(seconds)}: {problem.says}"
-    own = code in OWN_PROBLEMS
-    quiet = code in LOGGED_ONLY
-    node = me if own else problem.about
-    return Notice("problem_ended", node, text, own=own, quiet=quiet)
+    message = f"Resolved after {format_time(duration_s)}: {problem.says}"
+    is_own = code in OWN_PROBLEMS
+    is_quiet = code in LOGGED_ONLY
+    node = local_name if is_own else problem.about
+    return Notice("problem_ended", node, message, own=is_own, quiet=is_quiet)

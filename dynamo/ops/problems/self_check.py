@@ -59,7 +59,9 @@ class SelfCheck:
     startup_sources: Sequence[ProblemSource] = ()
     """Those of `features` whose problems can fail the readiness check."""
 
-    on_look: Callable[[Problem | None], None] = attrs.field(default=lambda why: None, kw_only=True)
+    on_look: Callable[[Problem | None], None] = attrs.field(
+        default=lambda problem: None, kw_only=True
+    )
     """Called after each periodic check with the problem that fails readiness, or None."""
 
     is_stopping: bool = attrs.field(default=False, init=False)
@@ -82,7 +84,8 @@ class SelfCheck:
     clock: Any = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.view, self.clock = self.kernel.cluster.view, self.kernel.env.reactor
+        self.view = self.kernel.cluster.view
+        self.clock = self.kernel.env.reactor
         self._checks = Repeater(self.clock, self._check_periodically)
         self._tasks = StallWatch(self.kernel.background.runner)
 
@@ -97,18 +100,20 @@ class SelfCheck:
 
     def problems(self) -> list[tuple[Problem, float]]:
         """Return the current problems, worst first, each with the Unix time it was first seen."""
-        seen = attrs.evolve(
+        snapshot = attrs.evolve(
             self.examiner.snapshot(self.redundancy.availability()),
             has_unavailable_data=self.redundancy.has_unavailable_data,
             has_failing_disks=self.redundancy.has_failing_disks,
             stalled=self._tasks.stalled(),
         )
         sources: list[ProblemSource] = [self.redundancy, *self.features]
-        found = find_problems(seen, (p for each in sources for p in each.problems()))
-        keys = [(problem.code, problem.about) for problem in found]
+        problems = find_problems(
+            snapshot, (problem for source in sources for problem in source.problems())
+        )
+        keys = [(problem.code, problem.about) for problem in problems]
         now = (self.kernel.env.wall_clock(), self.clock.seconds())
         self._since = {key: self._since.get(key, now) for key in keys}
-        return [(problem, self._since[key][0]) for problem, key in zip(found, keys, strict=True)]
+        return [(problem, self._since[key][0]) for problem, key in zip(problems, keys, strict=True)]
 
     def why_not_ready(self) -> Problem | None:
         """Return the worst problem that keeps this node from serving, or None if it is ready."""
@@ -135,26 +140,32 @@ class SelfCheck:
         that exits later is restarted, and does not fail the check.
         """
         if self.is_stopping:
-            says = (
+            message = (
                 "This node is shutting down. It keeps serving while its clients move to other "
                 "nodes."
             )
-            return Problem("stopping", "note", host_of(self.view.name), says, "", stops=True)
-        why = self.why_not_ready()
-        if why is None and (absent := self._awaited_processes()):
-            says = f"This node is still waiting for {format_names(map(format_process, absent))}."
-            return Problem("process_away", "warn", host_of(self.view.name), says, "", stops=True)
-        return why
+            return Problem("stopping", "note", host_of(self.view.name), message, "", stops=True)
+        problem = self.why_not_ready()
+        if problem is None and (absent := self._awaited_processes()):
+            message = f"This node is still waiting for {format_names(map(format_process, absent))}."
+            return Problem("process_away", "warn", host_of(self.view.name), message, "", stops=True)
+        return problem
 
     def _awaited_processes(self) -> list[str]:
         view = self.view
         if self._was_whole or not view.joined:
             return []
-        known = view.peers.by_name
-        others = (name for name in view.ring.members_of(host_of(view.name)) if name != view.name)
-        absent = [n for n in others if n not in known or not known[n].health.has_handshake]
-        dead = {disk.index for disk in self.kernel.env.disks.listed if disk.fault}
-        absent = [name for name in absent if index_of(name) not in dead]
+        peers = view.peers.by_name
+        other_processes = (
+            name for name in view.ring.members_of(host_of(view.name)) if name != view.name
+        )
+        absent = [
+            name
+            for name in other_processes
+            if name not in peers or not peers[name].health.has_handshake
+        ]
+        failed_disks = {disk.index for disk in self.kernel.env.disks.listed if disk.fault}
+        absent = [name for name in absent if index_of(name) not in failed_disks]
         self._was_whole = not absent
         return absent
 
@@ -165,15 +176,17 @@ class SelfCheck:
         yield from self.room.readings()
         yield from self.redundancy.readings()
         yield from self.examiner.speed.readings()
-        found = Counter((problem.code, problem.severity) for problem, _ in self.problems())
-        yield Gauge("problems", found, ("code", "severity"))
-        turns = {(name,): n for name, n in stalls.watch.counts.items()}
-        yield Gauge("long_turns", turns, ("name",), counter=True)
+        problem_counts = Counter((problem.code, problem.severity) for problem, _ in self.problems())
+        yield Gauge("problems", problem_counts, ("code", "severity"))
+        long_turns = {(name,): count for name, count in stalls.watch.counts.items()}
+        yield Gauge("long_turns", long_turns, ("name",), counter=True)
         faults = {(part,): health.faults[part] for part in ("check", "chunks", "store")}
         yield Gauge("disk_faults", faults, ("part",), counter=True)
         if certificates:
-            ends = {(use,): int(shown.expires) for use, shown in certificates.items()}
-            yield Gauge("certificate_end_seconds", ends, ("for",))
+            expiry_times = {
+                (use,): int(certificate.expires) for use, certificate in certificates.items()
+            }
+            yield Gauge("certificate_end_seconds", expiry_times, ("for",))
 
     async def _check_periodically(self) -> float:
         self._run_check()
@@ -193,13 +206,13 @@ class SelfCheck:
         self._look_at_tasks({code for code, _ in problems})
         self.view.is_disk_failing = any(problem.stops for problem in self._disk_problems())
         # Less serious problems are logged only if the next check still finds them.
-        lasting = self.clock.seconds() - LOOK_S
-        found = {
+        cutoff = self.clock.seconds() - LOOK_S
+        confirmed_problems = {
             key: problem
             for key, problem in problems.items()
-            if problem.severity == "bad" or self._since[key][1] <= lasting or key in self._told
+            if problem.severity == "bad" or self._since[key][1] <= cutoff or key in self._told
         }
-        self._announce_changes(found)
+        self._announce_changes(confirmed_problems)
         self.on_look(next((problem for problem in problems.values() if problem.stops), None))
 
     def _look_at_tasks(self, codes: set[str]) -> None:
@@ -210,30 +223,30 @@ class SelfCheck:
             codes.add("disk_full")
         self._tasks.look(codes)
 
-    def _announce_changes(self, found: Mapping[tuple[str, str], Problem]) -> None:
+    def _announce_changes(self, problems: Mapping[tuple[str, str], Problem]) -> None:
         """Announce the problems that appeared or were resolved since the last check."""
-        tell = self.kernel.env.journal.tell
-        codes = {code for code, _ in found}
-        me = host_of(self.view.name)
+        report = self.kernel.env.journal.tell
+        codes = {code for code, _ in problems}
+        host_name = host_of(self.view.name)
         announced = {
             key: (problem, self._told[key][1] if key in self._told else self._since[key][1])
-            for key, problem in found.items()
+            for key, problem in problems.items()
         }
-        for key, problem in found.items():
+        for key, problem in problems.items():
             if key not in self._told:
-                tell(problem_began(problem, me))
+                report(problem_began(problem, host_name))
         for key, (problem, since) in self._told.items():
-            if key not in found and codes & WORSE_FORMS.get(problem.code, frozenset()):
+            if key not in problems and codes & WORSE_FORMS.get(problem.code, frozenset()):
                 announced[key] = problem, since  # Escalated, not resolved.
-            elif key not in found:
-                tell(problem_ended(problem, me, self.clock.seconds() - since))
+            elif key not in problems:
+                report(problem_ended(problem, host_name, self.clock.seconds() - since))
         self._told = announced
 
     def _adopt_pauses(self) -> None:
         if self.view.joined and not self._has_adopted_pauses:
             self._has_adopted_pauses = True
-            adopting = adopt_pauses(self.kernel.background.runner, self.processes)
-            Deferred.fromCoroutine(adopting).addErrback(
+            adoption = adopt_pauses(self.kernel.background.runner, self.processes)
+            Deferred.fromCoroutine(adoption).addErrback(
                 lambda failure: log.failure(
                     "Could not read the paused tasks of this node's other processes", failure
                 )

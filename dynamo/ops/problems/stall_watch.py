@@ -32,9 +32,13 @@ class StallWatch:
 
     def stalled(self) -> dict[str, str]:
         """Return the stalled tasks with their last failure, which is "" if a step hangs."""
-        looks_max = STALLED_S / LOOK_S
-        return {name: w.why for name, (w, looks) in self._unchanged.items() if looks > looks_max}
+        checks_max = STALLED_S / LOOK_S
+        return {
+            name: work.why
+            for name, (work, checks) in self._unchanged.items()
+            if checks > checks_max
+        }
 
     def _count_looks(self, work: UnfinishedWork) -> int:
-        before, looks = self._unchanged.get(work.name, (work, 0))
-        return looks if before.progress == work.progress else 0
+        previous, checks = self._unchanged.get(work.name, (work, 0))
+        return checks if previous.progress == work.progress else 0

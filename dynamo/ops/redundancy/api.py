@@ -64,21 +64,21 @@ class RedundancyApi:
     @describe("Cluster", query=PARAMETERS, answers={200: _Redundancy})
     async def get_redundancy(self, request: Request) -> Answer:
         """Ask all nodes, and get the number of healthy, degraded and unavailable partitions."""
-        lists = read_query(request, PARAMETERS).get("partitions", "false")
-        if lists not in ("true", "false"):
+        partitions_flag = read_query(request, PARAMETERS).get("partitions", "false")
+        if partitions_flag not in ("true", "false"):
             raise BadRequest("bad_parameter", "partitions must be true or false.")
         survey = await self.watch.refresh()
-        lost = (each for report in survey.reports.values() for each in report.lost)
-        content = _Redundancy(
+        lost_files = (loss for report in survey.reports.values() for loss in report.lost)
+        redundancy = _Redundancy(
             state=survey.grade.state,
             spare=survey.durability,
             partitions=survey.counts,
             reasons=list_reasons(survey),
             settled=is_settled(survey),
-            files_lost=any(each.bucket_id in survey.bucket_names for each in lost),
+            files_lost=any(loss.bucket_id in survey.bucket_names for loss in lost_files),
             tolerance=count_tolerated_failures(survey),
             unavailable_buckets=survey.unavailable_buckets,
         )
-        if lists == "true":
-            content.by_partition = [_PartitionRedundancy(*grade) for grade in survey.partitions]
-        return json_answer(content)
+        if partitions_flag == "true":
+            redundancy.by_partition = [_PartitionRedundancy(*grade) for grade in survey.partitions]
+        return json_answer(redundancy)

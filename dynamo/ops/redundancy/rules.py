@@ -26,9 +26,9 @@ def list_reasons(survey: Survey) -> list[str]:
     """Return sentences that say why not all partitions are healthy."""
     if survey.grade.state == "healthy":
         return []
-    lost = [problem.says for problem in _lost_files(survey)]
-    known = [*_down(survey), *_gaps(survey), *_missing_fragments(survey), *_hints(survey)]
-    return [*lost, *known, *_doubts(survey), *_older(survey)]
+    loss_reasons = [problem.says for problem in _lost_files(survey)]
+    gap_reasons = [*_down(survey), *_gaps(survey), *_missing_fragments(survey), *_hints(survey)]
+    return [*loss_reasons, *gap_reasons, *_doubts(survey), *_older(survey)]
 
 
 def count_tolerated_failures(survey: Survey) -> FailureTolerance:
@@ -50,50 +50,58 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
     """Yield the problems found by a redundancy survey. Down members are reported separately."""
     if survey.grade.state == "healthy":
         return
-    lost = list(_lost_files(survey))
-    yield from lost
+    loss_problems = list(_lost_files(survey))
+    yield from loss_problems
     for bucket_id, grade in survey.coded_buckets.items():
-        is_lost = any(problem.about == survey.bucket_names[bucket_id] for problem in lost)
+        is_lost = any(problem.about == survey.bucket_names[bucket_id] for problem in loss_problems)
         if grade.state in ("degraded", "unavailable") and not is_lost:
             yield from _fragments_missing(survey, bucket_id, grade)
-    is_explained = lost or any(g.state == "unavailable" for g in survey.coded_buckets.values())
+    is_explained = loss_problems or any(
+        grade.state == "unavailable" for grade in survey.coded_buckets.values()
+    )
     if survey.without_replica and not is_explained:
         yield _unavailable(survey)
-    means = "The affected files survive fewer failures than configured until this is resolved."
+    impact = "The affected files survive fewer failures than configured until this is resolved."
     # `dynamo wait` does not return while a member is down.
-    first = _END_OUTAGE if survey.down else _WAIT
-    if gaps := " ".join(_gaps(survey, [problem.about for problem in lost])):
-        yield Problem("redundancy_degraded", "warn", CLUSTER, gaps, means, (first, _RESUME))
+    first_remedy = _END_OUTAGE if survey.down else _WAIT
+    if gaps := " ".join(_gaps(survey, [problem.about for problem in loss_problems])):
+        yield Problem("redundancy_degraded", "warn", CLUSTER, gaps, impact, (first_remedy, _RESUME))
     elif hints := " ".join(_hints(survey)):
-        yield Problem("redundancy_degraded", "note", CLUSTER, hints, means, (first,))
-    means = "Files may have fewer replicas or fragments than configured."
-    if doubts := " ".join(_doubts(survey)):
-        says = f"Redundancy is unknown. {doubts}"
-        yield Problem("redundancy_unknown", "warn", CLUSTER, says, means, (first, _RESUME))
-    elif older := " ".join(_older(survey)):
-        says = f"Redundancy is unknown. {older}"
-        finish = Remedy("Finish the upgrade.")
-        yield Problem("redundancy_unknown", "note", CLUSTER, says, means, (finish,))
+        yield Problem("redundancy_degraded", "note", CLUSTER, hints, impact, (first_remedy,))
+    impact = "Files may have fewer replicas or fragments than configured."
+    if unverified := " ".join(_doubts(survey)):
+        message = f"Redundancy is unknown. {unverified}"
+        yield Problem(
+            "redundancy_unknown", "warn", CLUSTER, message, impact, (first_remedy, _RESUME)
+        )
+    elif old_releases := " ".join(_older(survey)):
+        message = f"Redundancy is unknown. {old_releases}"
+        upgrade_remedy = Remedy("Finish the upgrade.")
+        yield Problem("redundancy_unknown", "note", CLUSTER, message, impact, (upgrade_remedy,))
 
 
-def _sentence(start: str, members: Iterable[str]) -> Iterator[str]:
+def _sentence(prefix: str, members: Iterable[str]) -> Iterator[str]:
     if names := {format_member(name) for name in members}:
-        yield f"{start} {format_names(names)}."
+        yield f"{prefix} {format_names(names)}."
 
 
 def _down(survey: Survey) -> Iterator[str]:
     return _sentence("Down or unreachable:", survey.down)
 
 
-def _gaps(survey: Survey, with_loss: Container[str] = ()) -> Iterator[str]:
+def _gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[str]:
     reports = survey.reports.items()
-    filling = [name for name, report in reports if report.incomplete]
-    filling += [name for name, is_filled in survey.older.items() if not is_filled]
-    hinted = {name for _, report in reports for name in report.hints}
-    filling += [name for name, report in reports if report.behind and name not in hinted]
-    yield from _sentence("Replicas have yet to be copied to", filling)
-    yield from _sentence("A disk is failing on", (n for n, report in reports if report.is_failing))
-    if buckets := _affected_buckets(survey, with_loss, is_coded=False):
+    incomplete_members = [name for name, report in reports if report.incomplete]
+    incomplete_members += [name for name, is_filled in survey.older.items() if not is_filled]
+    hint_targets = {name for _, report in reports for name in report.hints}
+    incomplete_members += [
+        name for name, report in reports if report.behind and name not in hint_targets
+    ]
+    yield from _sentence("Replicas have yet to be copied to", incomplete_members)
+    yield from _sentence(
+        "A disk is failing on", (name for name, report in reports if report.is_failing)
+    )
+    if buckets := _affected_buckets(survey, buckets_with_loss, is_coded=False):
         yield f"Files in {buckets} have damaged or unreadable replicas."
 
 
@@ -102,13 +110,15 @@ def _missing_fragments(survey: Survey) -> Iterator[str]:
         yield f"Erasure-coded files in {buckets} lack fragments."
 
 
-def _affected_buckets(survey: Survey, skipped: Container[str] = (), *, is_coded: bool) -> str:
+def _affected_buckets(
+    survey: Survey, skipped_buckets: Container[str] = (), *, is_coded: bool
+) -> str:
     names = {
         repr(survey.bucket_names[finding.bucket_id])
         for finding, grade in survey.findings
         if finding.is_coded == is_coded
         and grade.state in ("degraded", "unavailable")
-        and survey.bucket_names[finding.bucket_id] not in skipped
+        and survey.bucket_names[finding.bucket_id] not in skipped_buckets
     }
     return format_names(names) if names else ""
 
@@ -121,11 +131,13 @@ def _hints(survey: Survey) -> Iterator[str]:
 def _doubts(survey: Survey) -> Iterator[str]:
     if not survey.ring.members:
         yield "This node does not know the ring yet."
-    for name, why in list(survey.unverified.items())[:EXAMPLES_MAX]:
-        yield f"{format_member(name)} {why}."
-    comparing = (name for name, report in survey.reports.items() if report.uncompared)
-    checking = {*survey.outdated, *comparing} - survey.unverified.keys()
-    yield from _sentence("The inventory of replicas and fragments has not finished on", checking)
+    for name, reason in list(survey.unverified.items())[:EXAMPLES_MAX]:
+        yield f"{format_member(name)} {reason}."
+    uncompared_members = (name for name, report in survey.reports.items() if report.uncompared)
+    pending_members = {*survey.outdated, *uncompared_members} - survey.unverified.keys()
+    yield from _sentence(
+        "The inventory of replicas and fragments has not finished on", pending_members
+    )
 
 
 def _older(survey: Survey) -> Iterator[str]:
@@ -133,63 +145,78 @@ def _older(survey: Survey) -> Iterator[str]:
 
 
 def _unavailable(survey: Survey) -> Problem:
-    where = f"{survey.without_replica} of {survey.ring.partitions} partitions"
-    says = " ".join([f"Files in {where} have no readable replica.", *_down(survey)])
+    partition_share = f"{survey.without_replica} of {survey.ring.partitions} partitions"
+    message = " ".join([f"Files in {partition_share} have no readable replica.", *_down(survey)])
     remedy = Remedy("List the files, and fix the read errors that this shows.", "dynamo scrub")
-    means = "They are not lost while the disks with their replicas exist."
+    impact = "They are not lost while the disks with their replicas exist."
     return Problem(
-        "partitions_unreadable", "bad", CLUSTER, says, means, (_START if survey.down else remedy,)
+        "partitions_unreadable",
+        "bad",
+        CLUSTER,
+        message,
+        impact,
+        (_START if survey.down else remedy,),
     )
 
 
 def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterator[Problem]:
     bucket = survey.bucket_names[bucket_id]
-    has_findings = any(each.bucket_id == bucket_id for each, _ in survey.findings)
+    has_findings = any(finding.bucket_id == bucket_id for finding, _ in survey.findings)
     if survey.schemes[bucket_id].k == 1 and not has_findings:
         return  # The fragments are replicas on the owners, and `copies_missing` covers these.
-    says = " ".join([f"Erasure-coded files in bucket {bucket!r} lack fragments.", *_down(survey)])
-    means = f"They survive the loss of {format_count(max(grade.spare, 0), 'more node')}."
+    message = " ".join(
+        [f"Erasure-coded files in bucket {bucket!r} lack fragments.", *_down(survey)]
+    )
+    impact = f"They survive the loss of {format_count(max(grade.spare, 0), 'more node')}."
     if grade.state == "unavailable":
-        means = "Some of them cannot be read now."
+        impact = "Some of them cannot be read now."
     elif grade.spare <= 0:
-        means = "Some of them may be lost with one more disk."
+        impact = "Some of them may be lost with one more disk."
     remedies: tuple[Remedy, ...] = (_WAIT, _RESUME)
     if survey.down:
-        give_up = Remedy("Replace or remove a node or disk that is permanently lost.")
-        remedies = (_START,) if grade.state == "unavailable" else (_START, give_up)
+        replace_remedy = Remedy("Replace or remove a node or disk that is permanently lost.")
+        remedies = (_START,) if grade.state == "unavailable" else (_START, replace_remedy)
     severity: Severity = "warn" if grade.spare > 0 else "bad"
-    yield Problem("fragments_missing", severity, bucket, says, means, remedies)
+    yield Problem("fragments_missing", severity, bucket, message, impact, remedies)
 
 
 def _lost_files(survey: Survey) -> Iterator[Problem]:
     by_bucket: dict[tuple[str, bytes], list[LostFiles]] = {}
-    for lost in (each for report in survey.reports.values() for each in report.lost):
-        if lost.bucket_id in survey.bucket_names:
-            by_bucket.setdefault((survey.bucket_names[lost.bucket_id], lost.bucket_id), []).append(
-                lost
-            )
+    for lost_files in (loss for report in survey.reports.values() for loss in report.lost):
+        if lost_files.bucket_id in survey.bucket_names:
+            by_bucket.setdefault(
+                (survey.bucket_names[lost_files.bucket_id], lost_files.bucket_id), []
+            ).append(lost_files)
     for (bucket, bucket_id), reports in sorted(by_bucket.items()):
         generation = survey.deleted_buckets.get(bucket_id)
         kind = "bucket" if generation is None else "the deleted bucket"
-        keys = {key.partition(b"\0")[0] for each in reports for key in each.examples}
-        count = max(len(keys), *(each.count for each in reports))
-        named = ", ".join(repr(key.decode(errors="replace")) for key in sorted(keys)[:EXAMPLES_MAX])
-        says = (
-            f"Too few intact replicas or fragments are left of at least "
-            f"{format_count(count, 'file')} in {kind} {bucket!r}, such as {named}."
+        keys = {key.partition(b"\0")[0] for loss in reports for key in loss.examples}
+        count = max(len(keys), *(loss.count for loss in reports))
+        examples = ", ".join(
+            repr(key.decode(errors="replace")) for key in sorted(keys)[:EXAMPLES_MAX]
         )
-        means = "These files, or versions of them, cannot be read."
-        yield Problem("files_lost", "bad", bucket, says, means, _loss_remedies(bucket, generation))
+        message = (
+            f"Too few intact replicas or fragments are left of at least "
+            f"{format_count(count, 'file')} in {kind} {bucket!r}, such as {examples}."
+        )
+        impact = "These files, or versions of them, cannot be read."
+        yield Problem(
+            "files_lost", "bad", bucket, message, impact, _loss_remedies(bucket, generation)
+        )
 
 
 def _loss_remedies(bucket: str, deleted_generation: int | None) -> tuple[Remedy, ...]:
     if deleted_generation is not None:
-        which = f"{quote(bucket)} --id {deleted_generation}"
+        arguments = f"{quote(bucket)} --id {deleted_generation}"
         return (
-            Remedy("If the bucket is no longer needed, purge it.", f"dynamo bucket purge {which}"),
-            Remedy("Otherwise restore it, and then its files.", f"dynamo bucket undelete {which}"),
+            Remedy(
+                "If the bucket is no longer needed, purge it.", f"dynamo bucket purge {arguments}"
+            ),
+            Remedy(
+                "Otherwise restore it, and then its files.", f"dynamo bucket undelete {arguments}"
+            ),
         )
-    restore = f"dynamo backup restore FOLDER {quote(bucket)}"
+    restore_command = f"dynamo backup restore FOLDER {quote(bucket)}"
     return (
         Remedy("List all lost files.", f"dynamo scrub --bucket {quote(bucket)}"),
         Remedy(
@@ -197,6 +224,6 @@ def _loss_remedies(bucket: str, deleted_generation: int | None) -> tuple[Remedy,
             "chunks.",
             "dynamo disk salvage NODE FOLDER",
         ),
-        Remedy("Otherwise upload the files again, or restore a backup.", restore),
+        Remedy("Otherwise upload the files again, or restore a backup.", restore_command),
         Remedy("Or delete each lost file.", f"dynamo rm {quote(bucket)}/FILE"),
     )

@@ -22,8 +22,11 @@ from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem
 from dynamo.ops.redundancy.rules import count_tolerated_failures, find_problems
 
-INTERVAL_S, INTERVAL_PER_MEMBER_S = 2.0, 0.1
-"""The interval between background surveys: a fixed minimum, and its scaling with cluster size."""
+INTERVAL_S = 2.0
+"""The minimum interval between background surveys."""
+
+INTERVAL_PER_MEMBER_S = 0.1
+"""How the interval scales with cluster size."""
 
 BUCKETS_MAX = 1000
 """The number of unavailable buckets that the metrics name."""
@@ -48,14 +51,14 @@ class RedundancyWatch:
     _running: int = 0
 
     async def refresh(self) -> Survey:
-        began = self.clock.seconds()
+        started_at = self.clock.seconds()
         self._running += 1
         try:
             survey = await self.redundancy.survey()
         finally:
             self._running -= 1
-        if began >= self._began:
-            self._began = began
+        if started_at >= self._began:
+            self._began = started_at
             self._keep(survey)
         return survey
 
@@ -75,8 +78,10 @@ class RedundancyWatch:
         view = self.redundancy.view
         locator = self.redundancy.locator
         watches_holders = is_first(view.name) and bool(locator.coded.schemes())
-        is_short = watches_holders and not all(view.is_healthy(m.name) for m in view.ring.members)
-        if self._problems or is_short or self.redundancy.inventory.last.findings:
+        is_degraded = watches_holders and not all(
+            view.is_healthy(m.name) for m in view.ring.members
+        )
+        if self._problems or is_degraded or self.redundancy.inventory.last.findings:
             self.refresh_soon()
         elif self._age() > 5 and self._survey is not None and self._survey.reports:
             self._survey = None  # An old "healthy" must not be shown.
@@ -111,14 +116,18 @@ class RedundancyWatch:
     def readings(self) -> Iterable[Gauge]:
         survey = self._current()
         yield Gauge(
-            "redundancy_partitions", {(state,): n for state, n in survey.counts.items()}, ("state",)
+            "redundancy_partitions",
+            {(state,): count for state, count in survey.counts.items()},
+            ("state",),
         )
         yield Gauge("redundancy_spare", {(): survey.durability})
         yield Gauge("redundancy_availability_spare", {(): self.tolerance().availability})
-        failing = survey.unavailable_buckets.items()
-        counts = {(kind,): len(names) for kind, names in failing}
+        failing_buckets = survey.unavailable_buckets.items()
+        counts = {(kind,): len(names) for kind, names in failing_buckets}
         yield Gauge("redundancy_unavailable_buckets", counts, ("operation",))
-        buckets = {(name, kind): 1 for kind, names in failing for name in names[:BUCKETS_MAX]}
+        buckets = {
+            (name, kind): 1 for kind, names in failing_buckets for name in names[:BUCKETS_MAX]
+        }
         yield Gauge("bucket_unavailable", buckets, ("bucket", "operation"))
 
     def _reports(self) -> Mapping[str, MemberReport]:
@@ -126,12 +135,13 @@ class RedundancyWatch:
 
     def _age(self) -> float:
         """Return the age of the last survey as a multiple of the refresh interval."""
-        members = len(self.redundancy.view.ring.members)
-        interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * members)
+        member_count = len(self.redundancy.view.ring.members)
+        interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * member_count)
         return (self.clock.seconds() - self._began) / interval_s
 
     def _keep(self, survey: Survey) -> None:
-        self._survey, self._revision = survey, self.redundancy.view.revision
+        self._survey = survey
+        self._revision = self.redundancy.view.revision
         self._problems = list(find_problems(survey))
 
     def _current(self) -> Survey:

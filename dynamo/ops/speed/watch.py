@@ -65,24 +65,24 @@ class SpeedWatch:
         """Update the report and probe members that seem slow. A healthy cluster sends nothing."""
         self._judge()
         view = self.kernel.cluster.view
-        known = self.kernel.cluster.view.peers.by_name
+        peers = self.kernel.cluster.view.peers.by_name
         self._round_trips = {
             name: (*dict.fromkeys((*self._round_trips.get(name, ()), peer.hello_times)),)[
                 -ROUND_TRIPS:
             ]
-            for name, peer in known.items()
+            for name, peer in peers.items()
             if peer.info is not None
         }
-        doubted = [name for name, peer in known.items() if self._seems_slow(peer)]
-        if len(doubted) > 2 and view.patience_s() > SLOW_ANSWER_S:
+        suspects = [name for name, peer in peers.items() if self._seems_slow(peer)]
+        if len(suspects) > 2 and view.patience_s() > SLOW_ANSWER_S:
             # The whole cluster is busy, and more probes would only add to its load.
-            view.ask_again(min(doubted, key=lambda name: known[name].hello_times))
-        elif doubted or (self.report.sync or 0.0) >= UNLIKE_SYNC_S:
+            view.ask_again(min(suspects, key=lambda name: peers[name].hello_times))
+        elif suspects or (self.report.sync or 0.0) >= UNLIKE_SYNC_S:
             # Probe some other members as a baseline, least recently measured first.
-            others = sorted(
-                known.keys() - doubted, key=lambda name: (known[name].hello_times, name)
+            baseline = sorted(
+                peers.keys() - suspects, key=lambda name: (peers[name].hello_times, name)
             )
-            for name in (*doubted[:ASKED_MAX], *others[:2]):
+            for name in (*suspects[:ASKED_MAX], *baseline[:2]):
                 view.ask_again(name)
 
     def report_of(self, peer: PeerState) -> SpeedReport:
@@ -92,10 +92,14 @@ class SpeedWatch:
 
     def round_trip_s(self, peer: PeerState) -> float | None:
         """Return a member's minimum recent round-trip time, or None until slowness is confirmed."""
-        trips = self._round_trips.get(peer.member.name, ())
-        times = [ended - began for began, ended in trips if self._now() - ended < KEPT_S]
-        shortest = min(times, default=SLOW_ANSWER_S)
-        return shortest if shortest < SLOW_ANSWER_S or len(times) == ROUND_TRIPS else None
+        round_trips = self._round_trips.get(peer.member.name, ())
+        durations = [
+            received_at - sent_at
+            for sent_at, received_at in round_trips
+            if self._now() - received_at < KEPT_S
+        ]
+        shortest_s = min(durations, default=SLOW_ANSWER_S)
+        return shortest_s if shortest_s < SLOW_ANSWER_S or len(durations) == ROUND_TRIPS else None
 
     def takes_connections(self, peer: PeerState) -> bool:
         """Return True if a member has accepted a connection since it became unresponsive."""
@@ -115,10 +119,10 @@ class SpeedWatch:
             yield Gauge("disk_sync_seconds", {(): self.report.sync})
 
     def _seems_slow(self, peer: PeerState) -> bool:
-        reported = self.report_of(peer)
-        (began, ended) = peer.hello_times
+        report = self.report_of(peer)
+        (sent_at, received_at) = peer.hello_times
         return peer.is_running and bool(
-            reported.stalls or reported.slow_disk or ended - began >= SLOW_ANSWER_S
+            report.stalls or report.slow_disk or received_at - sent_at >= SLOW_ANSWER_S
         )
 
     def _now(self) -> float:
@@ -127,38 +131,42 @@ class SpeedWatch:
 
     def _await_beat(self, times: CpuTimes) -> None:
         self._step = (self._step + _GOLDEN) % 1
-        seconds = BEAT_S[0] + self._step * (BEAT_S[1] - BEAT_S[0])
+        interval_s = BEAT_S[0] + self._step * (BEAT_S[1] - BEAT_S[0])
         self._timer = self.kernel.env.reactor.callLater(
-            seconds, self._beat, self._now(), seconds, times
+            interval_s, self._beat, self._now(), interval_s, times
         )
 
-    def _beat(self, began: float, seconds: float, before: CpuTimes) -> None:
-        elapsed = self._now() - began
+    def _beat(self, scheduled_at: float, interval_s: float, previous_times: CpuTimes) -> None:
+        elapsed = self._now() - scheduled_at
         times = self.kernel.env.processor_times()
-        beat = Beat(
-            elapsed, elapsed - seconds, *(a - b for a, b in zip(times, before, strict=True))
+        sample = Beat(
+            elapsed,
+            elapsed - interval_s,
+            *(current - previous for current, previous in zip(times, previous_times, strict=True)),
         )
-        self._meter.add(beat)
+        self._meter.add(sample)
         self._await_beat(times)
-        if beat.lost >= LATE_S:
-            self._lost_s += beat.lost
+        if sample.lost >= LATE_S:
+            self._lost_s += sample.lost
             self._judge()
 
     def _judge(self) -> None:
         cluster = self.kernel.cluster
         report = self._meter.judge()
         syncs = self.kernel.storage.disk.health.syncs.items()
-        usual = [
+        latencies = [
             (seconds, folder) for folder, times in syncs if (seconds := times.usual_s) is not None
         ]
-        if usual:
-            seconds, folder = max(usual)
+        if latencies:
+            seconds, folder = max(latencies)
             host = host_of(cluster.view.name)
             peers = cluster.view.peers.by_name.items()
-            reported = (self.report_of(peer).sync for name, peer in peers if host_of(name) != host)
+            peer_syncs = (
+                self.report_of(peer).sync for name, peer in peers if host_of(name) != host
+            )
             # A stalled process also stalls its disk thread, which inflates sync latency.
             is_slow = not report.stalls and is_sync_slow(
-                seconds, [s for s in reported if s is not None]
+                seconds, [sync_s for sync_s in peer_syncs if sync_s is not None]
             )
             report = replace(report, sync=round(seconds, 5), slow_disk=folder if is_slow else "")
         cluster.identity.speed = report

@@ -16,51 +16,60 @@ SENTENCES_MAX = 4
 """The number of differently affected groups of buckets that a message describes."""
 
 
-def describe_failures(seen: Snapshot) -> str:
+def describe_failures(snapshot: Snapshot) -> str:
     """Return sentences that say which buckets cannot be read, written or listed, or ""."""
-    total = seen.partitions.whole + seen.partitions.short + seen.partitions.unreadable
+    total = snapshot.partitions.whole + snapshot.partitions.short + snapshot.partitions.unreadable
     by_effect: dict[str, list[str]] = {}
-    groups = sorted(seen.availability.groups, key=lambda group: -len(group.prospect.unreadable))
+    groups = sorted(snapshot.availability.groups, key=lambda group: -len(group.prospect.unreadable))
     for group in groups:
         if group.names and group.prospect.spare < 0:
             by_effect.setdefault(_describe_effect(group.prospect, total), []).extend(group.names)
     effects = list(by_effect.items())
-    sentences = [f"In {_name_buckets(names)}, {each}." for each, names in effects[:SENTENCES_MAX]]
-    if others := [name for _, names in effects[SENTENCES_MAX:] for name in names]:
-        sentences.append(f"Requests also fail in {_name_buckets(others)}.")
+    sentences = [
+        f"In {_name_buckets(names)}, {effect}." for effect, names in effects[:SENTENCES_MAX]
+    ]
+    if other_buckets := [name for _, names in effects[SENTENCES_MAX:] for name in names]:
+        sentences.append(f"Requests also fail in {_name_buckets(other_buckets)}.")
     return " ".join(sentences)
 
 
-def describe_successes(seen: Snapshot, may_lose_files: bool) -> str:
+def describe_successes(snapshot: Snapshot, may_lose_files: bool) -> str:
     """Return a sentence that says what still works while a node is down, or "" if in doubt."""
-    availability = seen.availability
-    is_faulty = seen.has_unavailable_data or seen.has_failing_disks
-    if not seen.joined or seen.alive < seen.needed or availability.spare < 0 or is_faulty:
+    availability = snapshot.availability
+    is_faulty = snapshot.has_unavailable_data or snapshot.has_failing_disks
+    if (
+        not snapshot.joined
+        or snapshot.alive < snapshot.needed
+        or availability.spare < 0
+        or is_faulty
+    ):
         return ""
-    if seen.serves_s3 and any(group.fails_if_strict for group in availability.groups):
+    if snapshot.serves_s3 and any(group.fails_if_strict for group in availability.groups):
         return "Some S3 requests fail, because they need a strict quorum. Others still succeed."
     if any(group.prospect.may_miss_writes for group in availability.groups):
         return "Requests still succeed, but reads may miss recent writes."
     return "Requests still succeed." if may_lose_files else "All data is still available."
 
 
-def list_reliefs(seen: Snapshot) -> Iterator[Remedy]:
+def list_reliefs(snapshot: Snapshot) -> Iterator[Remedy]:
     """Yield the smaller quorums that restore requests, each with its price and its undoing."""
-    by_relief: dict[QuorumRelief, list[str]] = {}
-    for group in seen.availability.groups:
+    buckets_by_relief: dict[QuorumRelief, list[str]] = {}
+    for group in snapshot.availability.groups:
         for relief in group.reliefs if group.names else ():
-            by_relief.setdefault(relief, []).extend(group.names)
-    for relief, names in sorted(by_relief.items())[:SENTENCES_MAX]:
-        restored = "reads and listings" if relief.option == "r" else "writes"
-        goal = f"To restore {restored} in {_name_buckets(names)} now"
-        if not seen.availability.can_change_buckets:
-            how = f"add ?{relief.option}={relief.replicas} to requests, which S3 clients cannot do"
-            yield Remedy(f"{goal}, {how}. {_describe_price(relief)}")
+            buckets_by_relief.setdefault(relief, []).extend(group.names)
+    for relief, names in sorted(buckets_by_relief.items())[:SENTENCES_MAX]:
+        operations = "reads and listings" if relief.option == "r" else "writes"
+        goal = f"To restore {operations} in {_name_buckets(names)} now"
+        if not snapshot.availability.can_change_buckets:
+            advice = (
+                f"add ?{relief.option}={relief.replicas} to requests, which S3 clients cannot do"
+            )
+            yield Remedy(f"{goal}, {advice}. {_describe_price(relief)}")
             continue
         command = f"dynamo bucket set {quote(min(names))} --{relief.option}"
-        each = " of each" if len(names) > 1 else ""
+        plural_suffix = " of each" if len(names) > 1 else ""
         yield Remedy(
-            f"{goal}, lower the quorum{each}. {_describe_price(relief)}",
+            f"{goal}, lower the quorum{plural_suffix}. {_describe_price(relief)}",
             f"{command} {relief.replicas}",
         )
         yield Remedy(
@@ -76,12 +85,15 @@ def format_share(count: int, total: int) -> str:
 
 def _describe_effect(prospect: Prospect, partitions: int) -> str:
     """Return a clause such as "about 20 % of reads and writes fail, and listings fail"."""
-    by_count: dict[int, list[str]] = {}
-    for kind, failing in (("reads", prospect.unreadable), ("writes", prospect.unwritable)):
-        if failing:
-            by_count.setdefault(len(failing), []).append(kind)
+    kinds_by_count: dict[int, list[str]] = {}
+    for kind, failures in (
+        ("reads", prospect.unreadable),
+        ("writes", prospect.unwritable),
+    ):
+        if failures:
+            kinds_by_count.setdefault(len(failures), []).append(kind)
     clauses = []
-    for count, kinds in by_count.items():
+    for count, kinds in kinds_by_count.items():
         share = "all" if count == partitions else f"about {format_share(count, partitions)} of"
         clauses.append(f"{share} {' and '.join(kinds)} fail")
     if not prospect.can_list:
@@ -90,11 +102,11 @@ def _describe_effect(prospect: Prospect, partitions: int) -> str:
 
 
 def _describe_price(relief: QuorumRelief) -> str:
-    stale = "A read may then return an outdated or deleted file, or miss a new one."
+    stale_warning = "A read may then return an outdated or deleted file, or miss a new one."
     if relief.option == "r":
-        return stale if relief.is_stale else "Reads still see every acknowledged write."
-    fragile = f"A write may then be lost with {format_count(relief.replicas, 'disk')}."
-    return f"{fragile} {stale}" if relief.is_stale else fragile
+        return stale_warning if relief.is_stale else "Reads still see every acknowledged write."
+    loss_warning = f"A write may then be lost with {format_count(relief.replicas, 'disk')}."
+    return f"{loss_warning} {stale_warning}" if relief.is_stale else loss_warning
 
 
 def _name_buckets(names: Sequence[str]) -> str:

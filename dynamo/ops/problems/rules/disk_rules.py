@@ -20,156 +20,169 @@ LOW_BYTES = 2 * 10**9
 data."""
 
 
-def disk_problems(seen: Snapshot) -> Iterator[Problem]:
-    yield from _failures(seen)
-    yield from _space_problems(seen)
-    yield from _damages(seen)
-    yield from _set_aside(seen)
+def disk_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    yield from _failures(snapshot)
+    yield from _space_problems(snapshot)
+    yield from _damages(snapshot)
+    yield from _set_aside(snapshot)
 
 
-def _the_disk(disk: DiskState, me: str) -> str:
-    return f"The disk {disk.where} of {me}" if disk.is_listed else f"The disk of {me}"
+def _the_disk(disk: DiskState, node: str) -> str:
+    return f"The disk {disk.where} of {node}" if disk.is_listed else f"The disk of {node}"
 
 
-def _failures(seen: Snapshot) -> Iterator[Problem]:
-    disk = seen.disk
-    me = seen.name
-    means = f"{me} cannot store anything{' on it' * disk.is_listed}."
-    if seen.neighbours:
-        means += " Other nodes store its writes as hints."
-    repair = Remedy(
+def _failures(snapshot: Snapshot) -> Iterator[Problem]:
+    disk = snapshot.disk
+    node = snapshot.name
+    impact = f"{node} cannot store anything{' on it' * disk.is_listed}."
+    if snapshot.neighbours:
+        impact += " Other nodes store its writes as hints."
+    repair_remedy = Remedy(
         "Move the directory back if it was moved, or mount or repair the disk. Restart the node "
         "if the problem persists."
     )
-    move = Remedy(
-        f"If the disk is broken, stop {me}, copy what can be read of its data directory to a new "
+    move_remedy = Remedy(
+        f"If the disk is broken, stop {node}, copy what can be read of its data directory to a new "
         "disk, and start it there. The node then repairs the damaged data. Keep the old disk "
         "until then."
     )
-    look = Remedy("Check the system log for disk errors.", "dmesg | tail")
+    log_remedy = Remedy("Check the system log for disk errors.", "dmesg | tail")
     # For one of several disks, `disk_away` says how to replace it.
-    remedies = (look,) if disk.is_listed else (repair, move)
+    remedies = (log_remedy,) if disk.is_listed else (repair_remedy, move_remedy)
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
-        says = f"{_the_disk(disk, me)} is failing: {fault}"
-        yield Problem("disk_fails", severity, me, says, means, remedies, stops=True)
+        message = f"{_the_disk(disk, node)} is failing: {fault}"
+        yield Problem("disk_fails", severity, node, message, impact, remedies, stops=True)
     if disk.silent_s:
-        says = f"{_the_disk(disk, me)} is unresponsive."
-        yield Problem("disk_hangs", severity, me, says, means, (look,), stops=True)
+        message = f"{_the_disk(disk, node)} is unresponsive."
+        yield Problem("disk_hangs", severity, node, message, impact, (log_remedy,), stops=True)
 
 
-def _space_problems(seen: Snapshot) -> Iterator[Problem]:
-    disk = seen.disk
-    me = seen.name
-    make_room = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.where}'")
-    inodes = ""
+def _space_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    disk = snapshot.disk
+    node = snapshot.name
+    space_remedy = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.where}'")
+    inode_note = ""
     if disk.inodes_free < LOW_SHARE * disk.inodes:
-        inodes = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
-        make_room = Remedy(
+        inode_note = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
+        space_remedy = Remedy(
             "Each chunk of a file takes one inode. Delete files, add a disk or a node, or move the "
             "data to a file system with more inodes, such as XFS.",
             f"df -i '{disk.where}'",
         )
     if disk.limit:
-        means = f"{disk.limit} {me} cannot store new files. It still serves reads and deletes."
-        more = Remedy(
+        impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
+        limit_remedy = Remedy(
             "Raise the virtual address space limit (`ulimit -v`, `LimitAS`) if there is one, and "
             "restart. Otherwise add a node, or use a kernel with a larger address space."
         )
         yield Problem(
-            "disk_full", "bad", me, f"The store of {me} is full.", means, (more,), stops=True
+            "disk_full",
+            "bad",
+            node,
+            f"The store of {node} is full.",
+            impact,
+            (limit_remedy,),
+            stops=True,
         )
     elif disk.full:
-        means = (
-            f"{me} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
+        impact = (
+            f"{node} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
             f"deletes, because it reserves the last {format_size(disk.reserve)} of free space for "
             "that."
         )
-        says = f"{_the_disk(disk, me)} is full.{inodes}"
-        yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)
-    elif says := _early_warning(disk, me):
-        says += inodes
-        yield Problem("disk_fills", "warn", me, says, "No file is affected yet.", (make_room,))
+        message = f"{_the_disk(disk, node)} is full.{inode_note}"
+        yield Problem("disk_full", "bad", node, message, impact, (space_remedy,), stops=True)
+    elif message := _early_warning(disk, node):
+        message += inode_note
+        yield Problem(
+            "disk_fills", "warn", node, message, "No file is affected yet.", (space_remedy,)
+        )
 
 
-def _early_warning(disk: DiskState, me: str) -> str:
+def _early_warning(disk: DiskState, node: str) -> str:
     """Return a warning if the disk is low on space or will soon be full, otherwise ""."""
-    ahead_s = MONTH_S if disk.growth_history_s >= TRUSTED_S else WEEK_S
-    if disk.full_in_s is not None and disk.full_in_s < ahead_s:
+    horizon_s = MONTH_S if disk.growth_history_s >= TRUSTED_S else WEEK_S
+    if disk.full_in_s is not None and disk.full_in_s < horizon_s:
         hours = max(round(disk.full_in_s / 3600), 1)
-        soon = f"{hours / 24:.0f} days" if hours >= 48 else format_count(hours, "hour")
-        return f"{_the_disk(disk, me)} will be full in {soon} at the current rate."
+        time_left = f"{hours / 24:.0f} days" if hours >= 48 else format_count(hours, "hour")
+        return f"{_the_disk(disk, node)} will be full in {time_left} at the current rate."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
-        return f"{_the_disk(disk, me)} has only {format_size(disk.free)} left for new files."
+        return f"{_the_disk(disk, node)} has only {format_size(disk.free)} left for new files."
     return ""
 
 
-def _damages(seen: Snapshot) -> Iterator[Problem]:
-    disk = seen.disk
-    me = seen.name
-    part = seen.part
+def _damages(snapshot: Snapshot) -> Iterator[Problem]:
+    disk = snapshot.disk
+    node = snapshot.name
+    process_label = snapshot.part
     if disk.restored:
         yield Problem(
             "folders_missing",
             "note",
-            me,
-            f"Directories disappeared from {disk.where}, and {me} recreated them.",
+            node,
+            f"Directories disappeared from {disk.where}, and {node} recreated them.",
             "If they contained data, the node restores it from other replicas.",
             (Remedy(f"Exclude {disk.where} from cleanup jobs."),),
         )
     if disk.damaged:
-        says = (
-            f"{format_count(disk.damaged, 'replica')} on the disk of {part} "
+        message = (
+            f"{format_count(disk.damaged, 'replica')} on the disk of {process_label} "
             f"{'is' if disk.damaged == 1 else 'are'} damaged."
         )
-        again = Remedy("Replace the disk if this happens again.")
-        if seen.neighbours:
-            means = "They are repaired from intact replicas on other nodes, if there are any."
-            yield Problem("copies_damaged", "warn", me, says, means, (again,))
+        replace_remedy = Remedy("Replace the disk if this happens again.")
+        if snapshot.neighbours:
+            impact = "They are repaired from intact replicas on other nodes, if there are any."
+            yield Problem("copies_damaged", "warn", node, message, impact, (replace_remedy,))
         else:
-            means = "No other node has a replica, so the affected files cannot be read."
-            restore = Remedy("List these files, and restore them from a backup.", "dynamo scrub")
-            yield Problem("copies_damaged", "bad", me, says, means, (restore, again))
+            impact = "No other node has a replica, so the affected files cannot be read."
+            restore_remedy = Remedy(
+                "List these files, and restore them from a backup.", "dynamo scrub"
+            )
+            yield Problem(
+                "copies_damaged", "bad", node, message, impact, (restore_remedy, replace_remedy)
+            )
 
 
-def _set_aside(seen: Snapshot) -> Iterator[Problem]:
-    aside = seen.disk.set_aside
-    me = seen.name
-    if aside.stores:
-        worst = max(reversed(aside.stores), key=lambda store: store.is_loss)
+def _set_aside(snapshot: Snapshot) -> Iterator[Problem]:
+    quarantine = snapshot.disk.set_aside
+    node = snapshot.name
+    if quarantine.stores:
+        worst_store = max(reversed(quarantine.stores), key=lambda store: store.is_loss)
         remedies = [
             Remedy("Check the system log for disk errors.", "dmesg | tail"),
             Remedy(
-                f"Once no files are missing, move {worst.folder} elsewhere to clear this notice."
+                f"Once no files are missing, move {worst_store.folder} elsewhere to clear this "
+                "notice."
             ),
         ]
-        if worst.is_loss:
+        if worst_store.is_loss:
             remedies.insert(0, Remedy("Restore lost files from a backup."))
-        says = f"The store of {seen.part} was damaged, and {me} has rebuilt it."
-        severity: Severity = "warn" if worst.is_loss else "note"
-        yield Problem("store_rebuilt", severity, me, says, worst.report, tuple(remedies))
-    if aside.corrupt_bytes:
+        message = f"The store of {snapshot.part} was damaged, and {node} has rebuilt it."
+        severity: Severity = "warn" if worst_store.is_loss else "note"
+        yield Problem("store_rebuilt", severity, node, message, worst_store.report, tuple(remedies))
+    if quarantine.corrupt_bytes:
         yield Problem(
             "chunks_quarantined",
             "note",
-            me,
-            f"{format_size(aside.corrupt_bytes)} of corrupt chunks are in quarantine in "
-            f"{seen.disk.where} on {me}.",
+            node,
+            f"{format_size(quarantine.corrupt_bytes)} of corrupt chunks are in quarantine in "
+            f"{snapshot.disk.where} on {node}.",
             "A chunk is reinstated if it reads correctly again. Its space is freed when it has "
             "been repaired, or its file is deleted.",
             (Remedy("Verify the chunks again, and list the affected files.", "dynamo scrub"),),
         )
-    if aside.unclaimed:
+    if quarantine.unclaimed:
         yield Problem(
             "chunks_unclaimed",
             "note",
-            me,
-            f"{aside.unclaimed} contains chunks that the store of {me} does not reference.",
+            node,
+            f"{quarantine.unclaimed} contains chunks that the store of {node} does not reference.",
             "They may belong to a newer or a lost store. They use disk space, and are never "
             "deleted.",
             (
                 Remedy("If a newer store exists, stop the node and restore that store."),
-                Remedy(f"Once no files are missing, move {aside.unclaimed} elsewhere."),
+                Remedy(f"Once no files are missing, move {quarantine.unclaimed} elsewhere."),
             ),
         )

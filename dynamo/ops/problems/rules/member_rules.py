@@ -12,53 +12,58 @@ TOGETHER_S = 3.0
 """Member failures detected within this many seconds count as simultaneous."""
 
 
-def member_problems(seen: Snapshot) -> Iterator[Problem]:
+def member_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield the problems of live members, and of simultaneous failures in a zone."""
-    for other in seen.neighbours:
-        if other.undelivered and not other.tcp_blocked:
-            yield _undelivered(seen, other)
-        if other.udp_blocked:
-            yield _udp_blocked(seen, other)
-    yield from _zone_problems(seen)
-    if len(seen.releases) > 1:
-        yield _mixed_releases(seen)
-    if seen.crowded:
-        yield _crowded_files(seen)
+    for peer in snapshot.neighbours:
+        if peer.undelivered and not peer.tcp_blocked:
+            yield _undelivered(snapshot, peer)
+        if peer.udp_blocked:
+            yield _udp_blocked(snapshot, peer)
+    yield from _zone_problems(snapshot)
+    if len(snapshot.releases) > 1:
+        yield _mixed_releases(snapshot)
+    if snapshot.crowded:
+        yield _crowded_files(snapshot)
 
 
-def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
+def tcp_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield problems for unreachable TCP ports on members whose UDP gossip works."""
-    blocked = [other for other in seen.neighbours if other.tcp_blocked]
-    up = [other for other in seen.neighbours if not other.away_s]
+    blocked_peers = [peer for peer in snapshot.neighbours if peer.tcp_blocked]
+    live_peers = [peer for peer in snapshot.neighbours if not peer.away_s]
     # If both directions fail, the other member's problem covers it.
-    callers = set(seen.unreached_by) - {other.name for other in blocked}
-    if callers:
-        yield _port_closed(seen.name, seen.address, format_names(callers))
-    if len(blocked) < max(len(up), 2):
-        yield from (_port_closed(other.name, other.address, seen.name) for other in blocked)
+    reporters = set(snapshot.unreached_by) - {peer.name for peer in blocked_peers}
+    if reporters:
+        yield _port_closed(snapshot.name, snapshot.address, format_names(reporters))
+    if len(blocked_peers) < max(len(live_peers), 2):
+        yield from (_port_closed(peer.name, peer.address, snapshot.name) for peer in blocked_peers)
         return
-    where = format_names(other.address for other in blocked)
+    addresses = format_names(peer.address for peer in blocked_peers)
     yield Problem(
         "tcp_blocked",
         "warn",
-        seen.name,
-        f"{seen.name} cannot open TCP connections to {where}, although gossip over UDP works.",
-        f"Client requests to {seen.name} fail. The other nodes are not affected.",
-        (Remedy(f"Configure the firewall of {seen.name} to allow outgoing TCP to these ports."),),
+        snapshot.name,
+        f"{snapshot.name} cannot open TCP connections to {addresses}, although gossip over UDP "
+        "works.",
+        f"Client requests to {snapshot.name} fail. The other nodes are not affected.",
+        (
+            Remedy(
+                f"Configure the firewall of {snapshot.name} to allow outgoing TCP to these ports."
+            ),
+        ),
     )
 
 
-def _port_closed(name: str, address: str, callers: str) -> Problem:
+def _port_closed(name: str, address: str, reporters: str) -> Problem:
     # Both sides use the same text, so that `dynamo doctor` can deduplicate it.
     return Problem(
         "port_closed",
         "warn",
         name,
         f"{name} is up, but TCP connections to its cluster port {address} fail.",
-        f"Reported by {callers}. Other nodes store hints for {name}, and nothing is lost.",
+        f"Reported by {reporters}. Other nodes store hints for {name}, and nothing is lost.",
         (
             Remedy(
-                f"Configure the firewalls to allow TCP from {callers} to {address}. The cluster "
+                f"Configure the firewalls to allow TCP from {reporters} to {address}. The cluster "
                 "port needs both TCP and UDP."
             ),
             Remedy(f"Check that advertise.cluster of {name} leads to its listen.cluster."),
@@ -66,56 +71,56 @@ def _port_closed(name: str, address: str, callers: str) -> Problem:
     )
 
 
-def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
-    me = seen.name
-    name = other.name
-    hints = format_count(other.undelivered, "hint")
+def _undelivered(snapshot: Snapshot, peer: Neighbour) -> Problem:
+    local_name = snapshot.name
+    name = peer.name
+    hints = format_count(peer.undelivered, "hint")
     return Problem(
         "hints_stay",
         "warn",
         name,
-        f"{name} is up, but {me} cannot deliver {hints} to it.",
+        f"{name} is up, but {local_name} cannot deliver {hints} to it.",
         f"Reads get these files from other nodes. Until {name} has them, they have one replica "
         "fewer.",
         (
-            Remedy(f"Check the log of {me} for the cause."),
+            Remedy(f"Check the log of {local_name} for the cause."),
             Remedy(
                 "Check whether the handoff task is paused or throttled.",
-                seen.ask("/v1/background"),
+                snapshot.ask("/v1/background"),
             ),
         ),
     )
 
 
-def _udp_blocked(seen: Snapshot, other: Neighbour) -> Problem:
-    remedy = (
-        f"Configure the firewalls to allow UDP between {seen.address} and {other.address}, both "
+def _udp_blocked(snapshot: Snapshot, peer: Neighbour) -> Problem:
+    advice = (
+        f"Configure the firewalls to allow UDP between {snapshot.address} and {peer.address}, both "
         "ways."
     )
-    if other.is_of_other_family:
-        remedy = (
-            f"One of {seen.address} and {other.address} has only IPv4, and the other only IPv6. "
+    if peer.is_of_other_family:
+        advice = (
+            f"One of {snapshot.address} and {peer.address} has only IPv4, and the other only IPv6. "
             'Give both nodes addresses of one family, or the host "[::]" in listen.cluster.'
         )
     return Problem(
         "udp_blocked",
         "warn",
-        other.name,
-        f"{other.name} responds to {seen.name} over TCP, but not over UDP.",
+        peer.name,
+        f"{peer.name} responds to {snapshot.name} over TCP, but not over UDP.",
         "Files are served normally, but failure detection is slower.",
-        (Remedy(remedy),),
+        (Remedy(advice),),
     )
 
 
-def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
+def _zone_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield a problem for each zone of which several members died at the same time."""
-    died: dict[str, list[tuple[float, str]]] = {}
-    for other in seen.neighbours:
-        if other.died_s is not None:
-            died.setdefault(other.zone, []).append((other.died_s, other.name))
-    for zone, found in sorted(died.items()):
-        latest = min(found)[0]
-        names = [name for died_s, name in found if died_s - latest <= TOGETHER_S]
+    deaths_by_zone: dict[str, list[tuple[float, str]]] = {}
+    for peer in snapshot.neighbours:
+        if peer.died_s is not None:
+            deaths_by_zone.setdefault(peer.zone, []).append((peer.died_s, peer.name))
+    for zone, deaths in sorted(deaths_by_zone.items()):
+        latest_s = min(deaths)[0]
+        names = [name for died_s, name in deaths if died_s - latest_s <= TOGETHER_S]
         if len(names) > 1:
             yield Problem(
                 "zone_away",
@@ -132,32 +137,32 @@ def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
             )
 
 
-def _mixed_releases(seen: Snapshot) -> Problem:
+def _mixed_releases(snapshot: Snapshot) -> Problem:
     summary = ", ".join(
         f"{release or 'an older one'} ({format_names(names)})"
-        for release, names in sorted(seen.releases.items())
+        for release, names in sorted(snapshot.releases.items())
     )
     return Problem(
         "releases_mixed",
         "note",
-        seen.name,
+        snapshot.name,
         f"The nodes have run different releases for over a day: {summary}.",
         "The releases are compatible, but the upgrade should be finished.",
         (Remedy("Upgrade the remaining nodes, one at a time."),),
     )
 
 
-def _crowded_files(seen: Snapshot) -> Problem:
+def _crowded_files(snapshot: Snapshot) -> Problem:
     """Return one problem for all files with many siblings, naming the worst."""
-    name, count = max(seen.crowded.items(), key=lambda item: (item[1], item[0]))
-    others = len(seen.crowded) - 1
-    has = "other file has" if others == 1 else "other files have"
-    more = f" {others} {has} over {VERSIONS_MANY}." if others else ""
+    name, count = max(snapshot.crowded.items(), key=lambda item: (item[1], item[0]))
+    other_count = len(snapshot.crowded) - 1
+    phrase = "other file has" if other_count == 1 else "other files have"
+    others_note = f" {other_count} {phrase} over {VERSIONS_MANY}." if other_count else ""
     return Problem(
         "many_versions",
         "warn",
-        seen.name,
-        f"The file {name} has {count} siblings.{more}",
+        snapshot.name,
+        f"The file {name} has {count} siblings.{others_note}",
         f"Each read and write transfers all siblings. At {VERSIONS_MAX}, writes are rejected.",
         (
             Remedy(

@@ -19,7 +19,8 @@ from dynamo.text.phrases import latency
 
 CODES = ("processors_starved", "node_slow", "disk_slow")
 
-SLOW_ANSWER_S, UNLIKE_FACTOR = 0.25, 5
+SLOW_ANSWER_S = 0.25
+UNLIKE_FACTOR = 5
 """A member is slow if its round trip reaches both this time and this multiple of the median."""
 
 AWAY_S = 20.0
@@ -28,57 +29,59 @@ AWAY_S = 20.0
 _EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
 
 
-def explain_by_speed(seen: Snapshot) -> tuple[list[Problem], Snapshot]:
+def explain_by_speed(snapshot: Snapshot) -> tuple[list[Problem], Snapshot]:
     """Return slowness problems (one per host and code), and the snapshot minus their symptoms."""
-    found: dict[tuple[str, str], Problem] = {}
-    for problem in _speed_problems(seen):
-        found.setdefault((problem.code, problem.about), problem)
-    slow = tuple(sorted({about for code, about in found if code != "disk_slow"}))
-    if not slow:
-        return list(found.values()), seen
+    problems: dict[tuple[str, str], Problem] = {}
+    for problem in _speed_problems(snapshot):
+        problems.setdefault((problem.code, problem.about), problem)
+    slow_hosts = tuple(sorted({about for code, about in problems if code != "disk_slow"}))
+    if not slow_hosts:
+        return list(problems.values()), snapshot
 
     def is_explained(name: str) -> bool:
-        return host_of(name) in slow or seen.name in slow
+        return host_of(name) in slow_hosts or snapshot.name in slow_hosts
 
-    neighbours = (
-        attrs.evolve(other, tcp_blocked=False, udp_blocked=False)
-        if is_explained(other.name)
-        else other
-        for other in seen.neighbours
+    peers = (
+        attrs.evolve(peer, tcp_blocked=False, udp_blocked=False)
+        if is_explained(peer.name)
+        else peer
+        for peer in snapshot.neighbours
     )
-    unreached_by = tuple(name for name in seen.unreached_by if not is_explained(name))
-    rest = attrs.evolve(seen, slow=slow, neighbours=tuple(neighbours), unreached_by=unreached_by)
-    return list(found.values()), rest
+    unreached_by = tuple(name for name in snapshot.unreached_by if not is_explained(name))
+    reduced_snapshot = attrs.evolve(
+        snapshot, slow=slow_hosts, neighbours=tuple(peers), unreached_by=unreached_by
+    )
+    return list(problems.values()), reduced_snapshot
 
 
-def speed_up(seen: Snapshot) -> Remedy:
+def speed_up(snapshot: Snapshot) -> Remedy:
     """Return the remedy for a problem caused by slow nodes."""
     return Remedy(
-        f"Fix the slowness of {' and '.join(seen.slow[:3])}. This command shows the cause.",
-        f"dynamo doctor --node {seen.node}",
+        f"Fix the slowness of {' and '.join(snapshot.slow[:3])}. This command shows the cause.",
+        f"dynamo doctor --node {snapshot.node}",
     )
 
 
-def _speed_problems(seen: Snapshot) -> Iterator[Problem]:
-    is_hindered = not seen.joined or any(
-        _has_trouble(seen, other) for other in seen.neighbours if not other.away_s
+def _speed_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    is_hindered = not snapshot.joined or any(
+        _has_trouble(snapshot, peer) for peer in snapshot.neighbours if not peer.away_s
     )
-    yield from _reported(seen.name, seen.speed, is_hindered)
-    for other in seen.neighbours:
-        if other.away_s < AWAY_S and other.liveness != "left":
-            yield from _reported(host_of(other.name), other.speed, _has_trouble(seen, other))
-    if not seen.speed.stalls:  # Otherwise this node's own measurements are wrong.
-        yield from _answering_slowly(seen)
+    yield from _reported(snapshot.name, snapshot.speed, is_hindered)
+    for peer in snapshot.neighbours:
+        if peer.away_s < AWAY_S and peer.liveness != "left":
+            yield from _reported(host_of(peer.name), peer.speed, _has_trouble(snapshot, peer))
+    if not snapshot.speed.stalls:  # Otherwise this node's own measurements are wrong.
+        yield from _answering_slowly(snapshot)
 
 
-def _has_trouble(seen: Snapshot, other: Neighbour) -> bool:
+def _has_trouble(snapshot: Snapshot, peer: Neighbour) -> bool:
     """Return True if requests between this node and a member are timing out."""
-    return other.tcp_blocked or other.udp_blocked or other.name in seen.unreached_by
+    return peer.tcp_blocked or peer.udp_blocked or peer.name in snapshot.unreached_by
 
 
-def _reported(node: str, speed: SpeedReport, has_trouble: bool) -> Iterator[Problem]:
+def _reported(node: str, speed: SpeedReport, has_timeouts: bool) -> Iterator[Problem]:
     """Yield the problems in a member's own speed report."""
-    if speed.is_slow or (speed.stalls and has_trouble):
+    if speed.is_slow or (speed.stalls and has_timeouts):
         yield _stalling(node, speed)
     if speed.slow_disk:
         yield Problem(
@@ -100,58 +103,63 @@ def _reported(node: str, speed: SpeedReport, has_trouble: bool) -> Iterator[Prob
 
 
 def _stalling(node: str, speed: SpeedReport) -> Problem:
-    means = f"Its event loop is often delayed, by {latency(speed.delay)} on average. {_EFFECT}"
+    impact = f"Its event loop is often delayed, by {latency(speed.delay)} on average. {_EFFECT}"
     if speed.stalls == "starved":
-        says = f"{node} is slow, because its CPUs are overloaded."
+        message = f"{node} is slow, because its CPUs are overloaded."
         remedy = Remedy(f"Check what else runs on {node}. Stop it, or add CPUs.", "top")
-        return Problem("processors_starved", "warn", node, says, means, (remedy,))
+        return Problem("processors_starved", "warn", node, message, impact, (remedy,))
     if speed.stalls == "throttled":
-        says = f"{node} is slow, because it is throttled by its CPU limit."
+        message = f"{node} is slow, because it is throttled by its CPU limit."
         remedy = Remedy(f"Raise the CPU limit of the container or the service of {node}.")
-        return Problem("processors_starved", "warn", node, says, means, (remedy,))
+        return Problem("processors_starved", "warn", node, message, impact, (remedy,))
     remedy = Remedy(
         f"Check on {node} whether the machine swaps (si, so), waits for a disk (wa) or loses time "
         "to other virtual machines (st), and whether a program pauses the process.",
         "vmstat 5",
     )
-    says = f"{node} is slow, because its process stalls repeatedly."
-    return Problem("node_slow", "warn", node, says, means, (remedy,))
+    message = f"{node} is slow, because its process stalls repeatedly."
+    return Problem("node_slow", "warn", node, message, impact, (remedy,))
 
 
-def _answering_slowly(seen: Snapshot) -> Iterator[Problem]:
+def _answering_slowly(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield problems for members with high round-trip times that report no stalls themselves."""
-    others = [other for other in seen.neighbours if not other.away_s and not other.speed.stalls]
-    trips = {host_of(o.name): o.round_trip_s for o in others if o.round_trip_s is not None}
-    trips.pop(seen.name, None)
-    if len(trips) > 1 and min(trips.values()) >= SLOW_ANSWER_S:
+    peers = [peer for peer in snapshot.neighbours if not peer.away_s and not peer.speed.stalls]
+    round_trips = {
+        host_of(peer.name): peer.round_trip_s for peer in peers if peer.round_trip_s is not None
+    }
+    round_trips.pop(snapshot.name, None)
+    if len(round_trips) > 1 and min(round_trips.values()) >= SLOW_ANSWER_S:
         yield _far(
-            seen.name,
-            (f"Its round-trip time to every other node is {latency(min(trips.values()))} or more."),
+            snapshot.name,
+            "Its round-trip time to every other node is "
+            f"{latency(min(round_trips.values()))} or more.",
         )
-    for node, seconds in trips.items():
-        if seconds >= SLOW_ANSWER_S:
-            rest = [each for name, each in trips.items() if name != node]
-            if rest and seconds >= UNLIKE_FACTOR * median(rest):
+    for node, trip_s in round_trips.items():
+        if trip_s >= SLOW_ANSWER_S:
+            other_trips = [
+                round_trip_s for name, round_trip_s in round_trips.items() if name != node
+            ]
+            if other_trips and trip_s >= UNLIKE_FACTOR * median(other_trips):
                 yield _far(
                     node,
-                    f"Its round-trip time from {seen.name} is {latency(seconds)}, compared with "
-                    f"{latency(median(rest))} for the other nodes.",
+                    f"Its round-trip time from {snapshot.name} is {latency(trip_s)}, compared with "
+                    f"{latency(median(other_trips))} for the other nodes.",
                 )
-    for other in others:
-        if other.tcp_blocked and other.takes_connections:
+    for peer in peers:
+        if peer.tcp_blocked and peer.takes_connections:
             yield _far(
-                host_of(other.name),
-                f"It accepts connections from {seen.name}, but does not respond in time.",
+                host_of(peer.name),
+                f"It accepts connections from {snapshot.name}, but does not respond in time.",
             )
 
 
-def _far(node: str, measured: str) -> Problem:
+def _far(node: str, measurement: str) -> Problem:
     return Problem(
         "node_slow",
         "warn",
         node,
         f"{node} is slow to respond to the other nodes.",
-        f"{measured} {_EFFECT}",
+        f"{measurement} {_EFFECT}",
         (
             Remedy(f"Check whether the machine of {node} is overloaded.", "top"),
             Remedy(f"If not, test the network to {node} for latency and packet loss."),

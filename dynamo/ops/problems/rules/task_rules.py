@@ -43,37 +43,37 @@ def is_explained(task: str, codes: Collection[str]) -> bool:
     return any(code in _CAUSES or code in _CAUSES_BY_TASK.get(task, ()) for code in codes)
 
 
-def task_problems(seen: Snapshot) -> Iterator[Problem]:
-    for task in seen.paused:
-        resume = seen.ask(f"/v1/background/{task}/resume", " -X POST")
+def task_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    for task in snapshot.paused:
+        resume_command = snapshot.ask(f"/v1/background/{task}/resume", " -X POST")
         yield Problem(
             "task_paused",
             "note",
             task,
-            f"The background task {task} is paused on {seen.name}.",
+            f"The background task {task} is paused on {snapshot.name}.",
             "The task does not run until it is resumed or the node restarts.",
-            (Remedy("Resume it.", resume),),
+            (Remedy("Resume it.", resume_command),),
         )
-    for task, why in seen.stalled.items():
-        if task not in seen.paused:
-            yield _stalled(seen, task, why)
+    for task, last_failure in snapshot.stalled.items():
+        if task not in snapshot.paused:
+            yield _stalled(snapshot, task, last_failure)
 
 
-def _stalled(seen: Snapshot, task: str, why: str) -> Problem:
-    remedies: tuple[Remedy, ...] = (Remedy(f"Restart {seen.name}. The task then continues."),)
+def _stalled(snapshot: Snapshot, task: str, last_failure: str) -> Problem:
+    remedies: tuple[Remedy, ...] = (Remedy(f"Restart {snapshot.name}. The task then continues."),)
     reason = "Its current step does not end."
-    if why:
-        reason = f"Its last failure: {why.rstrip('.')}."
-        hurry = seen.ask(f"/v1/background/{task}/hurry", " -X POST")
+    if last_failure:
+        reason = f"Its last failure: {last_failure.rstrip('.')}."
+        hurry_command = snapshot.ask(f"/v1/background/{task}/hurry", " -X POST")
         remedies = (
-            Remedy("Remove the cause. The task retries by itself, or at once with:", hurry),
-            Remedy(f"If the cause is unclear, check the log of {seen.name}, and restart it."),
+            Remedy("Remove the cause. The task retries by itself, or at once with:", hurry_command),
+            Remedy(f"If the cause is unclear, check the log of {snapshot.name}, and restart it."),
         )
     return Problem(
         "task_stalled",
         "warn",
         task,
-        f"The background task {task} on {seen.name} has made no progress for over "
+        f"The background task {task} on {snapshot.name} has made no progress for over "
         f"{format_time(STALLED_S)}. {reason}",
         "Requests are served, but the repair or cleanup that this task does is delayed.",
         remedies,
