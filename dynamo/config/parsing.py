@@ -203,10 +203,8 @@ def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
 def _known_section(name: str, content: object) -> dict[str, Any]:
     valid_keys = _INNER.get(name) or _SECTIONS[name]
     if content is not None and not isinstance(content, Mapping):
-        lacks_separator = isinstance(content, str) and re.match(
-            rf"({'|'.join(valid_keys)})\b", content
-        )
-        if lacks_separator:
+        is_unspaced = isinstance(content, str) and re.match(rf"({'|'.join(valid_keys)})\b", content)
+        if is_unspaced:
             raise ConfigError(name, "has no keys; write key: value, with a space after the colon")
         raise ConfigError(name, f"is {shown(content)}; put keys under it: {', '.join(valid_keys)}")
     section = dict(content or {})
