@@ -21,19 +21,19 @@ async def read_and_merge(
 ) -> Record:
     """Read a key from all of `names`, and merge the records that arrive in time.
 
-    `whole` includes the content. Stop early if a response covers the causal context `wanted`.
+    Stop early if a response covers `target_context`.
     """
 
-    def has_wanted() -> bool:
-        contexts = (reply.record.context for reply in poll.answers.values())
+    def covers_target() -> bool:
+        contexts = (reply.record.context for reply in requests.answers.values())
         return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
 
-    poll = Poll[str, ReadReply](replication.clock)
+    requests = Poll[str, ReadReply](replication.clock)
     op = Read(*record_id, whole, is_nested=True)
     for name in names:
-        poll.ask(name, replication.view.replica(name).call(op))
-    await poll.wait(2 * replication.optional_wait_s(names), has_wanted)
-    merged = EMPTY
-    for reply in poll.answers.values():
-        merged = merged.merge(reply.record, latest=latest)
-    return merged
+        requests.ask(name, replication.view.replica(name).call(op))
+    await requests.wait(2 * replication.optional_wait_s(names), covers_target)
+    record = EMPTY
+    for reply in requests.answers.values():
+        record = record.merge(reply.record, latest=latest)
+    return record

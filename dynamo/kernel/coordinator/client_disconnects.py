@@ -31,33 +31,33 @@ def require_client(client_left: Callable[[], bool]) -> None:
 def require_recent_read(
     clock: IReactorTime,
     client_left: Callable[[], bool] = never_disconnects,
-    began: float | None = None,
+    read_at: float | None = None,
 ) -> Callable[[], bool]:
     """Return a `client_left` callback that also aborts a read-modify-write whose read is too old.
 
-    It raises `NotReady` from `SOON_S` seconds after `began` (by default now), so that a paused
+    It raises `NotReady` from `SOON_S` seconds after `read_at` (by default now), so that a paused
     process cannot act on stale data.
     """
-    until = (clock.seconds() if began is None else began) + SOON_S
+    deadline = (clock.seconds() if read_at is None else read_at) + SOON_S
 
-    def has_left() -> bool:
-        if clock.seconds() > until:
+    def check_client_left() -> bool:
+        if clock.seconds() > deadline:
             raise NotReady("The file may have changed since this node read it. Try again.")
         return client_left()
 
-    return has_left
+    return check_client_left
 
 
 def run_shielded(work: Coroutine[Any, Any, T]) -> Deferred[T]:
     """Run `work` shielded from cancellation, so that it completes even if the client
     disconnects."""
-    answer: Deferred[T] = Deferred()
+    outcome: Deferred[T] = Deferred()
 
-    def ended(result: T | Failure) -> None:
-        if not answer.called:
-            answer.callback(result)  # type: ignore[arg-type]
+    def on_result(result: T | Failure) -> None:
+        if not outcome.called:
+            outcome.callback(result)  # type: ignore[arg-type]
         elif isinstance(result, Failure):
             result.trap(DynamoError)
 
-    Deferred.fromCoroutine(work).addBoth(ended)
-    return answer
+    Deferred.fromCoroutine(work).addBoth(on_result)
+    return outcome

@@ -26,12 +26,12 @@ from dynamo.kernel.wire import peer_messages
 class OtherAttemptStored(Exception):
     """Another attempt of the same request has already been stored.
 
-    `answers` is the majority read that found it, or None if a different step did.
+    `responses` is the majority read that found it, or None if a different step did.
     """
 
-    def __init__(self, answers: ReplicaAnswers | None = None) -> None:
+    def __init__(self, responses: ReplicaAnswers | None = None) -> None:
         super().__init__()
-        self.answers = answers
+        self.answers = responses
 
 
 @attrs.define(eq=False)
@@ -57,20 +57,26 @@ class ClientRetries:
     ) -> ReplicaAnswers:
         """Read the key's metadata from a majority of replicas, or from those that respond in
         time."""
-        asked = attrs.evolve(request.quorum, r=majority(len(preference.owners)))
-        return await self.reader.read_versions(request.bucket_id, request.key, asked)
+        majority_quorum = attrs.evolve(request.quorum, r=majority(len(preference.owners)))
+        return await self.reader.read_versions(request.bucket_id, request.key, majority_quorum)
 
     async def earlier_result(
-        self, request: WriteRequest, preference: PreferenceList, epoch: int, answers: ReplicaAnswers
+        self,
+        request: WriteRequest,
+        preference: PreferenceList,
+        epoch: int,
+        responses: ReplicaAnswers,
     ) -> WriteResult:
-        """Return the result of the earlier attempt found in `answers`.
+        """Return the result of the earlier attempt found in `responses`.
 
         The record is replicated again, since that attempt may have missed its quorum. Raises
         `Replaced` if it was superseded, and `QuorumNotMet` if its replicas no longer respond.
         """
-        _require_newest(request, answers.record)
-        knowing = [name for name, held in answers.records.items() if held.has_write(request.write)]
-        record = await self._fetch(request, knowing)
+        _require_newest(request, responses.record)
+        holders = [
+            name for name, copy in responses.records.items() if copy.has_write(request.write)
+        ]
+        record = await self._fetch(request, holders)
         _require_newest(request, record)
         version = record.version_of(request.write)
         fan_out = ReplicaFanOut(
@@ -84,20 +90,22 @@ class ClientRetries:
     async def _fetch(self, request: WriteRequest, names: Sequence[str]) -> Record:
         """Fetch the full record from the first of `names` to respond."""
         quorum = request.quorum
-        inquiry = self.replication.inquire(names, peer_messages.Read(*request.record_id, True))
-        await inquiry.start(quorum.timeout)
-        for reply in inquiry.answers.values():
+        read = self.replication.inquire(names, peer_messages.Read(*request.record_id, True))
+        await read.start(quorum.timeout)
+        for reply in read.answers.values():
             return reply.record
-        raise QuorumNotMet("write", 0, quorum.w, str(inquiry.error or f"no answer from {names[0]}"))
+        raise QuorumNotMet("write", 0, quorum.w, str(read.error or f"no answer from {names[0]}"))
 
 
 def _require_newest(request: WriteRequest, record: Record) -> None:
     """Call `report_replaced` if the earlier attempt's version has been overwritten or deleted."""
-    made = record.version_of(request.write)
+    version = record.version_of(request.write)
     is_delete = request.draft is None or request.draft.deleted
-    if made is not None and (is_delete or not made.deleted):
+    if version is not None and (is_delete or not version.deleted):
         return
-    done = record.replaced.get(request.write, 0)
+    replaced_stamp = record.replaced.get(request.write, 0)
     # A retried delete succeeds unless the file was written after the first attempt.
-    if request.draft is not None or any(held.stamp > done for held in record.siblings()):
+    if request.draft is not None or any(
+        sibling.stamp > replaced_stamp for sibling in record.siblings()
+    ):
         report_replaced(request.attempt)

@@ -61,7 +61,9 @@ class Coordinator(BucketOperations):
         extensions: CoordinatorExtensions,
     ) -> None:
         super().__init__(replicas, extensions.locks)
-        self.view, self.clock, self.name = replicas.view, replicas.clock, replicas.view.name
+        self.view = replicas.view
+        self.clock = replicas.clock
+        self.name = replicas.view.name
         self.bodies = bodies
         self.tokens = tokens
         self.extensions = extensions
@@ -70,7 +72,7 @@ class Coordinator(BucketOperations):
 
     async def put(
         self,
-        bucket: str,
+        bucket_name: str,
         key: str,
         upload: Upload,
         *,
@@ -93,74 +95,79 @@ class Coordinator(BucketOperations):
         writes may both pass it. A `condition` is linearizable and replaces the context. Also raises
         `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull`, and errors from reading the body.
         """
-        found = await self.replicas.find_bucket(bucket)
-        quorum = self.replicas.quorum_for(found, options, "write")
+        bucket = await self.replicas.find_bucket(bucket_name)
+        quorum = self.replicas.quorum_for(bucket, options, "write")
         # Run the checks that can fail before the client sends the body.
-        raw = key.encode()
+        encoded_key = key.encode()
         length = upload.body.length
         quotas = None
-        if found.properties.max_bytes is not None and not upload.is_counted:
+        if bucket.properties.max_bytes is not None and not upload.is_counted:
             quotas = offered(self.extensions.quotas, "quotas")
-            await quotas.require_capacity(self, found, key, length or 1, attempt)
+            await quotas.require_capacity(self, bucket, key, length or 1, attempt)
         if expect != "any":
-            await self._expect(found, key, options, expect, attempt)
-        asked = self._with_condition(found, key, options, condition, attempt, client_left)
-        if asked is not None:
-            await self._conditions.check(asked, is_large=length is None or length > INLINE_MAX)
+            await self._expect(bucket, key, options, expect, attempt)
+        conditional = self._with_condition(bucket, key, options, condition, attempt, client_left)
+        if conditional is not None:
+            await self._conditions.check(
+                conditional, is_large=length is None or length > INLINE_MAX
+            )
         # Replicate the chunks first, then the record that references them.
-        write = self.replicas.write_id(attempt if asked is None else asked.attempt)
-        received = await self.contents.receive(upload, found, raw, quorum, write)
+        write_id = self.replicas.write_id(attempt if conditional is None else conditional.attempt)
+        received = await self.contents.receive(upload, bucket, encoded_key, quorum, write_id)
         draft = with_author(received.draft, author)
         try:
             if before_write is not None and (late_context := await before_write()) is not None:
                 context = late_context
-            if asked is not None or not quorum.keeps_latest:  # Else it overlaps the timestamp read.
-                await received.wait_until_stored(leaves_stragglers=asked is None)
+            # A plain last-write-wins write overlaps this wait with its timestamp read.
+            if conditional is not None or not quorum.keeps_latest:
+                await received.wait_until_stored(leaves_stragglers=conditional is None)
             if quotas is not None and length is None:
-                await quotas.require_capacity(self, found, key, draft.size, attempt)
-            found = self.replicas.latest_of(found)  # The bucket or ring may have changed.
-            quorum = self.replicas.quorum_for(found, options, "write")
-            order = WriteRequest(found.bucket_id, raw, draft, context, quorum, attempt, client_left)
-            order = replace(order, is_new_key=upload.is_new_key, transfer=received.transfer)
-            written = await self._write(found, key, order, asked)
+                await quotas.require_capacity(self, bucket, key, draft.size, attempt)
+            bucket = self.replicas.latest_of(bucket)  # The bucket or ring may have changed.
+            quorum = self.replicas.quorum_for(bucket, options, "write")
+            request = WriteRequest(
+                bucket.bucket_id, encoded_key, draft, context, quorum, attempt, client_left
+            )
+            request = replace(request, is_new_key=upload.is_new_key, transfer=received.transfer)
+            result = await self._write(bucket, key, request, conditional)
         except BaseException:
             self.bodies.discard(received)
             raise
-        self.contents.end_upload(received, written, found, raw, quorum)
-        await self.closing.require_open(found)
-        return written
+        self.contents.end_upload(received, result, bucket, encoded_key, quorum)
+        await self.closing.require_open(bucket)
+        return result
 
     async def get(
-        self, bucket: str, key: str, *, options: RequestOptions, version_id: str = ""
+        self, bucket_name: str, key: str, *, options: RequestOptions, version_id: str = ""
     ) -> ReadResult:
         """Read a key from R replicas and merge their records. Use `stream` for the content.
 
         In a versioned bucket, return the newest version or `version_id`. Raises `NoSuchBucket` and
         `QuorumNotMet`.
         """
-        found = await self.replicas.find_bucket(bucket)
+        bucket = await self.replicas.find_bucket(bucket_name)
         if version_id:
-            result = await self.replicas.read(found, key, options, version_id)
+            result = await self.replicas.read(bucket, key, options, version_id)
         else:
-            result = await self.files_of(found, key).read(found, key, options)
+            result = await self.files_of(bucket, key).read(bucket, key, options)
         # Callers authorize after the read, and a deleted bucket has no policy left to deny access.
-        self.buckets.require_kept(found)
+        self.buckets.require_kept(bucket)
         return result
 
     def stream(
         self,
-        found: ReadResult,
+        read_result: ReadResult,
         version: Version,
         start: int,
         stop: int,
         customer_key: bytes | None = None,
     ) -> AsyncIterator[bytes]:
         """Yield bytes of one version, as `FileContents.stream` does."""
-        return self.contents.stream(found, version, start, stop, customer_key)
+        return self.contents.stream(read_result, version, start, stop, customer_key)
 
     async def delete(
         self,
-        bucket: str,
+        bucket_name: str,
         key: str,
         *,
         context: Context | None = None,
@@ -177,27 +184,34 @@ class Coordinator(BucketOperations):
         In a versioned bucket, add a delete marker instead, or permanently delete `version_id`.
         `expect` and `condition` are as in `put`.
         """
-        found = await self.replicas.find_bucket(bucket)
-        quorum = self.replicas.quorum_for(found, options, "delete")
+        bucket = await self.replicas.find_bucket(bucket_name)
+        quorum = self.replicas.quorum_for(bucket, options, "delete")
         if expect != "any":
-            await self._expect(found, key, options, expect, attempt)
+            await self._expect(bucket, key, options, expect, attempt)
         # Only a `Guard` can accompany a context, and the context already protects newer versions.
         condition = condition if context is None else None
-        asked = self._with_condition(found, key, options, condition, attempt, client_left)
-        if asked is not None:
-            asked = asked._replace(author=author)
-            await self._conditions.check(asked, is_large=False)
-        raw = record_key(key, version_id or NULL).encode()
-        order = WriteRequest(
-            found.bucket_id, raw, None, context, quorum, attempt, client_left, author=author
+        conditional = self._with_condition(bucket, key, options, condition, attempt, client_left)
+        if conditional is not None:
+            conditional = conditional._replace(author=author)
+            await self._conditions.check(conditional, is_large=False)
+        encoded_key = record_key(key, version_id or NULL).encode()
+        request = WriteRequest(
+            bucket.bucket_id,
+            encoded_key,
+            None,
+            context,
+            quorum,
+            attempt,
+            client_left,
+            author=author,
         )
-        if version_id and asked is None:
-            return await self.replicas.write(order)
-        return await self._write(found, key, order, asked)
+        if version_id and conditional is None:
+            return await self.replicas.write(request)
+        return await self._write(bucket, key, request, conditional)
 
     async def list(
         self,
-        bucket: str,
+        bucket_name: str,
         *,
         prefix: str,
         delimiter: str,
@@ -214,11 +228,11 @@ class Coordinator(BucketOperations):
         Every page but the last is full. With `bounded`, raise `NotReady` if skipping deleted keys
         outlasts the timeout. A retry then gets further.
         """
-        found = await self.replicas.find_bucket(bucket)
-        quorum = self.replicas.quorum_for(found, options, "listing")
+        bucket = await self.replicas.find_bucket(bucket_name)
+        quorum = self.replicas.quorum_for(bucket, options, "listing")
         query = PageQuery(prefix, delimiter, start_after, limit, bounded)
         with self.replicas.in_flight.work():
-            return await self.files_of(found, prefix).list(found, query, quorum)
+            return await self.files_of(bucket, prefix).list(bucket, query, quorum)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> Upload:
         """Receive a body before its bucket and key are known, and return an upload for `put`.
@@ -240,11 +254,11 @@ class Coordinator(BucketOperations):
         return self._plain
 
     def _write(
-        self, bucket: Bucket, key: str, order: WriteRequest, asked: ConditionalOrder | None
+        self, bucket: Bucket, key: str, request: WriteRequest, conditional: ConditionalOrder | None
     ) -> Awaitable[WriteResult]:
-        if asked is not None:
-            return run_shielded(self._conditions.write(asked, order.draft))
-        return self.files_of(bucket, key).write(bucket, key, order)
+        if conditional is not None:
+            return run_shielded(self._conditions.write(conditional, request.draft))
+        return self.files_of(bucket, key).write(bucket, key, request)
 
     async def _expect(
         self,
@@ -256,9 +270,9 @@ class Coordinator(BucketOperations):
     ) -> None:
         """Raise `FileExists` or `NoSuchFile` unless a quorum read confirms `expect`."""
         quorum = self.replicas.quorum_for(bucket, options, "read")
-        write = b"" if attempt is None else attempt.write
-        record = await self.files_of(bucket, key).look(bucket, key, quorum, write)
-        if write and record.has_write(write):
+        write_id = b"" if attempt is None else attempt.write
+        record = await self.files_of(bucket, key).look(bucket, key, quorum, write_id)
+        if write_id and record.has_write(write_id):
             # An earlier attempt of this request created or deleted the file. The write will return
             # that attempt's result.
             return
@@ -286,9 +300,9 @@ class Coordinator(BucketOperations):
         An implicit condition (`Guard`) is dropped if the bucket does not support conditional
         writes.
         """
-        conditional = self.extensions.conditional
+        writer = self.extensions.conditional
         if condition is None or (
-            isinstance(condition, Guard) and not (conditional and conditional.is_offered(bucket))
+            isinstance(condition, Guard) and not (writer and writer.is_offered(bucket))
         ):
             return None
         # Records remember write ids of this length even after their version is superseded.

@@ -35,9 +35,9 @@ class DotIssuer:
             raise NotReady(replication.view.why_not_joined())
         await self.reserver.ready()
         await replication.records.wait_until_loaded(op.bucket_id, op.key)
-        missed = await self._read_missed_writes(op)
+        missed_record = await self._read_missed_writes(op)
         try:
-            return self._issue(op, missed)
+            return self._issue(op, missed_record)
         except UnissuedDot as error:
             log.error("{why} To keep dots unique, this node switches to a new actor id.", why=error)
         except Overloaded:
@@ -46,7 +46,7 @@ class DotIssuer:
                 raise
             self._renewed_at = replication.clock.seconds()
         await self.reserver.renew()
-        return self._issue(op, missed)
+        return self._issue(op, missed_record)
 
     async def _read_missed_writes(self, op: Reserve) -> Record | None:
         """Return the other owners' record, if the write must supersede what this node missed."""
@@ -58,8 +58,8 @@ class DotIssuer:
             self.replication, record_id, sources, latest=op.latest, whole=True
         )
 
-    def _issue(self, op: Reserve, missed: Record | None) -> ReserveReply:
+    def _issue(self, op: Reserve, missed_record: Record | None) -> ReserveReply:
         reply = self.reserver.reserve(
-            (op.bucket_id, op.key), op.write, op.context, more=missed, latest=op.latest
+            (op.bucket_id, op.key), op.write, op.context, more=missed_record, latest=op.latest
         )
         return replace(reply, is_current=not self.replication.read_dependencies.has_missed_writes)

@@ -37,15 +37,17 @@ class Files(Protocol):
     `PlainFiles` uses one record per file, and the versioning feature one per object version.
     """
 
-    def write(self, bucket: Bucket, key: str, order: WriteRequest) -> Awaitable[WriteResult]:
-        """Store `order.draft` as the file `key`, or delete the file if it is None."""
+    def write(self, bucket: Bucket, key: str, request: WriteRequest) -> Awaitable[WriteResult]:
+        """Store `request.draft` as the file `key`, or delete the file if it is None."""
 
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
         """Read the file's current version."""
 
-    async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions, write: bytes) -> Record:
-        """Read the record that has the write id `write`, or else the one that determines whether
-        the file exists. Content may be omitted."""
+    async def look(
+        self, bucket: Bucket, key: str, quorum: QuorumOptions, write_id: bytes
+    ) -> Record:
+        """Read the record that has `write_id`, or else the one that determines whether the file
+        exists. Content may be omitted."""
 
     async def locate(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> str:
         """Return the record key of the file's newest version, even if some nodes are down."""
@@ -76,11 +78,11 @@ class ConditionalWrites(Protocol):
     def is_offered(self, bucket: Bucket) -> bool:
         """Return True if this bucket supports conditional writes."""
 
-    async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
+    async def check(self, request: ConditionalOrder, *, is_large: bool) -> None:
         """Reject a conditional write before its body is read, where an early check is
         worthwhile."""
 
-    async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
+    async def write(self, request: ConditionalOrder, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file, if the condition holds."""
 
 

@@ -38,9 +38,9 @@ class FileScan:
     _last: bytes = b""
     _has_failed: bool = False
 
-    def skip(self, group: bytes) -> None:
-        """Skip all keys that begin with `group`."""
-        self._merged.skip(group)
+    def skip(self, prefix: bytes) -> None:
+        """Skip all keys that begin with `prefix`."""
+        self._merged.skip(prefix)
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its record, None at the end. Raises `QuorumNotMet`."""
@@ -56,33 +56,35 @@ class FileScan:
 
     async def _find_end(self) -> bytes:
         """Return the position up to which the next versions are known to be deleted."""
-        merged = self._merged
-        first = merged.first
-        until = first.prefix + b"\0" + VERSION_PREFIX + AFTER_ALL
-        last = self._last
-        while last < until and (nodes := self._choose_nodes()):
-            op = FindDeadRange(first.bucket_id, last, until, DeadRule.TOMBSTONE, first.strict)
-            replies, _ = await ask_members(merged.view, merged.clock, nodes, op, REPLY_S)
-            awaited = {name for reply in replies.values() for name in reply.awaiting}
-            if len(replies) < len(nodes) or not awaited.issubset(nodes):
+        scan = self._merged
+        first_request = scan.first
+        end_key = first_request.prefix + b"\0" + VERSION_PREFIX + AFTER_ALL
+        position = self._last
+        while position < end_key and (nodes := self._choose_nodes()):
+            op = FindDeadRange(
+                first_request.bucket_id, position, end_key, DeadRule.TOMBSTONE, first_request.strict
+            )
+            replies, _ = await ask_members(scan.view, scan.clock, nodes, op, REPLY_S)
+            awaited_nodes = {name for reply in replies.values() for name in reply.awaiting}
+            if len(replies) < len(nodes) or not awaited_nodes.issubset(nodes):
                 self._has_failed = True
                 break
-            last = min(reply.last for reply in replies.values())
-            if any(reply.done and reply.last == last for reply in replies.values()):
+            position = min(reply.last for reply in replies.values())
+            if any(reply.done and reply.last == position for reply in replies.values()):
                 break
-            await deferLater(merged.clock, 0)  # type: ignore[arg-type]  # Let other requests run.
-        return last
+            await deferLater(scan.clock, 0)  # type: ignore[arg-type]  # Let other requests run.
+        return position
 
     def _choose_nodes(self) -> list[str]:
         """Return the nodes that must agree on a dead range, or none if they cannot."""
-        merged = self._merged
-        view = merged.view
-        nodes = set(merged.nodes)
-        if merged.copies is not None:
+        scan = self._merged
+        view = scan.view
+        nodes = set(scan.nodes)
+        if scan.copies is not None:
             if view.second_ring is not None:
                 return []
-            partition = view.ring.partition(merged.first.bucket_id, merged.first.prefix)
-            nodes.update(view.ring.owners(partition, merged.quorum.copies))
+            partition = view.ring.partition(scan.first.bucket_id, scan.first.prefix)
+            nodes.update(view.ring.owners(partition, scan.quorum.copies))
         for node in nodes:
             if not view.is_healthy(node) or view.protocol.version_of(node) < FindDeadRange.since:
                 return []

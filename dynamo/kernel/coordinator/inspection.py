@@ -13,7 +13,7 @@ PATIENCE_S = 2.0
 
 
 async def inspect_key(
-    coordinator: Coordinator, bucket: str, key: str
+    coordinator: Coordinator, bucket_name: str, key: str
 ) -> tuple[RecordId, PreferenceList, dict[str, InspectReply | Exception]]:
     """Query the current state of each replica of a key, for `GET /v1/ring`.
 
@@ -21,16 +21,18 @@ async def inspect_key(
     """
     replicas = coordinator.replicas
     view = coordinator.view
-    found = await replicas.find_bucket(bucket)
-    quorum = replicas.quorum_for(found, RequestOptions(), "look-up")
-    raw = (await coordinator.files_of(found, key).locate(found, key, quorum)).encode()
-    preference = replicas.preferences.preference_list(found.bucket_id, raw, quorum.n, quorum.strict)
+    bucket = await replicas.find_bucket(bucket_name)
+    quorum = replicas.quorum_for(bucket, RequestOptions(), "look-up")
+    encoded_key = (await coordinator.files_of(bucket, key).locate(bucket, key, quorum)).encode()
+    preference = replicas.preferences.preference_list(
+        bucket.bucket_id, encoded_key, quorum.n, quorum.strict
+    )
     replies: dict[str, InspectReply | Exception] = {}
     for name in (*preference.owners, *(t.name for t in preference.targets if t.fallback_for)):
-        call = view.replica(name).call(Inspect(found.bucket_id, raw))
+        call = view.replica(name).call(Inspect(bucket.bucket_id, encoded_key))
         try:
             reply = await call.addTimeout(min(quorum.timeout, PATIENCE_S), replicas.clock)
             replies[name] = reply
         except Exception as error:
             replies[name] = error
-    return (found.bucket_id, raw), preference, replies
+    return (bucket.bucket_id, encoded_key), preference, replies

@@ -34,15 +34,15 @@ class PageQuery(NamedTuple):
         prefix, delimiter, start_after, limit, _ = self
         if start_after and group_of(start_after, prefix, delimiter) == start_after:
             after = start_after.encode() + AFTER_ALL  # The previous page listed this prefix.
-        needed = limit + 1  # The extra entry shows whether the listing is truncated.
-        page = 0 if "\0" in prefix else needed
+        entry_count = limit + 1  # The extra entry shows whether the listing is truncated.
+        page_size = 0 if "\0" in prefix else entry_count
         return Scan(
             bucket_id,
             after,
             prefix.encode(),
-            needed,
+            entry_count,
             quorum.strict,
-            page=page,
+            page=page_size,
             delimiter=delimiter.encode(),
             unlisted_max=4 * UNLISTED_MIN,  # A node sends up to three records of a deleted file.
         )
@@ -54,8 +54,8 @@ class RecordScan(Protocol):
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its record, None at the end."""
 
-    def skip(self, group: bytes) -> None:
-        """Skip all keys that begin with `group`."""
+    def skip(self, prefix: bytes) -> None:
+        """Skip all keys that begin with `prefix`."""
 
 
 async def collect_page(
@@ -65,45 +65,47 @@ async def collect_page(
 
     Internal records, which have a NUL in their key, are omitted unless the prefix has one too.
     """
-    skipping = SkippingScan(scan, TOMBSTONES if files_of is None else DELETED_FILES, query.bounded)
-    records = skipping if files_of is None else files_of(skipping)
+    skipping_scan = SkippingScan(
+        scan, TOMBSTONES if files_of is None else DELETED_FILES, query.bounded
+    )
+    records = skipping_scan if files_of is None else files_of(skipping_scan)
     prefix, delimiter, _, limit, _ = query
-    hidden = "\0" in prefix
+    shows_internal = "\0" in prefix
     objects: list[ListEntry] = []
     prefixes: list[str] = []
-    last = ""
-    while (found := await records.next()) is not None:
-        key = found[0].decode()
-        record = found[1]
-        if "\0" in key and not hidden:
-            records.skip(found[0].partition(b"\0")[0] + b"\0")
+    last_key = ""
+    while (entry := await records.next()) is not None:
+        key = entry[0].decode()
+        record = entry[1]
+        if "\0" in key and not shows_internal:
+            records.skip(entry[0].partition(b"\0")[0] + b"\0")
             continue
-        live = record.siblings()
-        if not live:
+        siblings = record.siblings()
+        if not siblings:
             continue
-        group = delimiter and group_of(key, prefix, delimiter)
+        common_prefix = delimiter and group_of(key, prefix, delimiter)
         if len(objects) + len(prefixes) >= limit:
-            return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last)
-        skipping.note_listed()
-        if group:
-            prefixes.append(group)
-            records.skip(group.encode())
-            last = group
+            return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last_key)
+        skipping_scan.note_listed()
+        if common_prefix:
+            prefixes.append(common_prefix)
+            records.skip(common_prefix.encode())
+            last_key = common_prefix
         else:
-            newest = live[0]
-            modified = wall_ms_of(newest.stamp)
+            newest = siblings[0]
+            modified_ms = wall_ms_of(newest.stamp)
             objects.append(
                 ListEntry(
                     key=key,
                     size=newest.size,
                     etag=newest.etag,
-                    modified_ms=modified,
+                    modified_ms=modified_ms,
                     content_type=newest.content_type,
                     meta=newest.meta,
-                    versions=len(live),
+                    versions=len(siblings),
                     notes=newest.notes,
                     is_readable=newest.is_readable,
                 )
             )
-            last = key
+            last_key = key
     return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=None)

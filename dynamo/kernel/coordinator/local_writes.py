@@ -33,8 +33,8 @@ STALL_S = 0.5
 class DiskStalled(StorageFault):
     """The local disk is stalled, and this write is guaranteed not to be committed on it."""
 
-    def __init__(self, why: str = SILENT) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str = SILENT) -> None:
+        super().__init__(reason)
 
 
 @attrs.define(eq=False)
@@ -123,7 +123,7 @@ class LocalWrites:
         # A crash retires only the durable actor epoch, not one begun by the pending commit.
         signer = actor_epochs.current_actor(reserver.records.engine.view(), reserver.actor())
         with self._lock:
-            going = [
+            failovers = [
                 write
                 for write in self._waiting
                 if write.record is None
@@ -131,11 +131,11 @@ class LocalWrites:
             ]
             for write in self._waiting:
                 write.is_closed = True
-            for write in going:
+            for write in failovers:
                 write.has_failed_over = True
                 del self._waiting[write]
-        self._failed_over += len(going)
-        for write in going:
+        self._failed_over += len(failovers)
+        for write in failovers:
             if write.record is None:
                 write.fan_out.give_up(Failure(DiskStalled()))
             else:

@@ -14,7 +14,7 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 
 
 class MajorityInquiry(HedgedRequest[Any]):
-    """A hedged request to as few owners as a majority needs. Owners in `done` already count.
+    """A hedged request to as few owners as a majority needs, beside those already `counted`.
 
     Pending requests stay registered in `WorkInFlight`, even after `run` returns.
     """
@@ -22,46 +22,48 @@ class MajorityInquiry(HedgedRequest[Any]):
     def __init__(
         self,
         replication: ReplicationContext,
-        ask: Callable[[str], Deferred[Any]],
+        send: Callable[[str], Deferred[Any]],
         preference: PreferenceList,
-        since: int,
+        epoch: int,
         *,
         done: Collection[str] = (),
         first: Collection[str] = (),
     ) -> None:
-        """The owners in `first` are queried before the others."""
+        """The `preferred` owners are queried before the others."""
         view = replication.view
         self._quorum = preference.majorities
         self._known = frozenset(done)
         self._in_flight = replication.in_flight
-        self._since = since
+        self._since = epoch
         # Consistently prefer the next node by name, so that requests share batches.
         names = [name for name in preference.all_owners if name not in done]
         names = replication.selector.rank(sorted(names, key=lambda name: (name < view.name, name)))
         names.sort(key=lambda name: name not in first)
-        HedgedRequest.__init__(self, ask, names, 0, replication.write_timer)
+        HedgedRequest.__init__(self, send, names, 0, replication.write_timer)
 
-    async def run(self, operation: str, until: float) -> None:
+    async def run(self, operation: str, deadline: float) -> None:
         """Wait until a majority has responded. Raises `QuorumNotMet` and `StorageFull`.
 
-        `operation` names the request in error messages, and `until` is its deadline.
+        `operation` names the request in error messages.
         """
-        left_s = until - self.clock.seconds()
-        if left_s > 0:
-            await self.start(left_s)
+        remaining_s = deadline - self.clock.seconds()
+        if remaining_s > 0:
+            await self.start(remaining_s)
         if self.is_enough():
             return
-        why = self.describe_failures() or "the request timed out"
+        reason = self.describe_failures() or "the request timed out"
         if operation == "write" and any(isinstance(e, StorageFull) for e in self.errors.values()):
-            raise StorageFull(f"Too few nodes have enough free space for this write ({why}).")
-        raise QuorumNotMet(operation, *self._quorum.shortfall(self._known.union(self.answers)), why)
+            raise StorageFull(f"Too few nodes have enough free space for this write ({reason}).")
+        raise QuorumNotMet(
+            operation, *self._quorum.shortfall(self._known.union(self.answers)), reason
+        )
 
-    def ask(self, name: str, asked: Deferred[Any]) -> None:
+    def ask(self, name: str, deferred: Deferred[Any]) -> None:
         self._in_flight.enter(self._since)
-        HedgedRequest.ask(self, name, asked)
+        HedgedRequest.ask(self, name, deferred)
 
-    def on_response(self, name: str, answer: Any) -> None:
-        self.answers[name] = answer
+    def on_response(self, name: str, response: Any) -> None:
+        self.answers[name] = response
         self._in_flight.leave(self._since)
 
     def on_error(self, name: str, error: BaseException) -> None:

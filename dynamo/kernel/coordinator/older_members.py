@@ -19,18 +19,18 @@ class OlderMembers(Protocol):
     Without an implementation, the handshake rejects those members.
     """
 
-    def would_damage(self, order: WriteRequest) -> bool:
+    def would_damage(self, request: WriteRequest) -> bool:
         """Return True if a first-release member would corrupt or misreport this write."""
 
-    async def shut_out(self, what: str) -> None:
-        """Permanently reject first-release members, because they do not support `what`.
+    async def shut_out(self, feature: str) -> None:
+        """Permanently reject first-release members, because they do not support `feature`.
 
         Raises `NotReady` if the ring still contains one.
         """
 
     async def forward_or_reserve(
         self,
-        order: WriteRequest,
+        request: WriteRequest,
         names: Sequence[str],
         stamp: int,
         reserve: Callable[[WriteRequest, Sequence[str]], Awaitable[T]],
@@ -41,8 +41,8 @@ class OlderMembers(Protocol):
         to `reserve`. Raises `QuorumNotMet`, `StorageFull` and `Overloaded`.
         """
 
-    async def fit_bucket(self, known: Bucket, wanted: Bucket) -> Bucket:
-        """Adapt the bucket update from `known` to `wanted` so that all members can store it.
+    async def fit_bucket(self, old_state: Bucket, new_state: Bucket) -> Bucket:
+        """Adapt the bucket update from `old_state` to `new_state` so that all members can store it.
 
         Raises `NotReady` if that is impossible.
         """

@@ -32,21 +32,25 @@ class PreferenceCache:
             self._revision = view.revision
             self._known.clear()
             self._by_ranking.clear()
-            healthy = sum(map(view.is_healthy, ring.hosts))
-            self.is_isolated = healthy < majority(len(ring.hosts))
-        case = (ring.partition(bucket_id, key), n, strict)
-        found = self._known.get(case)
-        if found is None:
-            found = self._prefer(ring, *case)
+            healthy_count = sum(map(view.is_healthy, ring.hosts))
+            self.is_isolated = healthy_count < majority(len(ring.hosts))
+        cache_key = (ring.partition(bucket_id, key), n, strict)
+        preference = self._known.get(cache_key)
+        if preference is None:
+            preference = self._prefer(ring, *cache_key)
             if self.view.second_ring is not None:
-                found = attrs.evolve(found, second_ring=self._prefer(self.view.second_ring, *case))
-            self._known[case] = found
-        return found
+                preference = attrs.evolve(
+                    preference, second_ring=self._prefer(self.view.second_ring, *cache_key)
+                )
+            self._known[cache_key] = preference
+        return preference
 
     def _prefer(self, ring: Ring, partition: int, n: int, strict: bool) -> PreferenceList:
         view = self.view
-        case = (ring.ranking(partition), n, strict)
-        if case not in self._by_ranking:
-            made = make_preference_list(case[0], n, view.is_healthy, strict, view.may_answer)
-            self._by_ranking[case] = made
-        return self._by_ranking[case]
+        cache_key = (ring.ranking(partition), n, strict)
+        if cache_key not in self._by_ranking:
+            preference = make_preference_list(
+                cache_key[0], n, view.is_healthy, strict, view.may_answer
+            )
+            self._by_ranking[cache_key] = preference
+        return self._by_ranking[cache_key]

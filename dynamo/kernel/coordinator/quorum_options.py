@@ -79,18 +79,18 @@ def resolve_options(
     options: RequestOptions,
     properties: BucketProperties,
     defaults: Defaults,
-    members: int,
+    host_count: int,
     operation: str,
 ) -> QuorumOptions:
-    """Return the effective options of a request on a ring of `members` hosts.
+    """Return the effective options of a request on a ring of `host_count` hosts.
 
     Raises `QuorumNotMet` if the ring is too small, and `BadRequest` if R or W exceeds N.
     """
     _check(options, options.n or properties.n)
-    for asked in (options.n, options.r, options.w):
-        if isinstance(asked, int) and asked > members:
-            raise QuorumNotMet(operation, 0, asked, f"the ring has {members} members")
-    n = min(options.n or properties.n or defaults.n, members)
+    for count in (options.n, options.r, options.w):
+        if isinstance(count, int) and count > host_count:
+            raise QuorumNotMet(operation, 0, count, f"the ring has {host_count} members")
+    n = min(options.n or properties.n or defaults.n, host_count)
     _check(options, n)
     quorum = options.quorum or properties.quorum or defaults.quorum
     copies = properties.n or defaults.n
@@ -98,7 +98,7 @@ def resolve_options(
     w = _count(options.w, properties.w, defaults.w, n)
     counts = (r if operation == "read" else w, _count(None, properties.w, defaults.w, n))
     is_strict = quorum == "strict" == (properties.quorum or defaults.quorum)
-    is_exact = is_strict and n == min(copies, members) and min(counts) >= majority(n)
+    is_exact = is_strict and n == min(copies, host_count) and min(counts) >= majority(n)
     return QuorumOptions(
         n=n,
         kept=min(n, copies),
@@ -114,14 +114,14 @@ def resolve_options(
 
 def _check(options: RequestOptions, n: int | None) -> None:
     """Raise `BadRequest` if the requested R or W exceeds N."""
-    for name, asked in (("r", options.r), ("w", options.w)):
-        if n is not None and isinstance(asked, int) and asked > n:
-            detail = f"{name} is {asked}, but there are {n} replicas. Use at most {n}, or raise n."
+    for name, count in (("r", options.r), ("w", options.w)):
+        if n is not None and isinstance(count, int) and count > n:
+            detail = f"{name} is {count}, but there are {n} replicas. Use at most {n}, or raise n."
             raise BadRequest("bad_parameter", detail)
 
 
-def _count(asked: Count | None, bucket: Count | None, default: Count, n: int) -> int:
-    if isinstance(asked, int):
-        return asked
-    chosen = asked or bucket or default
-    return majority(n) if chosen == "quorum" else min(chosen, n)
+def _count(request_count: Count | None, bucket_count: Count | None, default: Count, n: int) -> int:
+    if isinstance(request_count, int):
+        return request_count
+    count = request_count or bucket_count or default
+    return majority(n) if count == "quorum" else min(count, n)

@@ -35,37 +35,37 @@ class ReadRepair:
         self,
         bucket_id: bytes,
         key: bytes,
-        answers: ReplicaAnswers,
+        responses: ReplicaAnswers,
         quorum: QuorumOptions,
-        since: int,
+        epoch: int,
     ) -> None:
         """Send a read's merged record to each owner that returned a stale one.
 
-        `since` is the read's token from `WorkInFlight.enter`.
+        `epoch` is the read's token from `WorkInFlight.enter`.
         """
-        record = answers.record
+        record = responses.record
         if any(version.stripped for version in record.versions):
             return  # Fetching the content only for the repair would cost too much.
-        prefer = self.replication.preferences.preference_list
-        owners = prefer(bucket_id, key, quorum.kept, quorum.strict).owners
+        preference_list = self.replication.preferences.preference_list
+        owners = preference_list(bucket_id, key, quorum.kept, quorum.strict).owners
         merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)
-        for name, known in answers.records.items():
-            if name not in owners or known.has_same_versions(record):
+        for name, copy in responses.records.items():
+            if name not in owners or copy.has_same_versions(record):
                 continue
             if self._in_flight >= REPAIRS_MAX:
                 self.replication.metrics.operation_ended("repair", "skipped")
                 continue
             self._in_flight += 1
-            self.replication.in_flight.enter(since)
+            self.replication.in_flight.enter(epoch)
             # Respond to the client first.
-            self.replication.clock.callLater(0, self._send, name, merge, since)
+            self.replication.clock.callLater(0, self._send, name, merge, epoch)
 
-    def _send(self, name: str, merge: peer_messages.Merge, since: int) -> None:
+    def _send(self, name: str, merge: peer_messages.Merge, epoch: int) -> None:
         view = self.replication.view
-        sent = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
-        sent.addCallbacks(self._repaired, self._failed)
-        sent.addErrback(lambda f: log.failure("Internal error during read repair", failure=f))
-        sent.addBoth(lambda _: self.replication.in_flight.leave(since))
+        deferred = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
+        deferred.addCallbacks(self._repaired, self._failed)
+        deferred.addErrback(lambda f: log.failure("Internal error during read repair", failure=f))
+        deferred.addBoth(lambda _: self.replication.in_flight.leave(epoch))
 
     def _repaired(self, _: None) -> None:
         self._in_flight -= 1

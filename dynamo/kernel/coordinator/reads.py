@@ -67,21 +67,21 @@ class ReadCoordinator:
         await read.start()
         if read.is_blocked:
             read = await read.repeat_while_blocked()
-        found = read.result()
-        for version in found.record.versions if full else ():
-            if version.stripped and not (brief and version.chunk_size and found.are_equal):
+        responses = read.result()
+        for version in responses.record.versions if full else ():
+            if version.stripped and not (brief and version.chunk_size and responses.are_equal):
                 record = await fetch_contents(
                     self.replication,
                     (bucket_id, key),
-                    found.record,
-                    found.records,
+                    responses.record,
+                    responses.records,
                     quorum,
                     others=read.without_answer(),
                     wanted=Record.siblings,
                 )
-                are_equal = found.are_equal and record.has_same_versions(found.record)
-                return msgspec.structs.replace(found, record=record, are_equal=are_equal)
-        return found
+                are_equal = responses.are_equal and record.has_same_versions(responses.record)
+                return msgspec.structs.replace(responses, record=record, are_equal=are_equal)
+        return responses
 
     async def read_stripped(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
         """Read only a key's metadata from R replicas, and merge it. Raises `QuorumNotMet`."""
@@ -187,21 +187,21 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         """Order the replicas by the cost of querying them.
 
         The local replica comes first unless it is catching up. Temporary replicas
-        (`QuorumOptions.kept`) may lack the file, and come last.
+        (`QuorumOptions.permanent_n`) may lack the file, and come last.
         """
         replication = self._replication
         selector = replication.selector
-        me = replication.view.name
+        local_name = replication.view.name
         names = selector.rank(preference.names_in_ring)
-        if me in names and self._members_awaited():
-            slow = selector.find_slow(names)
-            names.sort(key=lambda name: (name in slow, name == me))
+        if local_name in names and self._members_awaited():
+            slow_names = selector.find_slow(names)
+            names.sort(key=lambda name: (name in slow_names, name == local_name))
         if self._quorum.r > 1 and replication.records.preloader.is_needed:
             primary = next(filter(selector.is_in_own_zone, preference.names_in_ring), None)
             if primary not in selector.find_slow(names):
                 names.sort(key=lambda name: name != primary)  # The first node returns the content.
-        if temporary := preference.owners[self._quorum.kept :]:
-            names.sort(key=temporary.__contains__)
+        if temporary_owners := preference.owners[self._quorum.kept :]:
+            names.sort(key=temporary_owners.__contains__)
         return names
 
     def start(self) -> Deferred[None]:
@@ -217,13 +217,13 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         """
         read = self
         clock = self.clock
-        until = min(self._until, clock.seconds() + self._quorum.timeout)
-        while read.is_blocked and clock.seconds() + 2 * INTERVAL_MIN_S < until:
-            await self._replication.retry_budget.wait(until)
+        deadline = min(self._until, clock.seconds() + self._quorum.timeout)
+        while read.is_blocked and clock.seconds() + 2 * INTERVAL_MIN_S < deadline:
+            await self._replication.retry_budget.wait(deadline)
             read = QuorumRead(
                 self._replication,
                 *self._record_id,
-                attrs.evolve(self._quorum, timeout=until - clock.seconds()),
+                attrs.evolve(self._quorum, timeout=deadline - clock.seconds()),
                 with_bytes=self._with_bytes,
                 replaces=self._replaces,
                 brief=self._brief,
@@ -234,14 +234,14 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
     def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
         """Return the merged responses. Raises `QuorumNotMet` if fewer than R count."""
         tally = self.tally
-        counted = tally.counted()
+        counted_names = tally.counted()
         if needs_quorum and self._verdict != "won":
-            raise QuorumNotMet("read", len(counted), tally.needed, tally.fault_summary())
+            raise QuorumNotMet("read", len(counted_names), tally.needed, tally.fault_summary())
         record = tally.merged(self._quorum.keeps_latest)
         are_equal = True
-        for known in tally.records.values():
-            are_equal = are_equal and (known is record or known.has_same_versions(record))
-        return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
+        for copy in tally.records.values():
+            are_equal = are_equal and (copy is record or copy.has_same_versions(record))
+        return ReplicaAnswers(record, counted_names, dict(tally.records), are_equal)
 
     def without_answer(self) -> list[str]:
         """Return the candidate replicas that have not returned a record."""
@@ -266,15 +266,15 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
         Prefer a node that holds the missing writes of a replica that has responded.
         """
-        order = self._order or self._down
-        if not order:
+        candidates = self._order or self._down
+        if not candidates:
             return False
-        name = order[0]
+        name = candidates[0]
         awaiting = self.tally.awaiting.values()
         if any(awaiting):
-            awaited = {a for names in awaiting for a in names}
-            name = next((n for n in order if n in awaited), name)
-        order.remove(name)
+            awaited_names = {a for names in awaiting for a in names}
+            name = next((n for n in candidates if n in awaited_names), name)
+        candidates.remove(name)
         self.tally.unasked = len(self._order)
         self.tally.spare = len(self._order) + len(self._down)
         view = self._replication.view
@@ -298,10 +298,10 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         full = not self._have_bytes
         records = self._replication.records
         if full and self._quorum.r > 1 and not self._replaces:
-            begun = records.begin_read(*self._record_id)
+            prefetch = records.begin_read(*self._record_id)
             # A replica that is catching up must trigger its further queries immediately.
-            if begun is not None and not self._members_awaited():
-                self._begun = begun
+            if prefetch is not None and not self._members_awaited():
+                self._begun = prefetch
                 self._have_bytes = True
                 self.open.add(name)
                 return
@@ -309,12 +309,12 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
     def _finish_begun(self) -> None:
         """Complete the prefetched local read, and count it towards the quorum."""
-        begun, self._begun = self._begun, None
-        if begun is None:
+        prefetch, self._begun = self._begun, None
+        if prefetch is None:
             return
         name = self._replication.view.name
         try:
-            record = begun.finish()
+            record = prefetch.finish()
         except Corrupt:
             # A normal read finds the newer version, or reports the corruption.
             self._read_here(name, True)
@@ -324,32 +324,32 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
     def _read_here(self, name: str, full: bool) -> None:
         try:
-            found = self._replication.records.fetch(
+            outcome = self._replication.records.fetch(
                 *self._record_id, whole=full, replaces=self._replaces, brief=self._brief
             )
         except Corrupt as error:
             self._own_is_corrupt(str(error), name, full)
             return
-        if isinstance(found, Record):
-            self._take_own(found, name, full)
+        if isinstance(outcome, Record):
+            self._take_own(outcome, name, full)
             return
         self._have_bytes = True
         self.open.add(name)
-        found.addBoth(self._loaded, name, full).addErrback(_not_loaded)
+        outcome.addBoth(self._loaded, name, full).addErrback(_not_loaded)
 
-    def _loaded(self, found: Record | Failure, name: str, full: bool) -> None:
-        if isinstance(found, Failure):
-            found.trap(Corrupt)
+    def _loaded(self, outcome: Record | Failure, name: str, full: bool) -> None:
+        if isinstance(outcome, Failure):
+            outcome.trap(Corrupt)
         if self.is_over:
             return
-        if isinstance(found, Failure):
-            self._own_is_corrupt(str(found.value), name, full)
+        if isinstance(outcome, Failure):
+            self._own_is_corrupt(str(outcome.value), name, full)
         else:
-            self._take_own(found, name, full)
+            self._take_own(outcome, name, full)
         self.go_on()
 
-    def _own_is_corrupt(self, why: str, name: str, full: bool) -> None:
-        self.tally.add_fault(name, why)
+    def _own_is_corrupt(self, reason: str, name: str, full: bool) -> None:
+        self.tally.add_fault(name, reason)
         self._have_bytes = self._have_bytes and not full
         if name not in self.tally.hint_holders:
             self.ask_next()
@@ -367,13 +367,13 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             *self._record_id, self._quorum.strict
         )
 
-    def on_response(self, name: str, answer: peer_messages.ReadReply) -> None:
+    def on_response(self, name: str, response: peer_messages.ReadReply) -> None:
         if self._begun is not None:
             self._finish_begun()
         self._replication.metrics.operation_ended("read", "ok")
-        self.tally.add_answer(name, answer.record, answer.awaiting)
-        if answer.awaiting and not self.is_over:
-            self._ask_hint_holders(answer.awaiting)
+        self.tally.add_answer(name, response.record, response.awaiting)
+        if response.awaiting and not self.is_over:
+            self._ask_hint_holders(response.awaiting)
 
     def on_error(self, name: str, error: BaseException) -> None:
         self._finish_begun()
@@ -387,14 +387,14 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
     def hedge_candidates(self) -> Iterable[str]:
         return (*self.open, *self._order[:1])
 
-    def on_hedge_timeout(self, left_s: float) -> float:
+    def on_hedge_timeout(self, remaining_s: float) -> float:
         self._finish_begun()
         if self.is_enough():
             return WRITE_HEDGE_DELAY_S
         self._replication.metrics.operation_ended("read", "late")
-        self.tally.patient = left_s > self._quorum.timeout - PATIENCE_S
+        self.tally.patient = remaining_s > self._quorum.timeout - PATIENCE_S
         # With no node left to query, time and the members' health can still decide the read.
-        return min(Poll.on_hedge_timeout(self, left_s), WRITE_HEDGE_DELAY_S)
+        return min(Poll.on_hedge_timeout(self, remaining_s), WRITE_HEDGE_DELAY_S)
 
     def is_enough(self) -> bool:
         self._verdict = self.tally.verdict
@@ -407,8 +407,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         down."""
         view = self._replication.view
         errors = self.errors.items()
-        failed = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
-        return failed.union(name for name in self.open if not may_be_up(view, name))
+        failed_names = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
+        return failed_names.union(name for name in self.open if not may_be_up(view, name))
 
 
 def _not_loaded(failure: Failure) -> None:
@@ -428,25 +428,25 @@ async def fetch_contents(
     others: Sequence[str] = (),
     wanted: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
 ) -> Record:
-    """Fetch the missing content of a record's `wanted` versions. Raises `QuorumNotMet`.
+    """Fetch the missing content of `select_versions(record)`. Raises `QuorumNotMet`.
 
-    `record` is the merge of `copies`. Those nodes are tried first, then `others`. A version that
-    was superseded in the meantime is replaced by its successor.
+    `record` is the merge of `copies`. Those nodes are tried first, then `spare_nodes`. A version
+    that was superseded in the meantime is replaced by its successor.
     """
     names = [*replication.selector.rank(copies), *others]
-    until = replication.clock.seconds() + quorum.timeout
-    while lacking := {v.id for v in wanted(record) if v.stripped}:
-        names = [n for n in names if n not in copies or _has_any(copies[n], lacking)]
-        inquiry = replication.inquire(names, peer_messages.Read(*record_id, True))
-        await inquiry.start(until - replication.clock.seconds())
-        if not inquiry.answers:
-            why = str(inquiry.error or "no replica could send the file's bytes")
-            raise QuorumNotMet("read", 0, 1, why)
-        for name, reply in inquiry.answers.items():
+    deadline = replication.clock.seconds() + quorum.timeout
+    while missing_ids := {v.id for v in wanted(record) if v.stripped}:
+        names = [n for n in names if n not in copies or _has_any(copies[n], missing_ids)]
+        request = replication.inquire(names, peer_messages.Read(*record_id, True))
+        await request.start(deadline - replication.clock.seconds())
+        if not request.answers:
+            reason = str(request.error or "no replica could send the file's bytes")
+            raise QuorumNotMet("read", 0, 1, reason)
+        for name, reply in request.answers.items():
             names.remove(name)
             record = record.merge(reply.record, latest=quorum.keeps_latest)
     return record.newest() if quorum.keeps_latest else record
 
 
-def _has_any(record: Record, ids: set[str]) -> bool:
-    return any(version.id in ids for version in record.versions)
+def _has_any(record: Record, version_ids: set[str]) -> bool:
+    return any(version.id in version_ids for version in record.versions)

@@ -69,8 +69,14 @@ class ReplicaSelector:
         if slowest is None or latencies[slowest] <= JITTER_S:
             return ()
         members = self._view.ring.members_of(host_of(slowest))
-        others = [latency_s for name, latency_s in latencies.items() if name not in members]
-        return members if others and latencies[slowest] > overdue_after_s(max(others)) else ()
+        other_latencies = [
+            latency_s for name, latency_s in latencies.items() if name not in members
+        ]
+        return (
+            members
+            if other_latencies and latencies[slowest] > overdue_after_s(max(other_latencies))
+            else ()
+        )
 
     def fastest_s(self, names: Iterable[str], cost: float) -> float:
         """Return the lowest recent latency of the healthy peers among `names`, or else 0."""

@@ -71,18 +71,22 @@ class Replicas:
 
     def latest_of(self, bucket: Bucket) -> Bucket:
         """Return the newest locally known state of `bucket`, unless it was deleted or recreated."""
-        known = self.buckets.table.get(bucket.name)
-        return known if known.generation == bucket.generation and known.exists else bucket
+        local_state = self.buckets.table.get(bucket.name)
+        return (
+            local_state
+            if local_state.generation == bucket.generation and local_state.exists
+            else bucket
+        )
 
     def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
         """Return the replication options of a request."""
-        members = max_replicas(self.view.ring, self.view.second_ring, operation)
+        host_count = max_replicas(self.view.ring, self.view.second_ring, operation)
         defaults = self.buckets.defaults
-        return resolve_options(options, bucket.properties, defaults, members, operation)
+        return resolve_options(options, bucket.properties, defaults, host_count, operation)
 
-    def write(self, order: WriteRequest) -> Awaitable[WriteResult]:
+    def write(self, request: WriteRequest) -> Awaitable[WriteResult]:
         """Write one record, and return when W replicas have it (`WriteCoordinator.write`)."""
-        return self.writer.write(order)
+        return self.writer.write(request)
 
     async def read(
         self, bucket: Bucket, key: str, options: RequestOptions, version_id: str = ""
@@ -93,59 +97,65 @@ class Replicas:
         no majority has the record yet.
         """
         quorum = self.quorum_for(bucket, options, "read")
-        raw = (record_key(key, version_id) if version_id else key).encode()
-        since = self.in_flight.enter()
+        encoded_key = (record_key(key, version_id) if version_id else key).encode()
+        epoch = self.in_flight.enter()
         try:
-            answers = await self.reader.read(bucket.bucket_id, raw, quorum, True, options.brief)
-            if not answers.are_equal or self.view.second_ring is not None:
-                await self._bring_up_to_date((bucket.bucket_id, raw), answers, quorum, since)
+            responses = await self.reader.read(
+                bucket.bucket_id, encoded_key, quorum, True, options.brief
+            )
+            if not responses.are_equal or self.view.second_ring is not None:
+                await self._bring_up_to_date(
+                    (bucket.bucket_id, encoded_key), responses, quorum, epoch
+                )
         finally:
-            self.in_flight.leave(since)
+            self.in_flight.leave(epoch)
         return ReadResult(
             bucket=bucket,
             key=key,
             coordinator=self.view.name,
-            replicas=answers.replicas,
-            record=answers.record,
-            clocks={name: record.context for name, record in answers.records.items()},
+            replicas=responses.replicas,
+            record=responses.record,
+            clocks={name: record.context for name, record in responses.records.items()},
             version_id=version_id,
         )
 
     async def _bring_up_to_date(
-        self, record_id: RecordId, answers: ReplicaAnswers, quorum: QuorumOptions, since: int
+        self, record_id: RecordId, responses: ReplicaAnswers, quorum: QuorumOptions, epoch: int
     ) -> None:
         """Send the merged result of a read to stale owners."""
-        record = answers.record
-        copies = answers.records
-        sent = tuple[str, ...]()
+        record = responses.record
+        copies = responses.records
+        updated_names = tuple[str, ...]()
         if quorum.is_exact:
-            sent = await self.write_back.confirm(record_id, record, copies, quorum, since)
-        if not all(name in sent or c.has_same_versions(record) for name, c in copies.items()):
-            self.repairer.repair(*record_id, answers, quorum, since)
+            updated_names = await self.write_back.confirm(record_id, record, copies, quorum, epoch)
+        if not all(
+            name in updated_names or c.has_same_versions(record) for name, c in copies.items()
+        ):
+            self.repairer.repair(*record_id, responses, quorum, epoch)
 
     def scan_file(
         self,
         bucket_id: bytes,
         quorum: QuorumOptions,
         key: str,
-        fetched: int,
-        use: Callable[[MergedScan], Awaitable[T]],
+        page_size: int,
+        consume: Callable[[MergedScan], Awaitable[T]],
         *,
         full: bool = False,
         with_body: bool = False,
     ) -> Awaitable[T]:
-        """Scan the records of one file, including its object versions, and return `use(scan)`.
+        """Scan the records of one file, including its object versions, and return `consume(scan)`.
 
-        `fetched` is the size of the first page. See `Scan` for `full` and `with_body`.
+        `page_size` is the size of the first page. See `Scan` for `full` and `with_body`.
         """
-        first = Scan(
+        first_request = Scan(
             bucket_id,
             b"",
             key.encode(),
-            fetched,
+            page_size,
             quorum.strict,
             file=True,
             full=full,
             with_body=with_body,
         )
-        return self.scanner.scan(quorum, first, use)
+        return self.scanner.scan(quorum, first_request, consume)

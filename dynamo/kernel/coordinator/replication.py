@@ -103,8 +103,8 @@ class ReplicationContext:
     def optional_wait_s(self, names: Sequence[str]) -> float:
         """Return how long to wait for a read from these nodes that a request can do without."""
         latencies = [self.selector.fastest_s([name], LOOKUP_COST) for name in names]
-        usual_s = median_low([latency_s for latency_s in latencies if latency_s] or [0.0])
-        return min(max(WRITE_HEDGE_DELAY_S, overdue_after_s(usual_s)), DELAY_MAX_S)
+        median_s = median_low([latency_s for latency_s in latencies if latency_s] or [0.0])
+        return min(max(WRITE_HEDGE_DELAY_S, overdue_after_s(median_s)), DELAY_MAX_S)
 
 
 class RingWrite:
@@ -140,10 +140,10 @@ class RingWrite:
 class ReplicaFanOut(Poll[Target, MergeReply]):
     """Sends one record to all its replicas and counts their acknowledgements.
 
-    `answered` fires when each ring has W acknowledgements, and fails on timeout or once the quorum
+    `outcome` fires when each ring has W acknowledgements, and fails on timeout or once the quorum
     is unreachable. Cancelling it does not stop replication.
 
-    The write is registered in `WorkInFlight`, under the request's token `since`, until all nodes
+    The write is registered in `WorkInFlight`, under the request's token `epoch`, until all nodes
     respond. The caller must therefore call `start` or `give_up`.
     """
 
@@ -158,14 +158,14 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         record_id: RecordId,
         quorum: QuorumOptions,
         preference: PreferenceList,
-        since: int,
+        epoch: int,
     ) -> None:
         Poll.__init__(self, replication.clock, replication.fallback_timer)
         self._replication = replication
         self._record_id = record_id
         self._quorum = quorum
         self.timeout_s = quorum.timeout
-        self._since = replication.in_flight.enter(since)
+        self._since = replication.in_flight.enter(epoch)
         self._rings = [RingWrite(preference, quorum.w)]
         if preference.second_ring is not None:
             self._rings.append(RingWrite(preference.second_ring, quorum.w))
@@ -189,14 +189,16 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self.record = record
         self._is_stored = is_stored
         self._merge = Merge(*self._record_id, record, self._quorum.keeps_latest)
-        me = self._replication.view.name if is_stored else ""
-        if me:
-            self.acks[me] = record.context
+        local_name = self._replication.view.name if is_stored else ""
+        if local_name:
+            self.acks[local_name] = record.context
         for ring in self._rings:
-            if me and (ring is self._rings[0] or me in ring.preference.names_in_ring):
-                ring.tally.add_ack(me, record.context)
+            if local_name and (
+                ring is self._rings[0] or local_name in ring.preference.names_in_ring
+            ):
+                ring.tally.add_ack(local_name, record.context)
             for target in ring.preference.targets:
-                if target.name != me:
+                if target.name != local_name:
                     ring.tally.open.add(target.name)
                     self._counted_by.setdefault(target, []).append(ring)
         if len(self._rings) > 1:
@@ -207,7 +209,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             targets.sort(key=lambda target: target.name == self._replication.view.name)
         for target in targets:
             self._send(target)
-        for ring in () if me else self._rings:
+        for ring in () if local_name else self._rings:
             for owner in ring.preference.missed:
                 self._keep_hint(owner)
         self._answer_if_decided()
@@ -234,10 +236,10 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         hint.
         """
         roles: dict[str, Target] = {}
-        for target in sorted(self._counted_by, key=lambda each: bool(each.fallback_for)):
-            first = roles.setdefault(target.name, target)
-            if first != target:
-                self._counted_by[first] += self._counted_by.pop(target)
+        for target in sorted(self._counted_by, key=lambda target: bool(target.fallback_for)):
+            first_role = roles.setdefault(target.name, target)
+            if first_role != target:
+                self._counted_by[first_role] += self._counted_by.pop(target)
                 self._keep_hint(target.fallback_for)
 
     def _send(self, target: Target) -> None:
@@ -246,16 +248,16 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             merge = msgspec.structs.replace(merge, hint_for=target.fallback_for)
         view = self._replication.view
         if self.transfer is None:
-            sent = view.replica(target.name).call(merge)
+            deferred = view.replica(target.name).call(merge)
         else:
             delivery = self.transfer.when_delivered(target.name)
             self._has_stragglers |= not delivery.called
-            sent = delivery.addCallback(lambda _: view.replica(target.name).call(merge))
+            deferred = delivery.addCallback(lambda _: view.replica(target.name).call(merge))
         for version in merge.record.versions:
             if version.chunks:
-                sent.addErrback(self._supply_chunks, target, merge)
+                deferred.addErrback(self._supply_chunks, target, merge)
                 break
-        self.ask(target, sent)
+        self.ask(target, deferred)
 
     def _supply_chunks(self, failure: Failure, target: Target, merge: Merge) -> Any:
         """Handle `MissingChunks` by resending the record with the chunks that the target lacks.
@@ -279,21 +281,21 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 
     def _deliver(self, target: Target, merge: Merge) -> Deferred[MergeReply]:
         view = self._replication.view
-        supplied = Deferred.fromCoroutine(deliver_record(view, view.replica(target.name), merge))
-        return supplied.addCallback(lambda known: MergeReply(dict(known)))
+        deferred = Deferred.fromCoroutine(deliver_record(view, view.replica(target.name), merge))
+        return deferred.addCallback(lambda context: MergeReply(dict(context)))
 
-    def on_response(self, name: Target, answer: MergeReply) -> None:
+    def on_response(self, target: Target, response: MergeReply) -> None:
         context = self._merge.record.context
-        rings = self._counted_by.pop(name)
-        if answer.context != context and not _covers(answer.context, context):
-            self._fail_as_deleted(name, rings)
+        rings = self._counted_by.pop(target)
+        if response.context != context and not _covers(response.context, context):
+            self._fail_as_deleted(target, rings)
             return
         self._replication.metrics.operation_ended("write", "ok")
-        self.acks[name.name] = answer.context
+        self.acks[target.name] = response.context
         for ring in rings:
-            if name.fallback_for:
-                ring.hinted.add(name.fallback_for)
-            ring.tally.add_ack(name.name, answer.context)
+            if target.fallback_for:
+                ring.hinted.add(target.fallback_for)
+            ring.tally.add_ack(target.name, response.context)
         while self._unhinted:
             self._keep_hint(self._unhinted.pop())
         if not self.answered.called:
@@ -301,22 +303,22 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 
     def _fail_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
         """Fail the write because a replica reports that the bucket has been deleted."""
-        why = "the bucket was deleted, and possibly recreated"
+        reason = "the bucket was deleted, and possibly recreated"
         for ring in rings:
-            ring.tally.add_fault(target.name, why)
+            ring.tally.add_fault(target.name, reason)
         if self.answered.called:
             # The write was acknowledged, and may belong in a recreated bucket. Hinted handoff
             # decides that (`dynamo.kernel.model.isolated_writes`).
             self._keep_hint(target.fallback_for or target.name)
         else:
-            self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, why))
+            self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, reason))
 
-    def on_error(self, name: Target, error: BaseException) -> None:
+    def on_error(self, target: Target, error: BaseException) -> None:
         self._replication.metrics.operation_ended("write", "failed")
-        self.errors[name] = error
-        for ring in self._counted_by.pop(name):
-            ring.tally.add_fault(name.name, str(error))
-            self._stand_in_for(name.fallback_for or name.name, ring)
+        self.errors[target] = error
+        for ring in self._counted_by.pop(target):
+            ring.tally.add_fault(target.name, str(error))
+            self._stand_in_for(target.fallback_for or target.name, ring)
         if self._rings[0].tally.verdict == "lost":
             self._supply_another()
         self._answer_if_decided()
@@ -327,7 +329,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             return Poll.hedge_candidates(self)
         return self._rings[0].preference.names
 
-    def on_hedge_timeout(self, left_s: float) -> float:
+    def on_hedge_timeout(self, remaining_s: float) -> float:
         """At the first timeout, add fallbacks for slow owners. At the second, fail the write."""
         if self._was_late:
             self._answer_if_decided(is_late=True)
@@ -348,12 +350,12 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             self._answer_if_decided(is_late=True)
         if self._unhinted:
             # No node acknowledged, but an unresponsive one may have stored the record.
-            silent = [
+            silent_nodes = [
                 target.name
                 for target, error in self.errors.items()
                 if isinstance(error, PeerUnreachable) and error.sent
             ]
-            self._ask_for_hints_later(silent, self._unhinted)
+            self._ask_for_hints_later(silent_nodes, self._unhinted)
         if self._affinity is not None:
             self._affinity.leave(self._record_id)
         self._replication.in_flight.leave(self._since)
@@ -381,15 +383,17 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         replication = self._replication
         if self._is_stored:
             is_delete = self._merge.record.is_tombstone()
-            stored = replication.records.store_hint(owner, *self._record_id, is_delete=is_delete)
-            stored.addErrback(self._not_hinted, owner)
+            local_store = replication.records.store_hint(
+                owner, *self._record_id, is_delete=is_delete
+            )
+            local_store.addErrback(self._not_hinted, owner)
         elif not self.acks:
             self._unhinted.append(owner)
         elif owner not in self.acks:
             replication.in_flight.enter(self._since)
-            asked = Deferred.fromCoroutine(self._ask_for_hint(owner))
-            asked.addErrback(self._not_hinted, owner)
-            asked.addBoth(lambda _: replication.in_flight.leave(self._since))
+            remote_store = Deferred.fromCoroutine(self._ask_for_hint(owner))
+            remote_store.addErrback(self._not_hinted, owner)
+            remote_store.addBoth(lambda _: replication.in_flight.leave(self._since))
 
     def _not_hinted(self, failure: Failure, owner: str) -> None:
         self._replication.records.hints.unstored += 1
@@ -409,8 +413,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             try:
                 await self._replication.view.replica(name).call(merge)
                 return
-            except DynamoError as failed:
-                error = failed
+            except DynamoError as peer_error:
+                error = peer_error
         if not isinstance(error, PeerUnreachable):
             raise error or QuorumNotMet("hint", 0, 1)
         self._ask_for_hints_later(self.acks, [owner])
@@ -430,7 +434,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
                     notify_with_retries(view.replica(name), merge, clock)
 
     def _answer_if_decided(self, *, is_late: bool = False) -> None:
-        """Fire `answered` if the write has succeeded, can no longer succeed, or `is_late`."""
+        """Fire `outcome` if the write has succeeded, can no longer succeed, or `is_late`."""
         if self.answered.called:
             return
         is_won = True

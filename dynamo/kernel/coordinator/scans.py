@@ -69,60 +69,67 @@ class Scanner:
     async def scan(
         self,
         quorum: QuorumOptions,
-        first: peer_messages.Scan,
-        use: Callable[[MergedScan], Awaitable[T]],
+        first_request: peer_messages.Scan,
+        consume: Callable[[MergedScan], Awaitable[T]],
     ) -> T:
-        """Run a quorum scan, pass it to the callback `use`, and return the callback's result.
+        """Run a quorum scan, pass it to `consume`, and return the callback's result.
 
-        `first` is the initial request to each node. If a node fails, the scan and the callback
-        restart. Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
+        `first_request` goes to each node. If a node fails, the scan and the callback restart.
+        Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
         """
-        limit = first.limit
-        if not first.file and b"\0" not in first.prefix:  # Otherwise one partition has all keys.
-            expected = limit * quorum.listed / max(len(self.view.ring.members), 1)
-            limit = min(limit, ceil(expected + MARGIN * sqrt(expected)) + 1)
-        first = msgspec.structs.replace(first, limit=limit, marks_corrupt=True)
-        briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
+        limit = first_request.limit
+        if (
+            not first_request.file and b"\0" not in first_request.prefix
+        ):  # Otherwise one partition has all keys.
+            expected_keys = limit * quorum.listed / max(len(self.view.ring.members), 1)
+            limit = min(limit, ceil(expected_keys + MARGIN * sqrt(expected_keys)) + 1)
+        first_request = msgspec.structs.replace(first_request, limit=limit, marks_corrupt=True)
+        read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
 
-        def read(key: bytes) -> Coroutine[Any, Any, Record]:
-            return self.reader.read_stripped(first.bucket_id, key, briefly)
+        def read_record(key: bytes) -> Coroutine[Any, Any, Record]:
+            return self.reader.read_stripped(first_request.bucket_id, key, read_quorum)
 
-        avoided: set[str] = set()
+        avoided_nodes: set[str] = set()
         hint_holders: set[str] = set()
-        began = self.clock.seconds()
+        started_at = self.clock.seconds()
         retry_for_s = min(quorum.timeout, RETRY_FOR_S)
         while True:
-            nodes = self._cover(quorum, frozenset(avoided), first)
+            nodes = self._cover(quorum, frozenset(avoided_nodes), first_request)
             if nodes is None:
-                if not avoided or self.clock.seconds() >= began + retry_for_s:
-                    names = ", ".join(sorted(avoided))
-                    why = f"cannot take part: {names}" if names else "too few nodes are up"
-                    raise QuorumNotMet("listing", 0, quorum.r, why)
+                if not avoided_nodes or self.clock.seconds() >= started_at + retry_for_s:
+                    names = ", ".join(sorted(avoided_nodes))
+                    reason = f"cannot take part: {names}" if names else "too few nodes are up"
+                    raise QuorumNotMet("listing", 0, quorum.r, reason)
                 # A node that has just started may store hints, so others briefly wait for its
                 # handshake.
-                await self.reader.replication.retry_budget.wait(began + retry_for_s)
-                avoided.clear()
+                await self.reader.replication.retry_budget.wait(started_at + retry_for_s)
+                avoided_nodes.clear()
                 hint_holders.clear()
                 continue
-            hint_nodes = tuple(sorted(hint_holders - avoided - set(nodes)))
-            scans = self._scans(quorum, nodes, hint_nodes, first)
+            hint_nodes = tuple(sorted(hint_holders - avoided_nodes - set(nodes)))
+            scans = self._scans(quorum, nodes, hint_nodes, first_request)
             try:
-                return await use(MergedScan(self.view, self.clock, quorum, first, scans, read))
-            except _NodeUnusable as failed:
-                avoided.add(failed.node)
-                if failed.is_slow:  # It may only be busy. Try it again if no other node can help.
+                return await consume(
+                    MergedScan(self.view, self.clock, quorum, first_request, scans, read_record)
+                )
+            except _NodeUnusable as error:
+                avoided_nodes.add(error.node)
+                if error.is_slow:  # It may only be busy. Try it again if no other node can help.
                     retry_for_s = max(retry_for_s, quorum.timeout - FETCH_TIMEOUT_S)
-            except _HintsPending as waits:
+            except _HintsPending as pending_hints:
                 # The node counts only together with those that keep hints for it, so they are asked
                 # as well. Leaving the node out would lose the keys that only it has.
-                if waits.names & avoided:
-                    avoided.add(waits.node)
+                if pending_hints.names & avoided_nodes:
+                    avoided_nodes.add(pending_hints.node)
                     # The node counts again as soon as it learns that the other one is down.
                     retry_for_s = quorum.timeout
-                hint_holders |= waits.names
+                hint_holders |= pending_hints.names
 
     def _cover(
-        self, quorum: QuorumOptions, avoided: frozenset[str], first: peer_messages.Scan
+        self,
+        quorum: QuorumOptions,
+        avoided_nodes: frozenset[str],
+        first_request: peer_messages.Scan,
     ) -> tuple[str, ...] | None:
         """Return nodes that cover every partition R times, or None if too few are available.
 
@@ -132,25 +139,34 @@ class Scanner:
         view = self.view
         selector = self.reader.replication.selector
         rankings = []
-        if first.file:
-            rankings = [ring.ranking(ring.partition(first.bucket_id, first.prefix))]
-            if not avoided:  # Fast path.
+        if first_request.file:
+            rankings = [ring.ranking(ring.partition(first_request.bucket_id, first_request.prefix))]
+            if not avoided_nodes:  # Fast path.
                 owners = [*filter(view.is_healthy, rankings[0][: quorum.listed])]
                 if len(owners) >= quorum.r:
                     return tuple(selector.rank(owners)[: quorum.r])
         names = [m.name for m in ring.members]
         healthy = frozenset([name for name in names if view.is_healthy(name)])
-        live = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided
-        failed = healthy & avoided
-        healthy = healthy - avoided
+        live = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided_nodes
+        failed = healthy & avoided_nodes
+        healthy = healthy - avoided_nodes
         if rankings:
             return self._choose(quorum, rankings, healthy, healthy, live, failed)
         fast = healthy.difference(selector.find_outlier(names))
-        case = (ring.version, fast, healthy, live, failed, quorum.listed, quorum.r, quorum.strict)
-        if case not in self._covers:
+        cache_key = (
+            ring.version,
+            fast,
+            healthy,
+            live,
+            failed,
+            quorum.listed,
+            quorum.r,
+            quorum.strict,
+        )
+        if cache_key not in self._covers:
             rankings = [ring.ranking(p) for p in range(ring.partitions)]
-            self._covers[case] = self._choose(quorum, rankings, fast, healthy, live, failed)
-        return self._covers[case]
+            self._covers[cache_key] = self._choose(quorum, rankings, fast, healthy, live, failed)
+        return self._covers[cache_key]
 
     def _choose(
         self,
@@ -168,11 +184,13 @@ class Scanner:
         """
         candidates = ((fast, True), (healthy, True), (live, True), (live | failed, quorum.strict))
         for names, strict in dict.fromkeys(candidates):
-            of = names.__contains__
-            me = self.view.name
-            found = covering_nodes(rankings, quorum.listed, quorum.r, of, strict, me, failed)
-            if found is not None:
-                return found
+            is_usable = names.__contains__
+            local_name = self.view.name
+            cover = covering_nodes(
+                rankings, quorum.listed, quorum.r, is_usable, strict, local_name, failed
+            )
+            if cover is not None:
+                return cover
         return None
 
     def _scans(
@@ -180,11 +198,15 @@ class Scanner:
         quorum: QuorumOptions,
         nodes: tuple[str, ...],
         hint_nodes: tuple[str, ...],
-        first: peer_messages.Scan,
+        first_request: peer_messages.Scan,
     ) -> list[NodeScan]:
         """Return one scan per node. Nodes in `hint_nodes` contribute only hints, and only the first
         node sends content."""
-        plain = msgspec.structs.replace(first, full=False) if first.full else first
+        metadata_request = (
+            msgspec.structs.replace(first_request, full=False)
+            if first_request.full
+            else first_request
+        )
         timeout_s = min(quorum.timeout, max(FETCH_TIMEOUT_S, self.view.patience_s()))
         return [
             NodeScan(
@@ -192,10 +214,10 @@ class Scanner:
                 self.clock,
                 node,
                 None if node in hint_nodes else frozenset((*nodes, *hint_nodes)),
-                deque([(plain if number else first, deque())]),
+                deque([(metadata_request if index else first_request, deque())]),
                 timeout_s,
             )
-            for number, node in enumerate((*nodes, *hint_nodes))
+            for index, node in enumerate((*nodes, *hint_nodes))
         ]
 
 
@@ -252,75 +274,75 @@ class NodeScan:
         if self._begun:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
         self._begun = True
-        op, behind = self._unfetched.popleft()
+        op, following_entries = self._unfetched.popleft()
         reply = await self.ask(op, is_long=op.page > 0)
         self.corrupt.update(reply.corrupt)
-        self._buffer_reply(op, reply, behind)
+        self._buffer_reply(op, reply, following_entries)
 
     async def ask(self, op: PeerRequest[Reply], *, is_long: bool) -> Reply:
         """Send a request to the node. Raises `_NodeUnusable` or `_HintsPending`."""
         if is_long and self.is_local:
             # Let the requests to peers go out first, so that all nodes read concurrently.
             await deferLater(self._clock, 0)  # type: ignore[arg-type]
-        asked = self._view.replica(self.node).call(op)
+        deferred = self._view.replica(self.node).call(op)
         try:
-            reply = await asked.addTimeout(self._timeout, self._clock)
+            reply = await deferred.addTimeout(self._timeout, self._clock)
         except (DynamoError, TimeoutError) as error:
             raise _NodeUnusable(self.node, isinstance(error, TimeoutError)) from None
-        lacking = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
-        if lacking:
-            raise _HintsPending(self.node, lacking)
+        unscanned_holders = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
+        if unscanned_holders:
+            raise _HintsPending(self.node, unscanned_holders)
         return reply
 
     def _buffer_reply(
-        self, op: peer_messages.Scan, reply: peer_messages.ScanReply, behind: Entries
+        self, op: peer_messages.Scan, reply: peer_messages.ScanReply, following_entries: Entries
     ) -> None:
         """Buffer a scan reply's entries, and queue requests for the key ranges that it omitted."""
         replace = msgspec.structs.replace
         entries = reply.entries
-        unfetched: list[tuple[peer_messages.Scan, Entries]] = []
-        run = self.entries
+        requests: list[tuple[peer_messages.Scan, Entries]] = []
+        buffer = self.entries
         start = 0
         after = op.after
         for index, length in reply.gaps:
-            run.extend(entries[start : index + 1])
+            buffer.extend(entries[start : index + 1])
             key = entries[index][0]
-            run = deque()
+            buffer = deque()
             start = index + 1
-            unfetched.append(
-                (replace(op, after=key, prefix=key[:length], limit=FETCH, page=0), run)
+            requests.append(
+                (replace(op, after=key, prefix=key[:length], limit=FETCH, page=0), buffer)
             )
             after = key[:length] + AFTER_ALL
-        run.extend(entries[start:])
+        buffer.extend(entries[start:])
         if reply.done:
-            run.extend(behind)
+            buffer.extend(following_entries)
         else:
             # A search for the newest version of a file begins with few records. If these versions
             # were deleted, many more may be, so fetch many at a time, and without contents.
-            after = run[-1][0] if run else after
-            rest = replace(op, after=after, limit=FETCH, full=False, unlisted_max=0)
-            unfetched.append((rest, behind))
-        self._unfetched.extendleft(reversed(unfetched))
+            after = buffer[-1][0] if buffer else after
+            next_request = replace(op, after=after, limit=FETCH, full=False, unlisted_max=0)
+            requests.append((next_request, following_entries))
+        self._unfetched.extendleft(reversed(requests))
 
-    def skip_through(self, last: bytes, unlisted_max: int = 0) -> bool:
-        """Skip all keys up to `last`. Return True if that advanced the next fetch.
+    def skip_through(self, last_key: bytes, unlisted_max: int = 0) -> bool:
+        """Skip all keys up to `last_key`. Return True if that advanced the next fetch.
 
         That fetch then uses `unlisted_max`.
         """
         while True:
-            while self.entries and self.entries[0][0] <= last:
+            while self.entries and self.entries[0][0] <= last_key:
                 self.entries.popleft()
             if self.entries or not self._unfetched:
                 return False
-            op, behind = self._unfetched[0]
-            if last < op.prefix + AFTER_ALL:
+            op, following_entries = self._unfetched[0]
+            if last_key < op.prefix + AFTER_ALL:
                 break
             self._unfetched.popleft()
-            self.entries = behind
-        if op.after < last:
-            rest = msgspec.structs.replace(op, after=last, unlisted_max=unlisted_max)
-            self._unfetched[0] = rest, behind
-        return op.after < last
+            self.entries = following_entries
+        if op.after < last_key:
+            next_request = msgspec.structs.replace(op, after=last_key, unlisted_max=unlisted_max)
+            self._unfetched[0] = next_request, following_entries
+        return op.after < last_key
 
 
 @attrs.define(eq=False)
@@ -356,10 +378,10 @@ class MergedScan:
         if self._merged > MERGED_AT_ONCE:
             self._merged = 0
             await deferLater(self.clock, 0)  # type: ignore[arg-type]
-        if (agreed := self._take_agreed()) is not None:
-            return agreed
-        while unknown := [scan for scan in self.scans if scan.needs_fetch]:
-            await _on_all(unknown, NodeScan.fetch)
+        if (entry := self._take_agreed()) is not None:
+            return entry
+        while drained_scans := [scan for scan in self.scans if scan.needs_fetch]:
+            await _on_all(drained_scans, NodeScan.fetch)
         heads = [scan.entries[0][0] for scan in self.scans if scan.entries]
         if not heads:
             return None
@@ -367,21 +389,21 @@ class MergedScan:
         record = EMPTY
         is_corrupt = False
         if self.copies is not None:
-            held = {s.node: s.entries[0][1] for s in self.scans if s.has_next(key)}
+            copies = {s.node: s.entries[0][1] for s in self.scans if s.has_next(key)}
         for scan in self.scans:
             if scan.entries and scan.entries[0][0] == key:
-                _, known = scan.entries.popleft()
+                _, copy = scan.entries.popleft()
                 if record is EMPTY:
-                    record = known
-                elif not record.has_same_versions(known):
-                    record = record.merge(known, latest=self.quorum.keeps_latest)
+                    record = copy
+                elif not record.has_same_versions(copy):
+                    record = record.merge(copy, latest=self.quorum.keeps_latest)
                 is_corrupt = is_corrupt or key in scan.corrupt
         if is_corrupt:
             record = await self._read_corrupt(key)
         if self.quorum.keeps_latest:
             record = record.newest()
         if self.copies is not None and record is not UNREADABLE:
-            self.copies.append((key, record, held))
+            self.copies.append((key, record, copies))
         return key, record
 
     def _take_agreed(self) -> tuple[bytes, Record] | None:
@@ -402,35 +424,37 @@ class MergedScan:
         if key not in self._quorum_reads:
             # A damaged disk may have many of them. One after another would take too long, and all
             # at once would keep the other nodes from serving their clients.
-            corrupt = set[bytes]().union(*[scan.corrupt for scan in self.scans])
-            keys = sorted([each for each in corrupt if each >= key])[:READS_AT_ONCE]
-            reads = [Deferred.fromCoroutine(self.read(each)) for each in keys]
+            corrupt_keys = set[bytes]().union(*[scan.corrupt for scan in self.scans])
+            keys = sorted([k for k in corrupt_keys if k >= key])[:READS_AT_ONCE]
+            reads = [Deferred.fromCoroutine(self.read(k)) for k in keys]
             results = await DeferredList(reads, consumeErrors=True)
-            for past in [k for k, known in self._quorum_reads.items() if isinstance(known, Record)]:
-                del self._quorum_reads[past]
+            for old_key in [
+                k for k, result in self._quorum_reads.items() if isinstance(result, Record)
+            ]:
+                del self._quorum_reads[old_key]
             self._quorum_reads.update(zip(keys, [result for _, result in results], strict=True))
-        found = self._quorum_reads[key]
-        if isinstance(found, Record):
-            return found
-        if not found.check(QuorumNotMet):
-            found.raiseException()
+        outcome = self._quorum_reads[key]
+        if isinstance(outcome, Record):
+            return outcome
+        if not outcome.check(QuorumNotMet):
+            outcome.raiseException()
         return UNREADABLE
 
     def require_readable(self, key: bytes) -> None:
         """Raise `QuorumNotMet` if the record of this key was shown as `UNREADABLE`."""
-        found = self._quorum_reads.get(key)
-        if isinstance(found, Failure):
-            found.raiseException()
+        outcome = self._quorum_reads.get(key)
+        if isinstance(outcome, Failure):
+            outcome.raiseException()
 
-    def skip(self, group: bytes) -> None:
-        """Skip all keys that begin with `group`."""
+    def skip(self, prefix: bytes) -> None:
+        """Skip all keys that begin with `prefix`."""
         for scan in self.scans:
-            scan.skip_through(group + AFTER_ALL)
+            scan.skip_through(prefix + AFTER_ALL)
 
-    def skip_dead(self, last: bytes) -> bool:
-        """Skip all keys up to `last`. Return True if some of them were not fetched yet."""
-        advanced = [scan.skip_through(last, self.first.unlisted_max) for scan in self.scans]
-        return any(advanced)
+    def skip_dead(self, last_key: bytes) -> bool:
+        """Skip all keys up to `last_key`. Return True if some of them were not fetched yet."""
+        advances = [scan.skip_through(last_key, self.first.unlisted_max) for scan in self.scans]
+        return any(advances)
 
     async def ask_all(self, op: peer_messages.FindDeadRange) -> list[peer_messages.DeadRangeReply]:
         """Send a request to all scanned nodes. If one fails, the scan restarts without it."""

@@ -56,42 +56,44 @@ class SkippingScan:
         """Record that the page has gained an entry."""
         self._unlisted = 0
 
-    def skip(self, group: bytes) -> None:
-        """Skip all keys that begin with `group`."""
-        self._merged.skip(group)
+    def skip(self, prefix: bytes) -> None:
+        """Skip all keys that begin with `prefix`."""
+        self._merged.skip(prefix)
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its record, None at the end. Raises `NotReady` on timeout."""
-        while (found := await self._merged.next()) is not None:
-            key = found[0]
+        while (entry := await self._merged.next()) is not None:
+            key = entry[0]
             file = key.partition(b"\0")[0]
             self._unlisted += 1
-            last = b""
+            position = b""
             if self._unlisted > self._threshold and self._file not in (None, file):
-                last = await self._skip_dead(position_before(file), self._rules)
+                position = await self._skip_dead(position_before(file), self._rules)
             elif self._unlisted > 2 * self._threshold:
-                last = await self._skip_dead(position_before(key), TOMBSTONES)
+                position = await self._skip_dead(position_before(key), TOMBSTONES)
             self._file = file
-            if key > last:
+            if key > position:
                 break
-        return found
+        return entry
 
     async def _skip_dead(self, after: bytes, rules: Sequence[DeadRule]) -> bytes:
         """Skip the dead keys that directly follow `after`. Return the position reached."""
-        merged = self._merged
+        scan = self._merged
         self._unlisted = 0
-        if not all(map(self._can_search, merged.nodes)):
+        if not all(map(self._can_search, scan.nodes)):
             return after
-        first = merged.first
-        until = first.prefix + AFTER_ALL
-        last = after
+        first_request = scan.first
+        end_key = first_request.prefix + AFTER_ALL
+        position = after
         for rule in rules:
-            if last < until:
-                op = FindDeadRange(first.bucket_id, last, until, rule, first.strict)
-                last = await self._find_end(op)
-        has_saved = merged.skip_dead(last)
+            if position < end_key:
+                op = FindDeadRange(
+                    first_request.bucket_id, position, end_key, rule, first_request.strict
+                )
+                position = await self._find_end(op)
+        has_saved = scan.skip_dead(position)
         self._threshold = UNLISTED_MIN if has_saved else min(2 * self._threshold, UNLISTED_MAX)
-        return last
+        return position
 
     def _can_search(self, node: str) -> bool:
         return self._merged.view.protocol.version_of(node) >= FindDeadRange.since
@@ -102,20 +104,20 @@ class SkippingScan:
         Only unfinished searches count toward the timeout. The nodes cache those, so a retry gets
         further, whereas it would have to repeat all other work.
         """
-        merged = self._merged
-        last = op.after
+        scan = self._merged
+        position = op.after
         needs_warm_up = self._is_bounded
         while True:
-            began = merged.clock.seconds()
-            replies = await merged.ask_all(replace(op, after=last))
-            last = min(reply.last for reply in replies)
-            if any(reply.done and reply.last == last for reply in replies):
-                return last
-            self._searched_s += merged.clock.seconds() - began
-            if needs_warm_up and self._searched_s > WARM_UP_SHARE * merged.quorum.timeout:
+            started_at = scan.clock.seconds()
+            replies = await scan.ask_all(replace(op, after=position))
+            position = min(reply.last for reply in replies)
+            if any(reply.done and reply.last == position for reply in replies):
+                return position
+            self._searched_s += scan.clock.seconds() - started_at
+            if needs_warm_up and self._searched_s > WARM_UP_SHARE * scan.quorum.timeout:
                 needs_warm_up = False
                 self._warm_up_others(op)
-            if self._is_bounded and self._searched_s > merged.quorum.timeout:
+            if self._is_bounded and self._searched_s > scan.quorum.timeout:
                 raise NotReady(
                     "The listing timed out while skipping deleted keys. Repeat the request: the "
                     "nodes continue where they stopped."
@@ -124,9 +126,9 @@ class SkippingScan:
     def _warm_up_others(self, op: FindDeadRange) -> None:
         """Let the other nodes search too, because a retry through another node may scan them."""
         view = self._merged.view
-        scanned = self._merged.nodes
+        scanned_nodes = self._merged.nodes
         for node in [member.name for member in view.ring.members]:
-            if node not in scanned and view.is_healthy(node) and self._can_search(node):
+            if node not in scanned_nodes and view.is_healthy(node) and self._can_search(node):
                 Deferred.fromCoroutine(self._warm_up(node, op))
 
     async def _warm_up(self, node: str, op: FindDeadRange) -> None:
@@ -135,8 +137,8 @@ class SkippingScan:
         with suppress(DynamoError, TimeoutError):
             while clock.seconds() < deadline:
                 await deferLater(clock, 0)  # type: ignore[arg-type]  # The node may be this one.
-                asked = self._merged.view.replica(node).call(op)
-                reply = await asked.addTimeout(FETCH_TIMEOUT_S, clock)
+                deferred = self._merged.view.replica(node).call(op)
+                reply = await deferred.addTimeout(FETCH_TIMEOUT_S, clock)
                 if reply.done:
                     break
                 op = replace(op, after=reply.last)

@@ -19,24 +19,24 @@ from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 class StampInquiry:
     """A timestamp read from a majority of `owners`, which starts on construction.
 
-    The node `known` counts without being queried, because it issues the dot.
+    The dot's `issuer` counts without being queried.
     """
 
     def __init__(
         self,
         replication: ReplicationContext,
-        question: StampRead,
+        op: StampRead,
         owners: Sequence[str],
-        known: str,
+        issuer: str,
         quorum: QuorumOptions,
     ) -> None:
-        self.known = known
+        self.known = issuer
         self._is_strict = quorum.strict
-        self._needed = majority(len(owners)) - (known in owners)
-        # Break ties in name order after `known`, to spread the load.
-        names = sorted(set(owners) - {known}, key=lambda name: (name < known, name))
+        self._needed = majority(len(owners)) - (issuer in owners)
+        # Break ties in name order after `issuer`, to spread the load.
+        names = sorted(set(owners) - {issuer}, key=lambda name: (name < issuer, name))
         names = replication.selector.rank(names)
-        self._inquiry = replication.inquire(names, question, self._needed)
+        self._inquiry = replication.inquire(names, op, self._needed)
         timeout = quorum.timeout
         if not quorum.strict:
             timeout = min(timeout, 2 * replication.optional_wait_s(names))
@@ -56,13 +56,13 @@ class StampInquiry:
         Without a majority, a strict quorum raises `QuorumNotMet`; a sloppy one uses what arrived.
         """
         await self._ended
-        answers = self._inquiry.answers
-        if self._is_strict and len(answers) < self._needed:
-            why = str(self._inquiry.error or "no answer")
-            raise QuorumNotMet("write", len(answers), self._needed, why)
+        replies = self._inquiry.answers
+        if self._is_strict and len(replies) < self._needed:
+            reason = str(self._inquiry.error or "no answer")
+            raise QuorumNotMet("write", len(replies), self._needed, reason)
         stamp = 0
         knows_write = False
-        for reply in answers.values():
+        for reply in replies.values():
             stamp = max(stamp, reply.stamp)
             knows_write = knows_write or reply.knows_write
         return StampReply(stamp, knows_write)

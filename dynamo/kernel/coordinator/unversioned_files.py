@@ -21,19 +21,23 @@ class PlainFiles:
 
     replicas: Replicas
 
-    def write(self, bucket: Bucket, key: str, order: WriteRequest) -> Awaitable[WriteResult]:
-        return self.replicas.writer.write(order)
+    def write(self, bucket: Bucket, key: str, request: WriteRequest) -> Awaitable[WriteResult]:
+        return self.replicas.writer.write(request)
 
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
         return self.replicas.read(bucket, key, options)
 
-    async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions, write: bytes) -> Record:
-        answers = await self.replicas.reader.read(bucket.bucket_id, key.encode(), quorum, False)
-        return answers.record
+    async def look(
+        self, bucket: Bucket, key: str, quorum: QuorumOptions, write_id: bytes
+    ) -> Record:
+        responses = await self.replicas.reader.read(bucket.bucket_id, key.encode(), quorum, False)
+        return responses.record
 
     async def locate(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> str:
         return key
 
     def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Awaitable[Page]:
-        first = query.first_scan(bucket.bucket_id, query.start_after.encode(), quorum)
-        return self.replicas.scanner.scan(quorum, first, lambda found: collect_page(found, query))
+        first_request = query.first_scan(bucket.bucket_id, query.start_after.encode(), quorum)
+        return self.replicas.scanner.scan(
+            quorum, first_request, lambda scan: collect_page(scan, query)
+        )

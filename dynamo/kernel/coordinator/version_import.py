@@ -58,8 +58,8 @@ class VersionImport:
         await coordinator.replicas.write(
             WriteRequest(bucket.bucket_id, key, version, context, quorum)
         )
-        committed, self._uncommitted = self._uncommitted, []
-        for received in committed:
+        bodies, self._uncommitted = self._uncommitted, []
+        for received in bodies:
             coordinator.contents.release_fallbacks(received, bucket, key, quorum)
 
     def _quorum(self) -> QuorumOptions:

@@ -42,7 +42,7 @@ class WriteBack:
         record: Record,
         copies: Mapping[str, Record],
         quorum: QuorumOptions,
-        since: int,
+        epoch: int,
     ) -> tuple[str, ...]:
         """Wait until a majority of each ring has `record`, the merge of `copies`.
 
@@ -51,30 +51,30 @@ class WriteBack:
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
         view = self.replication.view
-        until = self.replication.clock.seconds() + quorum.timeout
+        deadline = self.replication.clock.seconds() + quorum.timeout
         owners = self._owners(record_id, record, quorum)
-        latest = quorum.keeps_latest
-        layout = view.layout.version
-        having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
-        if owners.majorities.is_met(set(having)):
+        keeps_latest = quorum.keeps_latest
+        layout_version = view.layout.version
+        holders = [name for name, copy in copies.items() if _has_all(copy, record, keeps_latest)]
+        if owners.majorities.is_met(set(holders)):
             return ()
-        having += await self._find_copies(record_id, record, owners, copies, having, latest)
-        if owners.majorities.is_met(set(having)):
+        holders += await self._find_copies(record_id, record, owners, copies, holders, keeps_latest)
+        if owners.majorities.is_met(set(holders)):
             return ()
-        whole = await fetch_contents(self.replication, record_id, record, copies, quorum)
-        merge = Merge(*record_id, whole, latest)
-        can_be_pulled = attrs.evolve(owners, second_ring=None).majorities.is_met(set(having))
+        full_record = await fetch_contents(self.replication, record_id, record, copies, quorum)
+        merge = Merge(*record_id, full_record, keeps_latest)
+        can_be_pulled = attrs.evolve(owners, second_ring=None).majorities.is_met(set(holders))
 
         def send(name: str) -> Deferred[object]:
             if can_be_pulled and name not in owners.owners:
-                return Deferred.fromCoroutine(self._send_or_defer(name, merge, layout))
+                return Deferred.fromCoroutine(self._send_or_defer(name, merge, layout_version))
             return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
 
-        sent = MajorityInquiry(self.replication, send, owners, since, done=having)
-        await sent.run("read", until)
-        return tuple(sent.answers)
+        request = MajorityInquiry(self.replication, send, owners, epoch, done=holders)
+        await request.run("read", deadline)
+        return tuple(request.answers)
 
-    async def _send_or_defer(self, name: str, merge: Merge, layout: int) -> None:
+    async def _send_or_defer(self, name: str, merge: Merge, layout_version: int) -> None:
         """During a ring change, replicate a majority-committed record to one of its future owners.
 
         If that node's disk is full, it may instead agree to pull the record before it serves reads.
@@ -83,7 +83,7 @@ class WriteBack:
         try:
             await deliver_record(view, view.replica(name), merge)
         except StorageFull:
-            if await view.replica(name).call(PullAgain(layout)) != PullAgainReply(True):
+            if await view.replica(name).call(PullAgain(layout_version)) != PullAgainReply(True):
                 raise
 
     def _owners(self, record_id: RecordId, record: Record, quorum: QuorumOptions) -> PreferenceList:
@@ -99,29 +99,29 @@ class WriteBack:
         record_id: RecordId,
         record: Record,
         owners: PreferenceList,
-        asked: Container[str],
-        having: Sequence[str],
-        latest: bool,
+        queried_names: Container[str],
+        holders: Sequence[str],
+        keeps_latest: bool,
     ) -> list[str]:
         """Query the owners that the read skipped, and return those that already store the record.
 
         Checking is cheaper than writing, and also works on full disks.
         """
         view = self.replication.view
-        poll = Poll[str, ReadReply](self.replication.clock)
+        requests = Poll[str, ReadReply](self.replication.clock)
 
-        def found() -> list[str]:
-            replies = poll.answers.items()
-            return [n for n, r in replies if _has_all(r.record, record, latest)]
+        def new_holders() -> list[str]:
+            replies = requests.answers.items()
+            return [n for n, r in replies if _has_all(r.record, record, keeps_latest)]
 
-        slow = self.replication.selector.find_slow(owners.all_owners)
+        slow_names = self.replication.selector.find_slow(owners.all_owners)
         for name in owners.all_owners:
-            if name not in asked and name not in slow and view.is_healthy(name):
-                poll.ask(name, view.replica(name).call(Read(*record_id, False)))
+            if name not in queried_names and name not in slow_names and view.is_healthy(name):
+                requests.ask(name, view.replica(name).call(Read(*record_id, False)))
         timeout_s = self.replication.optional_wait_s(owners.all_owners)
-        await poll.wait(timeout_s, lambda: owners.majorities.is_met({*having, *found()}))
-        return found()
+        await requests.wait(timeout_s, lambda: owners.majorities.is_met({*holders, *new_holders()}))
+        return new_holders()
 
 
-def _has_all(copy: Record, record: Record, latest: bool) -> bool:
-    return copy.has_same_versions(record) or copy.covers(record, latest=latest)
+def _has_all(copy: Record, record: Record, keeps_latest: bool) -> bool:
+    return copy.has_same_versions(record) or copy.covers(record, latest=keeps_latest)

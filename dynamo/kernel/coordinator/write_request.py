@@ -78,25 +78,27 @@ class WriteRequest(msgspec.Struct, frozen=True):
 
         Raises `Replaced` if this is a retry of a write that has since been superseded.
         """
-        made: Version | None = None
+        version: Version | None = None
         if self.draft is not None:
-            made = record.version_of(self.draft.write)
+            version = record.version_of(self.draft.write)
             # A metadata update may have merged into another revision of the same version.
-            if made is None and not self.draft.stamp:
+            if version is None and not self.draft.stamp:
                 report_replaced(self.attempt)
                 # The record has forgotten the version's dot. Counter 0 matches no version.
-                made = self.draft.named(node, 0, record.replaced.get(self.write, 0)).strip()
+                version = self.draft.named(node, 0, record.replaced.get(self.write, 0)).strip()
         return WriteResult(
             coordinator=node,
             clocks=dict(acks),
             replicas=tuple(acks),
             context=record.context,
-            version=made,
+            version=version,
         )
 
 
 def require_reachable(preference: PreferenceList, w: int) -> None:
     """Raise `QuorumNotMet` if too few nodes are up to reach the write quorum `w`."""
-    for half in preference.by_ring:
-        if half.count_spare(w) < 0:
-            raise QuorumNotMet("write", 0, w, f"down: {', '.join(map(format_member, half.missed))}")
+    for ring_preference in preference.by_ring:
+        if ring_preference.count_spare(w) < 0:
+            raise QuorumNotMet(
+                "write", 0, w, f"down: {', '.join(map(format_member, ring_preference.missed))}"
+            )

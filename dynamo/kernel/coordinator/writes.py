@@ -133,19 +133,23 @@ class QuorumWrite:
             if self._should_commit_first():
                 return await self._commit_and_replicate()
             return await self._reserve_and_replicate()
-        except OtherAttemptStored as stored:
-            return await self._repeat_earlier_result(stored.answers)
+        except OtherAttemptStored as error:
+            return await self._repeat_earlier_result(error.answers)
 
     # Preparation.
 
     async def _read_context(self) -> None:
         """Give a delete the context of a quorum read, so that it removes all visible versions."""
         request = self.request
-        shown = await self.writer.reader.read_shown(request.bucket_id, request.key, request.quorum)
+        visible_record = await self.writer.reader.read_shown(
+            request.bucket_id, request.key, request.quorum
+        )
         # A lost record has no context. Leave that case to the node that issues the dot.
-        self.request = replace(request, context=shown.context or None)
-        is_majority = shown.has_history() and request.quorum.r >= majority(request.quorum.n)
-        if is_majority and not shown.has_write(request.write):
+        self.request = replace(request, context=visible_record.context or None)
+        is_majority = visible_record.has_history() and request.quorum.r >= majority(
+            request.quorum.n
+        )
+        if is_majority and not visible_record.has_write(request.write):
             self.may_be_stored = False
 
     def _select_replicas(self) -> None:
@@ -163,23 +167,25 @@ class QuorumWrite:
         """Return the nodes that may issue the dot, this node first, since it needs no message.
 
         A write without a context supersedes only what the issuer holds. Fallbacks and temporary
-        replicas (`QuorumOptions.kept`) may hold nothing, so they come last for such writes.
+        replicas (`QuorumOptions.permanent_n`) may hold nothing, so they come last for such writes.
         """
-        me = self.replication.view.name
+        local_name = self.replication.view.name
         preference = self.preference
         names = list(preference.names_in_ring)
-        if me not in preference.owners and names:
+        if local_name not in preference.owners and names:
             self._avoid_slow_issuers(names)
-        temporary = preference.owners[self.request.quorum.kept :]
+        temporary_nodes = preference.owners[self.request.quorum.kept :]
         if not preference.all_healthy:
-            temporary += tuple(target.name for target in preference.targets if target.fallback_for)
+            temporary_nodes += tuple(
+                target.name for target in preference.targets if target.fallback_for
+            )
         if self.writer.local_writes.is_stalled:
-            names.sort(key=lambda name: (name in temporary, name == me))
-        elif temporary and self.request.context is None:
-            names.sort(key=lambda name: (name in temporary, name != me))
-        elif me in names:
-            names.remove(me)
-            names.insert(0, me)
+            names.sort(key=lambda name: (name in temporary_nodes, name == local_name))
+        elif temporary_nodes and self.request.context is None:
+            names.sort(key=lambda name: (name in temporary_nodes, name != local_name))
+        elif local_name in names:
+            names.remove(local_name)
+            names.insert(0, local_name)
         return names
 
     def _avoid_slow_issuers(self, names: list[str]) -> None:
@@ -189,8 +195,10 @@ class QuorumWrite:
         """
         owners = self.preference.owners
         is_healthy = self.replication.view.is_healthy
-        if slow := self.replication.selector.find_slow(owners):
-            names.sort(key=lambda name: (name not in owners, not is_healthy(name), name in slow))
+        if slow_names := self.replication.selector.find_slow(owners):
+            names.sort(
+                key=lambda name: (name not in owners, not is_healthy(name), name in slow_names)
+            )
         if not self.request.quorum.keeps_latest:
             key = self.key_in_flight = self.writer.affinity.enter(self.request.record_id)
             if key.issuer in owners and is_healthy(key.issuer):
@@ -215,8 +223,10 @@ class QuorumWrite:
         elif request.attempt is None and (
             is_isolated or self.writer.has_feed_consumers(request.bucket_id)
         ):
-            write = isolated_writes.make_write_id(replication.view.name, replication.stamps.tick())
-            self.request = replace(request, attempt=Attempt(write, first=True))
+            write_id = isolated_writes.make_write_id(
+                replication.view.name, replication.stamps.tick()
+            )
+            self.request = replace(request, attempt=Attempt(write_id, first=True))
 
     def _should_commit_first(self) -> bool:
         """Return True if this node should issue the dot in a local commit, before replicating.
@@ -235,25 +245,25 @@ class QuorumWrite:
 
     async def _commit_and_replicate(self) -> WriteResult:
         """Commit the version locally, then replicate it. If the commit fails, reserve a dot."""
-        me = self.replication.view.name
+        local_name = self.replication.view.name
         fan_out = None
         try:
             if self.may_be_stored:
                 await self._rule_out_earlier_attempt(
-                    me, self.writer.retries.is_new_here(self.request)
+                    local_name, self.writer.retries.is_new_here(self.request)
                 )
-            missed = await self._catch_up()
+            missed_context = await self._catch_up()
             if self.request.needs_timestamp_read:
-                await self._raise_stamp(me)
+                await self._raise_stamp(local_name)
             require_client(self.request.client_left)
-            fan_out = self._submit_commit(missed)
+            fan_out = self._submit_commit(missed_context)
             await fan_out.answered
         except (StorageFault, Overloaded) as error:
             if fan_out is not None and fan_out.record is not None:
                 raise
             self._prefer_other_issuers(error)
             return await self._reserve_and_replicate()
-        return self._build_result(fan_out, me)
+        return self._build_result(fan_out, local_name)
 
     async def _catch_up(self) -> Context:
         """Read the versions that this node has missed, and return their context."""
@@ -263,84 +273,90 @@ class QuorumWrite:
         sources = replication.read_dependencies.owners_with_missed_writes(*record_id)
         if not sources or (request.context is not None and not request.needs_timestamp_read):
             return {}
-        latest = request.quorum.keeps_latest
-        missed = await read_and_merge(replication, record_id, sources, latest=latest)
-        known = missed.merge(replication.records.read(*record_id, whole=False), latest=latest)
-        self._order_after(known)
-        return known.context
+        keeps_latest = request.quorum.keeps_latest
+        missed_record = await read_and_merge(replication, record_id, sources, latest=keeps_latest)
+        merged_record = missed_record.merge(
+            replication.records.read(*record_id, whole=False), latest=keeps_latest
+        )
+        self._order_after(merged_record)
+        return merged_record.context
 
-    def _submit_commit(self, missed: Context) -> ReplicaFanOut:
+    def _submit_commit(self, missed_context: Context) -> ReplicaFanOut:
         """Queue the local commit. Its outcome starts or fails the returned replication, even if
         the client has disconnected by then.
 
-        A write without a context supersedes `missed`, and whatever is stored at its commit.
+        A write without a context supersedes `missed_context`, and whatever is stored at its commit.
         """
         request = self.request
-        me = self.replication.view.name
+        local_name = self.replication.view.name
         local_writes = self.writer.local_writes
         if local_writes.is_stalled:
             raise DiskStalled
-        local = LocalWrite(self._make_fan_out())
+        local_write = LocalWrite(self._make_fan_out())
         claims = self.writer.reserver.reservations.claims(request.record_id, request.write)
-        stored = self.replication.records.store_client_write(
+        commit = self.replication.records.store_client_write(
             request.bucket_id,
             request.key,
             request.draft,
             actor=self.writer.reserver.actor(),
             stamp=self.stamp,
             context=request.context,
-            claims=join_contexts(claims, missed) if missed else claims,
+            claims=join_contexts(claims, missed_context) if missed_context else claims,
             latest=request.quorum.keeps_latest,
             write=request.write,
             author=request.author,
-            owner=me in self.preference.all_owners,
-            missed_by=self.preference.owners_to_hint(me),
-            on_made=partial(local_writes.save_record, local),
+            owner=local_name in self.preference.all_owners,
+            missed_by=self.preference.owners_to_hint(local_name),
+            on_made=partial(local_writes.save_record, local_write),
         )
         if len(self.replication.view.ring.hosts) > 1:
-            local_writes.watch(local)
-        waiting_for(me, stored).addBoth(local_writes.end, local)
-        return local.fan_out
+            local_writes.watch(local_write)
+        waiting_for(local_name, commit).addBoth(local_writes.end, local_write)
+        return local_write.fan_out
 
     def _prefer_other_issuers(self, error: DynamoError) -> None:
         self.local_error = error
         self.timestamp_read = None
-        me = self.issuers.pop(0)
+        local_name = self.issuers.pop(0)
         if isinstance(error, DiskStalled):
-            self.issuers.append(me)  # This node may be the only owner, and merely slow.
+            self.issuers.append(local_name)  # This node may be the only owner, and merely slow.
 
     # A reserved dot.
 
     async def _reserve_and_replicate(self) -> WriteResult:
         """Reserve a dot, create the version in memory, and send it to all replicas."""
         request = self.request
-        older = self.writer.older
+        older_members = self.writer.older
         outcome = await (
             self._reserve_dot(request, self.issuers)
-            if older is None
-            else older.forward_or_reserve(request, self.issuers, self.stamp, self._reserve_dot)
+            if older_members is None
+            else older_members.forward_or_reserve(
+                request, self.issuers, self.stamp, self._reserve_dot
+            )
         )
         if isinstance(outcome, WriteResult):
             return outcome  # A first-release member has executed the whole write.
-        issuer, reserved = outcome
+        issuer, reservation = outcome
         if self.may_be_stored:
-            is_new = reserved.is_current and not reserved.record.has_write(request.write)
+            is_new = reservation.is_current and not reservation.record.has_write(request.write)
             await self._rule_out_earlier_attempt(issuer, is_new)
-        if request.write in reserved.record.replaced:
+        if request.write in reservation.record.replaced:
             # The reply omits all versions, including those newer than the stored attempt, so
             # replicating it would delete them.
             raise OtherAttemptStored
-        self.stamp = max(self.stamp, reserved.stamp + 1)
+        self.stamp = max(self.stamp, reservation.stamp + 1)
         if request.needs_timestamp_read:
             await self._raise_stamp(issuer)
         require_client(request.client_left)
-        record = self._supersede(reserved)
+        record = self._supersede(reservation)
         fan_out = self._make_fan_out()
         if self.key_in_flight is not None:
             fan_out.keep_issuer(self.writer.affinity)
         fan_out.start(record)
         await fan_out.answered
-        return self._build_result(fan_out, issuer if reserved.actor else self.replication.view.name)
+        return self._build_result(
+            fan_out, issuer if reservation.actor else self.replication.view.name
+        )
 
     async def _reserve_dot(
         self, request: WriteRequest, names: Sequence[str]
@@ -350,41 +366,41 @@ class QuorumWrite:
         A delete with a context needs a dot only in a last-write-wins bucket.
         """
         quorum = request.quorum
-        write = b"" if request.draft is None else request.draft.write
+        write_id = b"" if request.draft is None else request.draft.write
         if request.draft is None and quorum.keeps_latest:
-            write = request.write or f"delete {self.replication.view.name} {self.stamp}".encode()
-        if not write and request.context is not None:
+            write_id = request.write or f"delete {self.replication.view.name} {self.stamp}".encode()
+        if not write_id and request.context is not None:
             return "", ReserveReply("", 0, 0, Record(dict(request.context)))
         context = None if request.context is None else dict(request.context)
-        op = Reserve(request.bucket_id, request.key, write, context, quorum.keeps_latest)
+        op = Reserve(request.bucket_id, request.key, write_id, context, quorum.keeps_latest)
         # With siblings, another issuer may miss a concurrent write, and an unused dot stays open.
         replication = self.replication
         timer = replication.read_timer if quorum.keeps_latest else replication.write_timer
-        inquiry = replication.inquire(names, op, timer=timer)
-        await inquiry.start(quorum.timeout)
-        for name, reply in inquiry.answers.items():
+        hedged_request = replication.inquire(names, op, timer=timer)
+        await hedged_request.start(quorum.timeout)
+        for name, reply in hedged_request.answers.items():
             if self.key_in_flight is not None and name != names[0]:
                 self.key_in_flight.issuer = name
             return name, reply
-        error = inquiry.error or self.local_error
+        error = hedged_request.error or self.local_error
         if isinstance(error, StorageFull | Overloaded):
             raise error
         raise QuorumNotMet("write", 0, quorum.w, str(error or "no node responded"))
 
-    def _supersede(self, reserved: ReserveReply) -> Record:
+    def _supersede(self, reservation: ReserveReply) -> Record:
         """Return the issuer's record with the new version in place of those that it supersedes."""
         request = self.request
-        record = reserved.record.put(
+        record = reservation.record.put(
             request.draft,
-            actor=reserved.actor,
-            counter=reserved.counter,
+            actor=reservation.actor,
+            counter=reservation.counter,
             stamp=self.stamp,
             context=request.context,
             latest=request.quorum.keeps_latest,
             write=request.write,
             author=request.author,
         )
-        check_growth(reserved.record, record)
+        check_growth(reservation.record, record)
         return record
 
     # The timestamp.
@@ -393,10 +409,10 @@ class QuorumWrite:
         """Query the owners that form a majority with `issuer`, unless that has begun already."""
         if self.timestamp_read is None or self.timestamp_read.known != issuer:
             request = self.request
-            write = b"" if request.attempt is None else request.write
-            question = StampRead(request.bucket_id, request.key, write)
+            write_id = b"" if request.attempt is None else request.write
+            op = StampRead(request.bucket_id, request.key, write_id)
             self.timestamp_read = StampInquiry(
-                self.replication, question, self.preference.owners, issuer, request.quorum
+                self.replication, op, self.preference.owners, issuer, request.quorum
             )
         return self.timestamp_read
 
@@ -407,14 +423,14 @@ class QuorumWrite:
         if request.context and not request.quorum.strict:
             # With a sloppy quorum, a majority of owners may lack the version that the client read.
             names = self.preference.names
-            seen = await read_and_merge(
+            record = await read_and_merge(
                 self.replication, request.record_id, names, latest=True, wanted=request.context
             )
-            self._order_after(seen)
-        highest = await timestamp_read.highest()
-        if highest.knows_write:
+            self._order_after(record)
+        reply = await timestamp_read.highest()
+        if reply.knows_write:
             raise OtherAttemptStored  # With a new timestamp, it would overwrite later writes.
-        self.stamp = max(self.stamp, highest.stamp + 1)
+        self.stamp = max(self.stamp, reply.stamp + 1)
 
     def _order_after(self, record: Record) -> None:
         """Raise `stamp` above the versions of `record`, which must not include this write."""
@@ -448,17 +464,17 @@ class QuorumWrite:
 
     async def _search_for_earlier_attempt(self) -> None:
         """Raise `OtherAttemptStored` if a majority read finds this write."""
-        answers = await self.writer.retries.read_majority(self.request, self.preference)
-        if answers.record.has_write(self.request.write):
-            raise OtherAttemptStored(answers)
+        responses = await self.writer.retries.read_majority(self.request, self.preference)
+        if responses.record.has_write(self.request.write):
+            raise OtherAttemptStored(responses)
         self.may_be_stored = False
 
-    async def _repeat_earlier_result(self, answers: ReplicaAnswers | None) -> WriteResult:
+    async def _repeat_earlier_result(self, responses: ReplicaAnswers | None) -> WriteResult:
         retries = self.writer.retries
-        answers = answers or await retries.read_majority(self.request, self.preference)
-        if not answers.record.has_write(self.request.write):
+        responses = responses or await retries.read_majority(self.request, self.preference)
+        if not responses.record.has_write(self.request.write):
             raise NotReady("An earlier attempt of this request is in progress. Retry.") from None
-        return await retries.earlier_result(self.request, self.preference, self.epoch, answers)
+        return await retries.earlier_result(self.request, self.preference, self.epoch, responses)
 
     # Replication and response.
 

@@ -69,14 +69,14 @@ class PeerApi:
     def __init__(
         self,
         local: LocalReplica,
-        me: LocalMember,
+        local_member: LocalMember,
         signer: Signer,
         wall_clock: Callable[[], float],
         messages: MessageTable,
         fences: RequestFences,
     ) -> None:
         self._local = local
-        self._me = me
+        self._me = local_member
         self._signer = signer
         self._wall_clock = wall_clock
         self._requests = messages.requests
@@ -88,8 +88,8 @@ class PeerApi:
         if type(request.body) is BufferedBody:
             body = request.body.data
             return self._run_batch(body if self._allowed(request, body) else None, request)
-        read = Deferred.fromCoroutine(self._read(request, BATCH_BYTES_MAX, "batch"))
-        return read.addCallback(self._run_batch, request)
+        deferred = Deferred.fromCoroutine(self._read(request, BATCH_BYTES_MAX, "batch"))
+        return deferred.addCallback(self._run_batch, request)
 
     def _run_batch(self, body: bytes | None, request: Request) -> Answer | Deferred[Answer]:
         """Execute a batch of requests. `body` is None if authentication failed."""
@@ -101,10 +101,10 @@ class PeerApi:
             return json_answer({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
             self._me.record_origin(origin)
-        kinds = set(map(type, ops))
-        request.foreground = all(map(_IS_FOREGROUND, kinds)) and any(map(_HAS_CLIENT, ops))
-        if why := self._why_not(origin, kinds):
-            return self._with_replies([encode_error(NotReady(why))] * len(ops))
+        op_types = set(map(type, ops))
+        request.foreground = all(map(_IS_FOREGROUND, op_types)) and any(map(_HAS_CLIENT, ops))
+        if reason := self._why_not(origin, op_types):
+            return self._with_replies([encode_error(NotReady(reason))] * len(ops))
         replies = self._local.answer(ops)
         if isinstance(replies, Deferred):
             return replies.addCallback(self._with_replies)
@@ -117,15 +117,15 @@ class PeerApi:
     async def read_chunk(self, request: Request, name: str) -> Answer:
         if not self._allowed(request, b""):
             return self._unauthorized()
-        wanted = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
-        start, stop = (int(wanted[1]), int(wanted[2])) if wanted else (0, None)
+        range_match = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
+        start, stop = (int(range_match[1]), int(range_match[2])) if range_match else (0, None)
         size = LARGE_READ if stop is None else min(stop - start, LARGE_READ)
         # After the read, the connection accounts for the response's memory until it is sent.
         lease = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
         try:
             with lease:
                 data = await self._local.read_chunk(_bytes_of(name), start, stop)
-            return Answer(206 if wanted else 200, BYTES, data)
+            return Answer(206 if range_match else 200, BYTES, data)
         except StorageFault as error:
             return _error_response(
                 404 if isinstance(error, MissingChunks | Corrupt) else 500, error
@@ -172,8 +172,8 @@ class PeerApi:
             return self._unauthorized()
         try:
             return Answer(200, BYTES, self._me.answer_exchange(body))
-        except BadDatagram as bad:
-            return json_answer({"error": "bad_state", "detail": bad.reason}, 400)
+        except BadDatagram as error:
+            return json_answer({"error": "bad_state", "detail": error.reason}, 400)
 
     @app.route("/peer/hello", methods=["GET"])
     async def hello(self, request: Request) -> Answer:
@@ -182,20 +182,25 @@ class PeerApi:
         info = self._me.answer_hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
         return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(info))
 
-    def _why_not(self, origin: MessageOrigin | None, kinds: set[type[AnyRequest]]) -> str:
+    def _why_not(self, origin: MessageOrigin | None, op_types: set[type[AnyRequest]]) -> str:
         """Return the reason to reject a whole batch, or "" to accept it."""
         if origin is not None and self._me.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
-        has_records = any(kind.is_fenced for kind in kinds)
-        if why := self._me.why_refused(origin, has_records=has_records):
-            return why
+        has_records = any(op_type.is_fenced for op_type in op_types)
+        if reason := self._me.why_refused(origin, has_records=has_records):
+            return reason
         if has_records and not self._fences.allows(origin):
             return "The request is stale: its sender has already abandoned it."
-        mine = self._me.layout.version
+        local_layout = self._me.layout.version
         min_layout = self._me.min_layout
-        theirs = origin.layout if origin is not None else 0
-        if not are_compatible(mine, theirs, min_layout) and any(k.needs_same_ring for k in kinds):
-            return f"This node uses layout {mine} of the ring, and the sender uses layout {theirs}."
+        sender_layout = origin.layout if origin is not None else 0
+        if not are_compatible(local_layout, sender_layout, min_layout) and any(
+            k.needs_same_ring for k in op_types
+        ):
+            return (
+                f"This node uses layout {local_layout} of the ring, and the sender uses layout "
+                f"{sender_layout}."
+            )
         return ""
 
     def _unauthorized(self) -> Answer:
@@ -206,7 +211,7 @@ class PeerApi:
         content = {"error": "unauthorized", "detail": detail}
         return json_answer(content, 401, [(TIME, now), challenge])
 
-    async def _read(self, request: Request, limit: int, what: str) -> bytes | None:
+    async def _read(self, request: Request, limit: int, description: str) -> bytes | None:
         """Return the request body, or None if its signature is missing or invalid.
 
         To avoid buffering large unauthenticated bodies, the signature of the length (`ANNOUNCED`)
@@ -215,10 +220,10 @@ class PeerApi:
         is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
         if is_unchecked and not self._me.protocol.has_first_release:
             signature = (request.header(ANNOUNCED.lower()) or "").encode("latin-1")
-            about = request.method, request.uri, request.body.length
-            if not self._signer.verify_announced(self._wall_clock(), signature, *about):
+            signed_fields = request.method, request.uri, request.body.length
+            if not self._signer.verify_announced(self._wall_clock(), signature, *signed_fields):
                 return None
-        body = await read_all(request.body, limit, what)
+        body = await read_all(request.body, limit, description)
         return body if self._allowed(request, body) else None
 
     def _needs_no_signature(self, request: Request) -> bool:
@@ -248,8 +253,8 @@ def _error_response(status: int, error: DynamoError) -> Answer:
     return json_answer({"error": error.code, "detail": str(error)}, status)
 
 
-def _bytes_of(name: str) -> bytes:
+def _bytes_of(hex_text: str) -> bytes:
     try:
-        return bytes.fromhex(name)
+        return bytes.fromhex(hex_text)
     except ValueError:
         raise Corrupt("Chunk digests and upload ids must be hexadecimal.") from None

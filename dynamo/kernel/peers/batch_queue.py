@@ -113,28 +113,28 @@ class BatchQueue:
             if not self._cancelled:
                 return fail(Overloaded(f"queue to {self.peer}"))
             self._remove_cancelled()
-        done: Deferred[Any] = Deferred(self._on_cancel)
-        self._put(op, done)
+        waiter: Deferred[Any] = Deferred(self._on_cancel)
+        self._put(op, waiter)
         if self._flushing:
-            return done
+            return waiter
         if self._last_count == 1 and not self._in_flight and self._is_quiet():
             self._flush()  # The peer can start before this reactor iteration ends.
         else:
             self._flush_soon()
-        return done
+        return waiter
 
     def fail_waiting(self, error: Exception) -> None:
         """Fail all requests that have not been sent yet."""
-        waiting, self._queue = self._queue, deque()
+        entries, self._queue = self._queue, deque()
         self._queued_bytes = self._cancelled = 0
         self._filled.discard(self)
-        for _, done, _ in waiting:
-            if not done.called:
-                done.errback(Failure(error))
+        for _, waiter, _ in entries:
+            if not waiter.called:
+                waiter.errback(Failure(error))
 
-    def _put(self, op: AnyRequest, done: Deferred[PeerReply]) -> None:
+    def _put(self, op: AnyRequest, waiter: Deferred[PeerReply]) -> None:
         size = weight(op)
-        self._queue.append((op, done, size))
+        self._queue.append((op, waiter, size))
         self._filled.add(self)
         self._queued_bytes += size
 
@@ -155,9 +155,9 @@ class BatchQueue:
 
     def _abort_cancelled(self) -> None:
         """Abort each in-flight batch whose requests have all been cancelled."""
-        for sent, batch in list(self._batches.items()):
-            if all(done.called for done in batch):
-                sent.cancel()
+        for response, batch in list(self._batches.items()):
+            if all(waiter.called for waiter in batch):
+                response.cancel()
 
     def _remove_cancelled(self) -> None:
         self._queue = deque(entry for entry in self._queue if not entry[1].called)
@@ -197,19 +197,20 @@ class BatchQueue:
             self._flush()
 
     def _flush(self) -> None:
-        self._flushing, self._last_count = False, len(self._queue)
+        self._flushing = False
+        self._last_count = len(self._queue)
         batch: Batch = {}
         size = 0
         while self._queue and len(batch) < OPS_MAX:
-            op, done, each = self._queue[0]
-            if batch and (size + each > BYTES_MAX or each > OVERSIZED_BYTES):
+            op, waiter, op_size = self._queue[0]
+            if batch and (size + op_size > BYTES_MAX or op_size > OVERSIZED_BYTES):
                 break  # Isolate an oversized request, so that it cannot fail others.
             self._queue.popleft()
-            self._queued_bytes -= each
-            if not done.called:  # Skip cancelled requests.
-                batch[done] = op
-                size += each
-                if each > OVERSIZED_BYTES:
+            self._queued_bytes -= op_size
+            if not waiter.called:  # Skip cancelled requests.
+                batch[waiter] = op
+                size += op_size
+                if op_size > OVERSIZED_BYTES:
                     break
         if not self._queue:
             self._filled.discard(self)
@@ -224,17 +225,17 @@ class BatchQueue:
             self._in_flight += 1
         self._in_flight_bytes += size
         self._sent_at = self._clock.seconds()
-        sent = ensureDeferred(self._send(list(batch.values())))
-        self._batches[sent] = batch
-        sent.addBoth(self._end_batch, sent, size, is_oversized)
+        response = ensureDeferred(self._send(list(batch.values())))
+        self._batches[response] = batch
+        response.addBoth(self._end_batch, response, size, is_oversized)
         if self._queue and not self._flushing:
             self._flush_soon()
 
     def _end_batch(
-        self, result: Replies | Failure, sent: Deferred[Replies], size: int, is_oversized: bool
+        self, result: Replies | Failure, response: Deferred[Replies], size: int, is_oversized: bool
     ) -> None:
         """Schedule the next batch, and give each caller its reply or the batch's failure."""
-        batch = self._batches.pop(sent)
+        batch = self._batches.pop(response)
         self._in_flight_bytes -= size
         if is_oversized:
             self._oversized -= 1
@@ -248,29 +249,29 @@ class BatchQueue:
                 return
             except Exception:
                 result = Failure()
-        for done in batch:
-            if not done.called:
-                done.errback(result)
+        for waiter in batch:
+            if not waiter.called:
+                waiter.errback(result)
 
     def _deliver(self, replies: Replies, batch: Batch) -> None:
         if len(replies) != len(batch):
             raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
         if replies[0] == AGAIN:  # No progress, so retrying could loop forever.
             raise PeerBroke(self.peer, "deferred every request of a batch")
-        for (done, op), reply in zip(batch.items(), replies, strict=True):
-            if done.called:
+        for (waiter, op), reply in zip(batch.items(), replies, strict=True):
+            if waiter.called:
                 continue
             if isinstance(reply, op.reply_type):
-                done.callback(reply)
+                waiter.callback(reply)
             elif not isinstance(reply, ErrorReply):
                 mismatch = f"answered {type(op).__name__} with {type(reply).__name__}"
-                done.errback(PeerBroke(self.peer, mismatch))
+                waiter.errback(PeerBroke(self.peer, mismatch))
             elif reply == AGAIN:
-                self._put(op, done)
+                self._put(op, waiter)
                 if not self._flushing:
                     self._flush_soon()
             else:
-                done.errback(Failure(decode_error(self.peer, reply)))
+                waiter.errback(Failure(decode_error(self.peer, reply)))
 
 
 def weight(op: AnyRequest) -> int:

@@ -50,30 +50,30 @@ class ChunkQueue:
         return status
 
     def _flush(self) -> None:
-        waiting, self._waiting = self._waiting, deque()
-        while waiting:
-            body, statuses = _take_batch(waiting)
-            sent = Deferred.fromCoroutine(self._send(body, len(statuses)))
-            sent.addBoth(_deliver, body, statuses)
+        queue, self._waiting = self._waiting, deque()
+        while queue:
+            body, statuses = _take_batch(queue)
+            response = Deferred.fromCoroutine(self._send(body, len(statuses)))
+            response.addBoth(_deliver, body, statuses)
 
 
-def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]]]:
+def _take_batch(queue: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]]]:
     """Dequeue one batch. Return its request body and the Deferred of each chunk."""
     batch = list[_Waiting]()
     size = 0
-    while waiting and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
-        batch.append(waiting.popleft())
+    while queue and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
+        batch.append(queue.popleft())
         size += len(batch[-1].data)
-    listed, chunks, statuses = zip(*batch, strict=True)
-    return WholeBody(encode_head(listed), *chunks), [*statuses]
+    headers, chunks, statuses = zip(*batch, strict=True)
+    return WholeBody(encode_head(headers), *chunks), [*statuses]
 
 
 def _deliver(
     result: Sequence[int] | Failure, body: WholeBody, statuses: list[Deferred[int]]
 ) -> None:
     body.pieces = ()  # A failure's traceback would retain the chunks until garbage collection.
-    for at, status in enumerate(statuses):
+    for index, status in enumerate(statuses):
         if isinstance(result, Failure):
             status.errback(result)
         else:
-            status.callback(result[at])
+            status.callback(result[index])

@@ -66,8 +66,8 @@ def member_certificate(
     files = [cluster.tls.ca]
     if cluster.tls.cert is not None and cluster.tls.key is not None:
         files += [cluster.tls.cert, cluster.tls.key]
-    derived = certify(cluster.secrets[0], cluster.name, name, serial())
-    load = partial(_load_for_members, files, name, derived)
+    derived_pair = certify(cluster.secrets[0], cluster.name, name, serial())
+    load = partial(_load_for_members, files, name, derived_pair)
     return FileCertificate(files, load, seconds, on_new_authorities)
 
 
@@ -84,21 +84,21 @@ def accepts_plaintext(cluster: ClusterConfig, members: Iterable[MemberRecord]) -
     )
 
 
-def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWithKey) -> Loaded:
+def _load_for_members(files: Sequence[Path], name: str, derived_pair: CertificateWithKey) -> Loaded:
     """Load the trusted CAs and the certificate of member `name` from the `cluster.tls` files.
 
-    If only a CA file is configured, present the `derived` certificate. Raise `BadCertificate` if
-    peers would reject the certificate.
+    If only a CA file is configured, present `derived_pair`. Raise `BadCertificate` if peers would
+    reject the certificate.
     """
     authorities = read_pem_file("cluster.tls.ca", files[0], read_chain)
-    own = files[1:]
-    shown = read_pair("cluster.tls", *own) if own else derived
+    pair_files = files[1:]
+    key_pair = read_pair("cluster.tls", *pair_files) if pair_files else derived_pair
     with explain_refusal("cluster.tls"):
-        context = member_context(shown, authorities)
-        certificate, *chain = x509.load_pem_x509_certificates(shown.certificate)
-    where = (
+        context = member_context(key_pair, authorities)
+        certificate, *chain = x509.load_pem_x509_certificates(key_pair.certificate)
+    subject = (
         f"cluster.tls.cert: {files[1]}"
-        if own
+        if pair_files
         else "cluster.tls.ca: The certificate derived from the cluster secret"
     )
     store = context.get_cert_store()
@@ -107,26 +107,26 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
         crypto.X509StoreContext(
             store,
             crypto.X509.from_cryptography(certificate),
-            [crypto.X509.from_cryptography(each) for each in chain],
+            [crypto.X509.from_cryptography(issuer) for issuer in chain],
         ).verify_certificate()
     except crypto.X509StoreContextError as error:
         if error.errors[0] in _WRONG_TIME:
-            why = "It or its CA has expired or is not yet valid. Check the clock, or renew it."
-        elif own and error.errors[0] not in _UNSIGNED:
-            why = f"OpenSSL reports: {error.errors[2]}."
-        elif own:
-            why = "No CA in that file has signed it. Add the issuing CA."
+            reason = "It or its CA has expired or is not yet valid. Check the clock, or renew it."
+        elif pair_files and error.errors[0] not in _UNSIGNED:
+            reason = f"OpenSSL reports: {error.errors[2]}."
+        elif pair_files:
+            reason = "No CA in that file has signed it. Add the issuing CA."
         else:
-            why = "Add the content of secrets/members.pem to that file."
-        raise BadCertificate(f"{where} is not valid under {files[0]}. {why}") from None
+            reason = "Add the content of secrets/members.pem to that file."
+        raise BadCertificate(f"{subject} is not valid under {files[0]}. {reason}") from None
     if certified_name(name) not in certified_names(certificate):
         raise BadCertificate(
-            f"{where} does not contain the name of this node, {host_of(name)!r}, as its common "
+            f"{subject} does not contain the name of this node, {host_of(name)!r}, as its common "
             "name or as a host name."
         )
     if not _allows_mutual_tls(certificate):
         raise BadCertificate(
-            f"{where} cannot be used for mutual TLS. Allow serverAuth and clientAuth."
+            f"{subject} cannot be used for mutual TLS. Allow serverAuth and clientAuth."
         )
     return context, certificate.not_valid_after_utc.timestamp(), authorities
 
@@ -140,23 +140,23 @@ def _allows_mutual_tls(certificate: x509.Certificate) -> bool:
     return {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH} <= set(usage)
 
 
-def member_context(shown: CertificateWithKey, authorities: bytes) -> SSL.Context:
-    """Return a mutual TLS context that presents the chain `shown` and trusts `authorities`.
+def member_context(key_pair: CertificateWithKey, authorities: bytes) -> SSL.Context:
+    """Return a mutual TLS context that presents the chain `key_pair` and trusts `authorities`.
 
     Raise `SSL.Error` if the key does not match, and `ValueError` for invalid PEM.
     """
-    own, *chain = x509.load_pem_x509_certificates(shown.certificate)
+    leaf, *chain = x509.load_pem_x509_certificates(key_pair.certificate)
     context = SSL.Context(SSL.TLS_METHOD)
     context.set_min_proto_version(SSL.TLS1_3_VERSION)
-    context.use_certificate(own)
+    context.use_certificate(leaf)
     for certificate in chain:
         context.add_extra_chain_cert(certificate)
-    key: Any = load_pem_private_key(shown.key, None)
+    key: Any = load_pem_private_key(key_pair.key, None)
     context.use_privatekey(key)
     store = context.get_cert_store()
     assert store is not None
-    for trusted in x509.load_pem_x509_certificates(authorities):
-        store.add_cert(crypto.X509.from_cryptography(trusted))
+    for ca_certificate in x509.load_pem_x509_certificates(authorities):
+        store.add_cert(crypto.X509.from_cryptography(ca_certificate))
     context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _verify)
     encrypt_in_steps(context)
     return context
@@ -169,15 +169,15 @@ def certified_names(certificate: x509.Certificate) -> frozenset[str]:
     or SAN, and is valid for all processes of that node.
     """
     subject = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    found = {str(name.value) for name in subject}
+    common_names = {str(name.value) for name in subject}
     try:
         hosts = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
-        plain = found
+        node_names = common_names
     else:
-        plain = found | set(hosts.get_values_for_type(x509.DNSName))
-    members = (member_name(name, index) for name in plain for index in range(PROCESSES_MAX))
-    return frozenset(found | set(map(certified_name, members)))
+        node_names = common_names | set(hosts.get_values_for_type(x509.DNSName))
+    members = (member_name(name, index) for name in node_names for index in range(PROCESSES_MAX))
+    return frozenset(common_names | set(map(certified_name, members)))
 
 
 @implementer(IOpenSSLContextFactory)
@@ -198,26 +198,26 @@ class MemberTls:
     def use_secrets(self, secrets: Sequence[str]) -> None:
         """For new connections, derive the certificate from the first secret and trust all
         secrets."""
-        trusted = b"".join(authority(secret, self._cluster) for secret in secrets)
-        shown = certify(secrets[0], self._cluster, self._name, self._serial())
-        self._context = member_context(shown, trusted)
+        authorities = b"".join(authority(secret, self._cluster) for secret in secrets)
+        key_pair = certify(secrets[0], self._cluster, self._name, self._serial())
+        self._context = member_context(key_pair, authorities)
 
     def getContext(self) -> SSL.Context:
         """Return the TLS context for both incoming and outgoing peer connections."""
         return self._context
 
 
-def _verify(connection: Any, found: Any, error: int, depth: int, is_valid: int) -> bool:
+def _verify(connection: Any, certificate: Any, error: int, depth: int, is_valid: int) -> bool:
     """Return True if the peer's certificate is valid and belongs to the expected member."""
-    expected = connection.get_app_data()
-    if depth or not expected:
+    expected_name = connection.get_app_data()
+    if depth or not expected_name:
         return bool(is_valid)
-    return bool(is_valid) and expected in certified_names(found.to_cryptography())
+    return bool(is_valid) and expected_name in certified_names(certificate.to_cryptography())
 
 
-def dial_member(tls: IOpenSSLContextFactory, certified: str) -> SSL.Connection:
-    """Return a TLS client connection that expects the certificate name `certified` ("" for any)."""
+def dial_member(tls: IOpenSSLContextFactory, expected_name: str) -> SSL.Connection:
+    """Return a TLS client connection whose peer must certify `expected_name` ("" for any)."""
     connection = SSL.Connection(tls.getContext(), None)
-    connection.set_app_data(certified)
+    connection.set_app_data(expected_name)
     connection.set_connect_state()
     return connection

@@ -28,26 +28,26 @@ class MessageTable:
 
     def __init__(
         self,
-        *of_features: Sequence[type[PeerMessage]],
+        *feature_types: Sequence[type[PeerMessage]],
         substitutes: Mapping[type[AnyRequest], Substitute] = {},
     ) -> None:
-        lists = (
+        type_lists = (
             peer_messages.MESSAGES,
             control_messages.MESSAGES,
             redundancy_messages.MESSAGES,
-            *of_features,
+            *feature_types,
         )
-        self.kinds = tuple(kind for kinds in lists for kind in kinds)
+        self.kinds = tuple(cls for types in type_lists for cls in types)
         self.substitutes = substitutes
-        requests = [kind for kind in self.kinds if issubclass(kind, PeerRequest)]
-        replies = [kind for kind in self.kinds if issubclass(kind, PeerReply)]
+        requests = [cls for cls in self.kinds if issubclass(cls, PeerRequest)]
+        replies = [cls for cls in self.kinds if issubclass(cls, PeerReply)]
         self.requests = BatchDecoder[AnyRequest](
-            [kind for kind in requests if not kind.is_retired],
-            [kind for kind in requests if kind.is_retired],
+            [cls for cls in requests if not cls.is_retired],
+            [cls for cls in requests if cls.is_retired],
         )
         self.replies = BatchDecoder[PeerReply](
-            [kind for kind in replies if not kind.is_retired],
-            [peer_messages.ErrorReply, *(kind for kind in replies if kind.is_retired)],
+            [cls for cls in replies if not cls.is_retired],
+            [peer_messages.ErrorReply, *(cls for cls in replies if cls.is_retired)],
         )
 
 

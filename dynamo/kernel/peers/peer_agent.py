@@ -221,9 +221,9 @@ class PeerConnection(Protocol):
         self._fail(Failure(error))
 
     def _fail(self, reason: Failure) -> None:
-        answer, self._answer = self._answer, None
-        if answer is not None:
-            answer.errback(reason)
+        waiter, self._answer = self._answer, None
+        if waiter is not None:
+            waiter.errback(reason)
 
     def _finish(self) -> None:
         code = self._parser.get_status_code()
@@ -235,7 +235,7 @@ class PeerConnection(Protocol):
         response = PeerResponse(code, headers, b"".join(self._body))
         self._fields.clear()
         self._body.clear()
-        answer, self._answer = self._answer, None
+        waiter, self._answer = self._answer, None
         idle = self._peer.idle
         self._tcp.bufferSize = READ_BYTES
         if len(idle) < self._peer.idle_max and not self._is_last:
@@ -244,8 +244,8 @@ class PeerConnection(Protocol):
             (idle.appendleft if self._is_large else idle.append)(self)
         else:
             self.transport.loseConnection()
-        if answer is not None:
-            answer.callback(response)
+        if waiter is not None:
+            waiter.callback(response)
 
     def on_message_complete(self) -> None:
         self._is_complete = True
@@ -288,10 +288,10 @@ class PeerAgent:
 
         Fails if the connection cannot be opened, or is lost before the response is complete.
         """
-        end = uri.index(b"/", len(SCHEME))
-        peer = self._peers.get(uri[:end]) or self._add_peer(uri[:end])
+        path_start = uri.index(b"/", len(SCHEME))
+        peer = self._peers.get(uri[:path_start]) or self._add_peer(uri[:path_start])
         body: WholeBody = bodyProducer or _NO_BODY
-        head = b"%b %b HTTP/1.1\r\nHost: %b\r\n" % (method, uri[end:], peer.host)
+        head = b"%b %b HTTP/1.1\r\nHost: %b\r\n" % (method, uri[path_start:], peer.host)
         if headers is not None:
             for name, values in headers.getAllRawHeaders():
                 if name != b"Accept-Encoding":  # treq offers gzip, which is never decoded here.
@@ -305,14 +305,14 @@ class PeerAgent:
             return (peer.idle.popleft() if is_large else peer.idle.pop()).ask(request, is_large)
         if self._idle_check is None:
             self._idle_check = self._reactor.callLater(IDLE_S, self._close_unused)
-        dial = _Dial(peer)
-        connected: Deferred[Any] = peer.endpoint.connect(dial)
+        factory = _Dial(peer)
+        connection_attempt: Deferred[Any] = peer.endpoint.connect(factory)
 
-        def ask(_: object) -> Deferred[IResponse]:
+        def send(_: object) -> Deferred[IResponse]:
             peer.connected_at = self._reactor.seconds()
-            return dial.connection.ask(request, is_large)
+            return factory.connection.ask(request, is_large)
 
-        return connected.addCallback(ask)
+        return connection_attempt.addCallback(send)
 
     def connected_at(self, address: str) -> float:
         """Return when a connection to "host:port" was last opened, by the reactor's clock."""
@@ -338,25 +338,27 @@ class PeerAgent:
 
     def _close_unused(self) -> None:
         """Close the connections that have been idle since the previous call."""
-        idle = [connection for peer in self._peers.values() for connection in peer.idle]
-        for connection in idle:
+        idle_connections = [connection for peer in self._peers.values() for connection in peer.idle]
+        for connection in idle_connections:
             if connection.is_unused:
                 connection.close()
             connection.is_unused = True
-        self._idle_check = self._reactor.callLater(IDLE_S, self._close_unused) if idle else None
+        self._idle_check = (
+            self._reactor.callLater(IDLE_S, self._close_unused) if idle_connections else None
+        )
 
-    def _add_peer(self, where: bytes) -> _Peer:
-        """Create the pool entry for `where`, the scheme and authority of a URL."""
+    def _add_peer(self, origin: bytes) -> _Peer:
+        """Create the pool entry for `origin`, the scheme and authority of a URL."""
         if len(self._peers) >= PEERS_MAX:
             self.start_over()
-        if any(not 0x20 < byte < 0x7F for byte in where):
-            raise ValueError(f"{where!r} is not a valid address of a peer")
-        name, _, host = where[len(SCHEME) :].rpartition(b"@")
+        if any(not 0x20 < byte < 0x7F for byte in origin):
+            raise ValueError(f"{origin!r} is not a valid address of a peer")
+        name, _, host = origin[len(SCHEME) :].rpartition(b"@")
         dial_tls = None
         if name and self._tls is not None:
             dial_tls = partial(dial_member, self._tls, name.decode().replace(ANY_MEMBER, ""))
         peer = _Peer(self._endpoint(URI.fromBytes(SCHEME + host)), host, dial_tls)
-        self._peers[where] = peer
+        self._peers[origin] = peer
         return peer
 
     def _endpoint(self, uri: URI) -> IStreamClientEndpoint:

@@ -37,23 +37,23 @@ Body = bytes | WholeBody
 
 
 class _ExtensibleTimeout:
-    """Calls `late` after `seconds`, or after `patience_s()` if that is longer by then."""
+    """Calls `on_timeout` after `seconds`, or after `grace_period_s()` if that is longer by then."""
 
     def __init__(
         self,
         clock: IReactorTime,
         seconds: float,
-        patience_s: Callable[[], float],
-        late: Callable[[], None],
+        grace_period_s: Callable[[], float],
+        on_timeout: Callable[[], None],
     ) -> None:
-        began = clock.seconds()
+        started_at = clock.seconds()
 
         def expire_unless_busy() -> None:
-            left_s = began + patience_s() - clock.seconds()
-            if left_s > 0:
-                self._timer = clock.callLater(left_s, late)
+            remaining_s = started_at + grace_period_s() - clock.seconds()
+            if remaining_s > 0:
+                self._timer = clock.callLater(remaining_s, on_timeout)
             else:
-                late()
+                on_timeout()
 
         self._timer = clock.callLater(seconds, expire_unless_busy)
 
@@ -66,11 +66,13 @@ class _ExtensibleTimeout:
 
 
 class PeerLink:
-    """Sends HTTP requests to member `name` at "host:port", and reports their outcomes to `me`."""
+    """Sends HTTP requests to member `name` at "host:port", and reports their outcomes."""
 
-    def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
+    def __init__(
+        self, client: PeerClient, local_member: LocalMember, name: str, address: str
+    ) -> None:
         self._client = client
-        self._me = me
+        self._me = local_member
         self.name = name
         self.address = address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
@@ -103,20 +105,20 @@ class PeerLink:
         """
         timeout = self._client.timeout if timeout is None else timeout
         for is_repeated in (False, True):
-            where = self.address
+            address = self.address
             headers = None
             if self._client.has_tls and self._me.speaks_tls(self.name):
-                where = self._secured_address
+                address = self._secured_address
             elif self._client.signer.signs:
                 headers = self._sign(method.encode(), path.encode(), body)
-            began = self._clock.seconds()
+            started_at = self._clock.seconds()
             timer = None
-            request = (began, cost)
+            request = (started_at, cost)
             self.latency.pending.append(request)
             try:
-                asked = self._send(method, peer_url(where, path), headers, body)
-                timer = self._start_timer(timeout, asked.cancel)
-                response = await asked
+                deferred = self._send(method, peer_url(address, path), headers, body)
+                timer = self._start_timer(timeout, deferred.cancel)
+                response = await deferred
                 data = await treq.content(response)
             except Exception as error:
                 self.latency.add_wait(request, self._clock.seconds())
@@ -127,7 +129,7 @@ class PeerLink:
                     ) from error
                 if timer is not None:
                     timer.cancel()
-                raise self._report_fault(error, self._clock.seconds() - began) from error
+                raise self._report_fault(error, self._clock.seconds() - started_at) from error
             finally:
                 self.latency.pending.remove(request)
             timer.cancel()
@@ -160,9 +162,9 @@ class PeerLink:
             reactor=self._clock,
         )
 
-    def _sign(self, method: bytes, path: bytes, given: Body) -> Headers:
+    def _sign(self, method: bytes, path: bytes, request_body: Body) -> Headers:
         """Return the signature headers for a request."""
-        body = given if isinstance(given, bytes) else b"".join(given.pieces)
+        body = request_body if isinstance(request_body, bytes) else b"".join(request_body.pieces)
         now = self._client.wall_clock() + self._ahead_s
         headers = Headers({HEADER: [self._client.signer.sign(now, method, path, body)]})
         if len(body) > ANNOUNCED_FROM:
@@ -172,14 +174,14 @@ class PeerLink:
         return headers
 
     def _start_timer(
-        self, seconds: float, late: Callable[[], None]
+        self, seconds: float, on_timeout: Callable[[], None]
     ) -> Timeout | _ExtensibleTimeout:
-        """Call `late` after `seconds`. Load extends all timeouts except the default one."""
+        """Call `on_timeout` after `seconds`. Load extends all timeouts except the default one."""
         if seconds != self._client.timeout:
-            return _ExtensibleTimeout(self._clock, seconds, self._me.patience_s, late)
+            return _ExtensibleTimeout(self._clock, seconds, self._me.patience_s, on_timeout)
         if self._timeouts is None:
             self._timeouts = TimeoutQueue(self._clock, seconds)
-        return self._timeouts.start_timeout(late)
+        return self._timeouts.start_timeout(on_timeout)
 
     def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:
         """Convert an error to a `PeerFault`, and report it to the failure detector if relevant."""

@@ -67,21 +67,26 @@ class _Refusal(msgspec.Struct):
 class RemoteReplica:
     """The client for peer `name` at "host:port". It connects on first use."""
 
-    def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
+    def __init__(
+        self, client: PeerClient, local_member: LocalMember, name: str, address: str
+    ) -> None:
         self._client = client
-        self._me = me
+        self._me = local_member
         self.name = name
         self.address = address
-        self._link = PeerLink(client, me, name, address)
-        self._protocol = me.protocol
+        self._link = PeerLink(client, local_member, name, address)
+        self._protocol = local_member.protocol
         self._queues: dict[Lane, BatchQueue] = {}
         self._chunks: ChunkQueue | None = None
         self._chunks_in_flight = 0
         self.latency = self._link.latency
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        since = op.since
-        if since > FORWARDED_WRITES and UNKNOWN < self._protocol.version_of(self.name) < since:
+        min_version = op.since
+        if (
+            min_version > FORWARDED_WRITES
+            and UNKNOWN < self._protocol.version_of(self.name) < min_version
+        ):
             return self._call_older(op)
         lane = op.select_lane()
         return (self._queues.get(lane) or self._add_queue(op, lane)).call(op)
@@ -163,15 +168,15 @@ class RemoteReplica:
         if self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = encode_batch(ops, self._me.origin())
-        ask = self._ask if ops[0].is_idempotent else self._link.ask
-        code, data = await ask("POST", "/peer/ops", body, cost=cost)
+        send = self._ask if ops[0].is_idempotent else self._link.ask
+        code, data = await send("POST", "/peer/ops", body, cost=cost)
         if code in REFUSALS and len(ops) > 1:
             half = len(ops) // 2
             first_replies = await self._send_batch(cost, ops[:half])
             return [*first_replies, *await self._send_batch(cost, ops[half:])]
         if code in REFUSALS:
-            why = f"returned HTTP {code} for an operation of {len(body)} bytes"
-            return [ErrorReply(PeerRefused.code, why)]
+            reason = f"returned HTTP {code} for an operation of {len(body)} bytes"
+            return [ErrorReply(PeerRefused.code, reason)]
         if code != 200:
             raise PeerBroke(self.name, f"returned HTTP {code} for a batch")
         origin, replies = self._client.messages.replies.open(data)
@@ -225,8 +230,8 @@ class RemoteReplica:
         if refusal.error not in (Corrupt.code, StorageFault.code):
             return PeerBroke(self.name, f"returned HTTP {code} for a chunk read")
         is_exact = self._protocol.version_of(self.name) >= REDUNDANCY_REPORTS
-        kind = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
-        return kind(f"{self.name}: {refusal.detail}")
+        error_type = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
+        return error_type(f"{self.name}: {refusal.detail}")
 
     async def _send_chunk(self, digest: bytes, data: bytes, upload: bytes) -> int:
         path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")

@@ -51,10 +51,9 @@ class PeerUrl(EncodedURL):
         return super().to_text()
 
 
-def secured_address(address: str, certified: str) -> str:
-    """Return an address that selects TLS and expects the certificate name `certified` ("" for
-    any)."""
-    return f"{certified or ANY_MEMBER}@{address}"
+def secured_address(address: str, expected_name: str) -> str:
+    """Return an address that selects TLS and expects a certificate name ("" for any)."""
+    return f"{expected_name or ANY_MEMBER}@{address}"
 
 
 @lru_cache(maxsize=PEERS_MAX)

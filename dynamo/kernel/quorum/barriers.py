@@ -26,29 +26,29 @@ class WorkInFlight:
     _held: dict[int, int] = attrs.field(factory=dict)
     """Reference count by epoch."""
 
-    def enter(self, since: int = 0) -> int:
-        """Take a reference on the current epoch, or on `since`. Pass the result to `leave`."""
-        since = since or self._epoch
-        self._held[since] = self._held.get(since, 0) + 1
-        return since
+    def enter(self, epoch: int = 0) -> int:
+        """Take a reference on the current epoch, or on `epoch`. Pass the result to `leave`."""
+        epoch = epoch or self._epoch
+        self._held[epoch] = self._held.get(epoch, 0) + 1
+        return epoch
 
-    def leave(self, since: int) -> None:
+    def leave(self, epoch: int) -> None:
         """Release a reference taken by `enter`."""
-        left = self._held[since] - 1
-        if left:
-            self._held[since] = left
+        count = self._held[epoch] - 1
+        if count:
+            self._held[epoch] = count
         else:
-            del self._held[since]
+            del self._held[epoch]
 
     @contextmanager
     def work(self) -> Iterator[int]:
         """Hold a reference on the current epoch for the duration of a block, and yield the
         epoch."""
-        since = self.enter()
+        epoch = self.enter()
         try:
-            yield since
+            yield epoch
         finally:
-            self.leave(since)
+            self.leave(epoch)
 
     def is_quiet(self) -> bool:
         """Return True if at most one request, and the tail of the previous one, is in flight."""
@@ -59,9 +59,9 @@ class WorkInFlight:
         self._epoch += 1
         return self._epoch
 
-    def has_passed(self, mark: int) -> bool:
-        """Return True if all operations that began before epoch `mark` have finished."""
-        return all(since >= mark for since in self._held)
+    def has_passed(self, barrier_epoch: int) -> bool:
+        """Return True if all operations that began before `barrier_epoch` have finished."""
+        return all(epoch >= barrier_epoch for epoch in self._held)
 
 
 @attrs.define
@@ -77,16 +77,16 @@ class KeyWatches:
     _rounds: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
     """For each member that is purging tombstones: its current round number and keys."""
 
-    def watch(self, purger: str, number: int, keys: Iterable[RecordId]) -> None:
+    def watch(self, purger: str, round_number: int, keys: Iterable[RecordId]) -> None:
         """Start monitoring keys for writes during a member's tombstone purge round."""
-        before, old = self._rounds.get(purger, (0, ()))
-        for key in old:
-            if self._watched.get(key) == (purger, before):
+        old_round, old_keys = self._rounds.get(purger, (0, ()))
+        for key in old_keys:
+            if self._watched.get(key) == (purger, old_round):
                 del self._watched[key]
-        taken = tuple(keys)
-        self._rounds[purger] = (number, taken)
-        for key in taken:
-            self._watched[key] = (purger, number)
+        new_keys = tuple(keys)
+        self._rounds[purger] = (round_number, new_keys)
+        for key in new_keys:
+            self._watched[key] = (purger, round_number)
 
     def key_touched(self, bucket_id: bytes, key: bytes) -> None:
         """Record a current or imminent write to a key, which cancels its pending tombstone
@@ -94,10 +94,10 @@ class KeyWatches:
         if self._watched:
             self._watched.pop((bucket_id, key), None)
 
-    def is_untouched(self, purger: str, number: int, key: RecordId) -> bool:
+    def is_untouched(self, purger: str, round_number: int, key: RecordId) -> bool:
         """Return True if the key has been monitored, and not written, throughout this purge
         round."""
-        return self._watched.get(key) == (purger, number)
+        return self._watched.get(key) == (purger, round_number)
 
     def __len__(self) -> int:
         return len(self._watched)

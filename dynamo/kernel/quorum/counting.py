@@ -56,7 +56,7 @@ class JointQuorum:
         quorum."""
         return min(
             ((len(group & names), needed) for group, needed in self.groups),
-            key=lambda found: found[0] - found[1],
+            key=lambda counts: counts[0] - counts[1],
         )
 
 
@@ -96,22 +96,22 @@ class WriteTally(_Tally):
         self.faults.pop(name, None)
         self.acks[name] = context
 
-    def add_fault(self, name: str, why: str) -> None:
+    def add_fault(self, name: str, reason: str) -> None:
         self.open.discard(name)
         if name not in self.acks:
-            self.faults[name] = why
+            self.faults[name] = reason
 
     @property
     def verdict(self) -> Verdict:
         acks = len(self.acks)
-        possible = len(self.acks) + len(self.open)
+        max_acks = len(self.acks) + len(self.open)
         if self.fallback_for:
             owners = {self.fallback_for.get(name, name) for name in self.acks}
             acks = len(owners)
-            possible = len(owners.union(self.fallback_for.get(name, name) for name in self.open))
+            max_acks = len(owners.union(self.fallback_for.get(name, name) for name in self.open))
         if acks >= self.needed:
             return "won"
-        return "lost" if possible + self.spare < self.needed else "pending"
+        return "lost" if max_acks + self.spare < self.needed else "pending"
 
     def depends_on(self, name: str) -> bool:
         """Return True if the write fails unless this node acknowledges it."""
@@ -163,9 +163,9 @@ class ReadTally(_Tally):
         self.records[name] = record
         self.awaiting[name] = frozenset(awaiting) if awaiting else NOBODY
 
-    def add_fault(self, name: str, why: str) -> None:
+    def add_fault(self, name: str, reason: str) -> None:
         self.open.discard(name)
-        self.faults[name] = why
+        self.faults[name] = reason
 
     def counted(self) -> tuple[str, ...]:
         """Return the nodes whose answers count towards R, in order of arrival."""
@@ -179,12 +179,12 @@ class ReadTally(_Tally):
 
     @property
     def verdict(self) -> Verdict:
-        counted = self.counted()
-        if len(counted) >= self.needed:
+        counted_nodes = self.counted()
+        if len(counted_nodes) >= self.needed:
             if not self.fallbacks:
                 return "won"
             # Enough owners have answered. Otherwise wait while more of them may still answer.
-            if sum(name not in self.fallbacks for name in counted) >= self.needed:
+            if sum(name not in self.fallbacks for name in counted_nodes) >= self.needed:
                 return "won"
             if not self.unasked and not (self.patient and self.open - self.gone):
                 return "won"
@@ -193,43 +193,51 @@ class ReadTally(_Tally):
     def _possible(self) -> int:
         """Return an upper bound on the responses that can still count; exact only below
         `needed`."""
-        unknown = len(self.open - self.hint_holders) + self.spare
-        if unknown >= self.needed:
-            return unknown
+        upper_bound = len(self.open - self.hint_holders) + self.spare
+        if upper_bound >= self.needed:
+            return upper_bound
         for name, awaited in self.awaiting.items():
             if name not in self.hint_holders:
                 # This answer can still count if each member on which it depends may still answer.
-                lacking = [a for a in awaited if a not in self.records and a not in self.open]
-                unknown += all(self.spare and a not in self.faults for a in lacking)
-        return unknown
+                unqueried_nodes = [
+                    a for a in awaited if a not in self.records and a not in self.open
+                ]
+                upper_bound += all(self.spare and a not in self.faults for a in unqueried_nodes)
+        return upper_bound
 
-    def is_blocked_by(self, absent: Set[str]) -> bool:
+    def is_blocked_by(self, absent_nodes: Set[str]) -> bool:
         """Return True if the read quorum fails only because replicas await writes held by
-        `absent`."""
-        lacking = [
+        `absent_nodes`."""
+        missing_sets = [
             awaited - self.records.keys()
             for name, awaited in self.awaiting.items()
             if name not in self.hint_holders
         ]
-        usable = [names for names in lacking if (names - absent).isdisjoint(self.faults)]
-        unknown = len(self.open - self.hint_holders - absent) + self.spare
-        free = sum(names.isdisjoint(absent) for names in usable)
-        return free + unknown < self.needed <= len(usable) + unknown
+        usable_sets = [
+            names for names in missing_sets if (names - absent_nodes).isdisjoint(self.faults)
+        ]
+        undecided_count = len(self.open - self.hint_holders - absent_nodes) + self.spare
+        unblocked_count = sum(names.isdisjoint(absent_nodes) for names in usable_sets)
+        return unblocked_count + undecided_count < self.needed <= len(usable_sets) + undecided_count
 
     def merged(self, latest: bool) -> Record:
-        """Merge all received records, by last-write-wins if `latest` is set."""
-        merged = EMPTY
+        """Merge all received records, by last-write-wins if `keeps_latest` is set."""
+        merged_record = EMPTY
         for record in self.records.values():
-            merged = record if merged is EMPTY else merged.merge(record, latest=latest)
-        return merged.newest() if latest and len(merged.versions) > 1 else merged
+            merged_record = (
+                record if merged_record is EMPTY else merged_record.merge(record, latest=latest)
+            )
+        return (
+            merged_record.newest() if latest and len(merged_record.versions) > 1 else merged_record
+        )
 
     def fault_summary(self) -> str:
         """Describe the failed, pending and possibly stale responses, for an error message."""
         faults = dict(self.faults)
         for name in self.records:
-            absent = sorted(self.awaiting[name] - set(self.records))
-            if absent:
-                faults[name] = f"may miss writes held by {', '.join(absent)}"
+            absent_nodes = sorted(self.awaiting[name] - set(self.records))
+            if absent_nodes:
+                faults[name] = f"may miss writes held by {', '.join(absent_nodes)}"
         return fault_clause(faults, self.open)
 
 
@@ -237,8 +245,8 @@ def fault_clause(faults: Mapping[str, str], pending: Iterable[str] = ()) -> str:
     """Describe each node's failure or missing response, for an error message."""
     # Some faults are sentences, and some begin with the node's name already.
     clauses = [
-        f"{format_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
-        for name, why in sorted(faults.items())
+        f"{format_member(name)}: {reason.removeprefix(f'{name}: ').removesuffix('.')}"
+        for name, reason in sorted(faults.items())
     ]
     clauses += [f"{format_member(name)}: no answer" for name in sorted(pending)]
     return "; ".join(clauses)

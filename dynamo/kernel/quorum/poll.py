@@ -32,10 +32,10 @@ log = make_logger()
 class Poll(Generic[K, T]):
     """Collects responses of type `T` from several nodes.
 
-    Requests are keyed by node name, or by a tuple that starts with it. `pace` sets the hedging
-    delay (`on_hedge_timeout`), which is fixed unless it is a `HedgeTimer`. Requests are never
-    cancelled, which would close the connection to a slow node, so responses are still recorded
-    after a wait ends.
+    Requests are keyed by node name, or by a tuple that starts with it. `hedge_timer` sets the
+    hedging delay (`on_hedge_timeout`), which is fixed unless it is a `HedgeTimer`. Requests are
+    never cancelled, which would close the connection to a slow node, so responses are still
+    recorded after a wait ends.
     """
 
     timeout_s = inf
@@ -46,10 +46,10 @@ class Poll(Generic[K, T]):
     _overdue: Set[K] = frozenset()
     """The pending requests that the last hedge is racing against."""
 
-    def __init__(self, clock: IReactorTime, pace: TimeoutQueue | None = None) -> None:
+    def __init__(self, clock: IReactorTime, hedge_timer: TimeoutQueue | None = None) -> None:
         self.clock = clock
-        self._hedge_timer = pace
-        self._adaptive = pace if isinstance(pace, HedgeTimer) else None
+        self._hedge_timer = hedge_timer
+        self._adaptive = hedge_timer if isinstance(hedge_timer, HedgeTimer) else None
         self.open: set[K] = set()
         """The pending requests."""
         self.answers: dict[K, T] = {}
@@ -70,23 +70,23 @@ class Poll(Generic[K, T]):
         self._last: K | None = None
         """The request whose completion is being handled."""
 
-    def ask(self, name: K, asked: Deferred[T]) -> None:
+    def ask(self, key: K, deferred: Deferred[T]) -> None:
         """Track a request, given the Deferred of its response."""
-        self.errors.pop(name, None)
-        self.open.add(name)
-        asked.addBoth(self._ended, name)
+        self.errors.pop(key, None)
+        self.open.add(key)
+        deferred.addBoth(self._ended, key)
 
-    def wait(self, seconds: float, is_enough: Callable[[], bool] | None = None) -> Deferred[None]:
-        """Fire when enough responses have arrived, no more can arrive, or `seconds` have passed.
+    def wait(self, timeout_s: float, is_enough: Callable[[], bool] | None = None) -> Deferred[None]:
+        """Fire when enough responses have arrived, no more can arrive, or `timeout_s` have passed.
 
         `is_enough` overrides the method of that name. Cancelling the Deferred ends the wait.
         """
-        done = self._done = Deferred(self._stop)
+        waiter = self._done = Deferred(self._stop)
         self._is_enough = is_enough
-        self.begin(seconds)
-        return done
+        self.begin(timeout_s)
+        return waiter
 
-    def begin(self, seconds: float = inf) -> None:
+    def begin(self, timeout_s: float = inf) -> None:
         """Start waiting without a Deferred. `finish` is called when the wait ends."""
         self._is_waiting = True
         self.is_over = False
@@ -96,9 +96,9 @@ class Poll(Generic[K, T]):
                 self._is_awaited = True
                 self._timeline.begin(self)
             self._began = self._hedged_at = self.clock.seconds()
-            self._until = self._began + seconds
+            self._until = self._began + timeout_s
             self._set_timer(
-                inf if self._hedge_timer is None else self._hedge_timer.seconds, seconds
+                inf if self._hedge_timer is None else self._hedge_timer.seconds, timeout_s
             )
 
     def go_on(self) -> None:
@@ -131,7 +131,7 @@ class Poll(Generic[K, T]):
 
     def describe_failures(self) -> str:
         """Describe the failed and pending requests, for an error message."""
-        errors = sorted(self.errors.items(), key=lambda each: str(each[0]))
+        errors = sorted(self.errors.items(), key=lambda item: str(item[0]))
         failures = [
             str(e) if isinstance(e, DynamoError) else f"no answer from {n}" for n, e in errors
         ]
@@ -152,17 +152,17 @@ class Poll(Generic[K, T]):
         """Return the nodes of which the fastest sets the hedging delay."""
         return map(_node_of, self.open)
 
-    def on_response(self, name: K, answer: T) -> None:
-        self.answers[name] = answer
+    def on_response(self, key: K, response: T) -> None:
+        self.answers[key] = response
 
-    def on_error(self, name: K, error: BaseException) -> None:
+    def on_error(self, key: K, error: BaseException) -> None:
         """Record a node's error and query another node instead."""
-        self.errors[name] = error
+        self.errors[key] = error
         if not self.is_over:
             self.ask_next()
 
-    def on_hedge_timeout(self, left_s: float) -> float:
-        """Send a hedged request, with `left_s` until the deadline. Return the delay until the
+    def on_hedge_timeout(self, remaining_s: float) -> float:
+        """Send a hedged request, with `remaining_s` until the deadline. Return the delay until the
         next."""
         assert self._hedge_timer is not None
         return self._hedge_timer.seconds if self.ask_next() else inf
@@ -170,22 +170,22 @@ class Poll(Generic[K, T]):
     def finish(self) -> None:
         """Called when the wait ends."""
 
-    def _ended(self, result: T | Failure, name: K) -> None:
-        self.open.discard(name)
-        self._last = name
+    def _ended(self, result: T | Failure, key: K) -> None:
+        self.open.discard(key)
+        self._last = key
         self._hook_depth += 1
         try:
             if not isinstance(result, Failure):
                 if self._adaptive is not None:
                     self._adaptive.add_response()
                     if self._overdue:
-                        self._score_hedge(name, self._adaptive)
-                self.on_response(name, result)
+                        self._score_hedge(key, self._adaptive)
+                self.on_response(key, result)
             else:
                 if not result.check(DynamoError, CancelledError, TimeoutError):
                     log.failure("Internal error in a request to a peer", result)
                 assert result.value is not None
-                self.on_error(name, result.value)
+                self.on_error(key, result.value)
         except Exception:  # An errback for this would cost time with every answer.
             log.failure("Internal error while handling a peer's response")
         finally:
@@ -200,58 +200,59 @@ class Poll(Generic[K, T]):
             timer.add_useless_hedge()
         self._overdue = self._overdue - {responder} if responder in self._overdue else frozenset()
 
-    def _set_timer(self, seconds: float, left_s: float) -> None:
-        self._timer_due_at = self.clock.seconds() + seconds
-        if self._hedge_timer is not None and seconds == self._hedge_timer.seconds <= left_s:
+    def _set_timer(self, delay_s: float, remaining_s: float) -> None:
+        self._timer_due_at = self.clock.seconds() + delay_s
+        if self._hedge_timer is not None and delay_s == self._hedge_timer.seconds <= remaining_s:
             self._timer = self._hedge_timer.start_timeout(self._on_timeout)
-        elif seconds < left_s:
-            self._timer = self.clock.callLater(seconds, self._on_timeout)
-        elif left_s < inf:
-            self._timer = self.clock.callLater(max(left_s, 0.0), self._on_timeout, True)
+        elif delay_s < remaining_s:
+            self._timer = self.clock.callLater(delay_s, self._on_timeout)
+        elif remaining_s < inf:
+            self._timer = self.clock.callLater(max(remaining_s, 0.0), self._on_timeout, True)
 
     def _on_timeout(self, is_last: bool = False) -> None:
-        self._timer, left_s = None, self._until - self.clock.seconds()
-        if is_last or left_s <= 0:
+        self._timer = None
+        remaining_s = self._until - self.clock.seconds()
+        if is_last or remaining_s <= 0:
             self._end()
             return
-        seconds = self._postponement_s()
-        if seconds >= POSTPONEMENT_MIN_S:
-            self._set_timer(seconds, left_s)
+        delay_s = self._postponement_s()
+        if delay_s >= POSTPONEMENT_MIN_S:
+            self._set_timer(delay_s, remaining_s)
         elif self._adaptive and self.clock.seconds() - self._timer_due_at > POSTPONEMENT_MIN_S:
             # This process was busy or paused, and may not have read the responses yet.
-            self._set_timer(POSTPONEMENT_MIN_S, left_s)
+            self._set_timer(POSTPONEMENT_MIN_S, remaining_s)
             self._timer_due_at = inf
         else:
-            self._set_timer(self._hedge(left_s), left_s)
+            self._set_timer(self._hedge(remaining_s), remaining_s)
         self.go_on()
 
     def _postponement_s(self) -> float:
         """Return the time until the next hedge is due, given the peers' latencies."""
         if self._adaptive is None:
             return 0.0
-        due = self._hedged_at + self._adaptive.delay_s(self.hedge_candidates())
-        halfway = self._began + min(self.timeout_s, self._until - self._began) / 2
-        return min(due, halfway) - self.clock.seconds()
+        due_at = self._hedged_at + self._adaptive.delay_s(self.hedge_candidates())
+        halfway_at = self._began + min(self.timeout_s, self._until - self._began) / 2
+        return min(due_at, halfway_at) - self.clock.seconds()
 
-    def _hedge(self, left_s: float) -> float:
+    def _hedge(self, remaining_s: float) -> float:
         """Call `on_hedge_timeout`, and remember which requests were overdue."""
         overdue = set(self.open)
         self._hedged_at = self.clock.seconds()
         self._hook_depth += 1
         try:
-            seconds = self.on_hedge_timeout(left_s)
+            delay_s = self.on_hedge_timeout(remaining_s)
         finally:
             self._hook_depth -= 1
         if not self.open <= overdue:
             self._overdue = overdue & self.open
-        return seconds
+        return delay_s
 
     def _end(self) -> None:
-        done = self._done
+        waiter = self._done
         self._stop()
         self.finish()
-        if done is not None:
-            done.callback(None)
+        if waiter is not None:
+            waiter.callback(None)
 
     def _stop(self, _: object = None) -> None:
         self.release_request()
@@ -263,38 +264,38 @@ class Poll(Generic[K, T]):
             timer.cancel()
 
 
-def _node_of(question: Hashable) -> str:
-    return str(question[0] if isinstance(question, tuple) else question)
+def _node_of(key: Hashable) -> str:
+    return str(key[0] if isinstance(key, tuple) else key)
 
 
 class HedgedRequest(Poll[str, T]):
     """A hedged request that queries nodes in preference order until `needed` have responded.
 
-    The callback `ask` sends it to one node. Each failure or hedging timeout adds the next node.
+    The callback `send` sends it to one node. Each failure or hedging timeout adds the next node.
     """
 
     def __init__(
         self,
-        ask: Callable[[str], Deferred[T]],
+        send: Callable[[str], Deferred[T]],
         names: Sequence[str],
         needed: int,
-        pace: TimeoutQueue,
+        hedge_timer: TimeoutQueue,
     ) -> None:
-        Poll.__init__(self, pace.clock, pace)
-        self._send = ask
+        Poll.__init__(self, hedge_timer.clock, hedge_timer)
+        self._send = send
         self._left = list(names)
         self._needed = needed
 
-    def start(self, seconds: float) -> Deferred[None]:
-        """Send the minimum number of requests, and wait up to `seconds` for a quorum."""
+    def start(self, timeout_s: float) -> Deferred[None]:
+        """Send the minimum number of requests, and wait up to `timeout_s` for a quorum."""
         while not self.suffice(self.open | self.answers.keys()) and self.ask_next():
             pass
-        return self.wait(seconds)
+        return self.wait(timeout_s)
 
     @property
     def error(self) -> DynamoError | None:
         """Return the most recent error from any node, or None."""
-        errors = [each for each in self.errors.values() if isinstance(each, DynamoError)]
+        errors = [error for error in self.errors.values() if isinstance(error, DynamoError)]
         return errors[-1] if errors else None
 
     def is_enough(self) -> bool:

@@ -23,12 +23,12 @@ class RetryBudget:
     _clock: IReactorTime
     _waiting: int = 0
 
-    async def wait(self, until: float) -> None:
-        """Wait for the next attempt. Attempts become more frequent near the deadline `until`."""
+    async def wait(self, deadline: float) -> None:
+        """Wait for the next attempt. Attempts become more frequent near the `deadline`."""
         self._waiting += 1
-        left_s = until - self._clock.seconds()
-        seconds = min(self._waiting / RETRIES_PER_S, INTERVAL_MAX_S, left_s / 2)
+        remaining_s = deadline - self._clock.seconds()
+        delay_s = min(self._waiting / RETRIES_PER_S, INTERVAL_MAX_S, remaining_s / 2)
         try:
-            await deferLater(self._clock, max(seconds, INTERVAL_MIN_S))  # type: ignore[arg-type]
+            await deferLater(self._clock, max(delay_s, INTERVAL_MIN_S))  # type: ignore[arg-type]
         finally:
             self._waiting -= 1

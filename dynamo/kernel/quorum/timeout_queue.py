@@ -27,9 +27,9 @@ class Timeout(msgspec.Struct, eq=False):
 
     def fire(self) -> None:
         """Call the callback, unless the timeout was cancelled."""
-        late, self.late = self.late, None
-        if late is not None:
-            late()
+        callback, self.late = self.late, None
+        if callback is not None:
+            callback()
 
 
 class TimeoutQueue:
@@ -41,31 +41,31 @@ class TimeoutQueue:
         self._watched: deque[Timeout] = deque()
         self._ticking = False
 
-    def start_timeout(self, late: Callable[[], None]) -> Timeout:
+    def start_timeout(self, callback: Callable[[], None]) -> Timeout:
         """Schedule a callback after this queue's fixed delay, and return a handle to cancel it."""
-        watched = self._watched
-        while watched and watched[0].late is None:
+        timeouts = self._watched
+        while timeouts and timeouts[0].late is None:
             # Operations mostly end in the order in which they began.
-            watched.popleft()
-        watch = Timeout(self.clock.seconds() + self.seconds, late)
-        watched.append(watch)
+            timeouts.popleft()
+        timeout = Timeout(self.clock.seconds() + self.seconds, callback)
+        timeouts.append(timeout)
         if not self._ticking:
             self._ticking = True
             self.clock.callLater(self.seconds, self._tick)
-        return watch
+        return timeout
 
     def expire(self) -> None:
         """Fire all timeouts now."""
-        for watch in list(self._watched):
-            watch.fire()
+        for timeout in list(self._watched):
+            timeout.fire()
 
     def _tick(self) -> None:
-        watched = self._watched
+        timeouts = self._watched
         now = self.clock.seconds()
         try:
-            while watched and (watched[0].at <= now or watched[0].late is None):
-                watched.popleft().fire()
+            while timeouts and (timeouts[0].at <= now or timeouts[0].late is None):
+                timeouts.popleft().fire()
         finally:
-            self._ticking = bool(watched)
-            if watched:
-                self.clock.callLater(max(0.0, watched[0].at - now), self._tick)
+            self._ticking = bool(timeouts)
+            if timeouts:
+                self.clock.callLater(max(0.0, timeouts[0].at - now), self._tick)

@@ -62,18 +62,18 @@ def list_difference(table: BucketTable, op: BucketDifference) -> BucketDifferenc
 def _compare(table: BucketTable, view: View, op: BucketDifference) -> BucketDifferenceReply:
     if op.digests is None or not (op.start or _is_listable(view, op.prefix)):
         ranges = BY_NAME.split(view, op.prefix)
-        return BucketDifferenceReply(tuple((each, ranges[each].digest) for each in ranges))
-    known = set(op.digests)
+        return BucketDifferenceReply(tuple((prefix, ranges[prefix].digest) for prefix in ranges))
+    peer_digests = set(op.digests)
 
-    def list_lacking() -> Iterator[tuple[bytes, Bucket]]:
+    def scan_missing() -> Iterator[tuple[bytes, Bucket]]:
         for position, entry in index.scan_by_name(view, op.prefix, op.start):
-            if entry.digest not in known and (state := table.read(view, entry.name)):
+            if entry.digest not in peer_digests and (state := table.read(view, entry.name)):
                 yield position, state
 
-    lacking = list(islice(list_lacking(), PAGE_BUCKETS_MAX + 1))
-    page = first_page(state for _, state in lacking)
-    following = lacking[len(page)][0] if len(lacking) > len(page) else b""
-    return BucketDifferenceReply(buckets=page, following=following)
+    missing_states = list(islice(scan_missing(), PAGE_BUCKETS_MAX + 1))
+    page = first_page(state for _, state in missing_states)
+    next_position = missing_states[len(page)][0] if len(missing_states) > len(page) else b""
+    return BucketDifferenceReply(buckets=page, following=next_position)
 
 
 def _is_listable(view: View, prefix: str) -> bool:
@@ -101,16 +101,16 @@ class BucketSync:
         is_large = self._table.engine.count("buckets") > PAGE_BUCKETS_MAX
         if is_large and await self._pull_range(""):
             return
-        listed: dict[str, Bucket] = {}
+        peer_states: dict[str, Bucket] = {}
         after = ""
         while True:
             reply = await self._peer.call(BucketList(after))
             if reply.buckets and reply.buckets[-1].name <= after:
                 raise PeerBroke(self._peer.name, "lists the same buckets and keys again and again")
             await self._merge(reply.buckets)
-            listed.update((state.name, state) for state in reply.buckets)
+            peer_states.update((state.name, state) for state in reply.buckets)
             if reply.done or not reply.buckets:
-                self._listed = listed
+                self._listed = peer_states
                 return
             if not after and not is_large and await self._pull_range(""):
                 return
@@ -125,9 +125,11 @@ class BucketSync:
         with suppress(StorageFault):
             while self._listed is not None:
                 page = list_page(self._table, after)
-                lacking = [each for each in page.buckets if self._listed.get(each.name) != each]
-                if lacking:
-                    await self._peer.call(BucketMerge(tuple(lacking)))
+                missing_states = [
+                    state for state in page.buckets if self._listed.get(state.name) != state
+                ]
+                if missing_states:
+                    await self._peer.call(BucketMerge(tuple(missing_states)))
                 if page.done:
                     return
                 after = page.buckets[-1].name
@@ -154,7 +156,7 @@ class BucketSync:
             raise PeerBroke(self._peer.name, "lists the same buckets and keys again and again")
         # Concurrent exchanges with several members take the ranges in different orders, and thus
         # share the work.
-        for child, child_digest in sorted(reply.ranges, key=lambda each: self._rank(each[0])):
+        for child, child_digest in sorted(reply.ranges, key=lambda pair: self._rank(pair[0])):
             if not await self._pull_range(child, child_digest):
                 return False
         return reply.is_indexed
@@ -174,8 +176,8 @@ class BucketSync:
 
     async def _merge(self, states: Sequence[Bucket]) -> None:
         updates = self._select_updates(states)
-        unstored = self._table.unstored
-        if any(unstored.get(state.name) != state for state in updates):
+        unstored_states = self._table.unstored
+        if any(unstored_states.get(state.name) != state for state in updates):
             self._on_update()
         if len(updates) <= BULK_STATES:
             await self._store(updates, STORE_S)
@@ -189,8 +191,11 @@ class BucketSync:
         pairs = ((state, self._table.stored(state.name)) for state in states)
         return [
             state
-            for state, held in pairs
-            if state != held and (state.generation > held.generation or held.merge(state) != held)
+            for state, local_state in pairs
+            if state != local_state
+            and (
+                state.generation > local_state.generation or local_state.merge(state) != local_state
+            )
         ]
 
     async def _store(self, updates: Sequence[Bucket], timeout_s: float) -> None:

@@ -53,8 +53,8 @@ class ChunkLeases:
         is_uploading = 0 <= self.clock.seconds() - self._uploaded_at < UPLOADING_S
         return is_uploading or self.records.uses.has_readers
 
-    def _note_upload(self, upload: bytes) -> None:
-        if is_client_upload(upload):
+    def _note_upload(self, upload_id: bytes) -> None:
+        if is_client_upload(upload_id):
             self._uploaded_at = self.clock.seconds()
         self._schedule_expiry()
 
@@ -62,28 +62,31 @@ class ChunkLeases:
         return {ChunksKeep: lambda op: Deferred.fromCoroutine(self._keep(op))}
 
     async def _keep(self, op: ChunksKeep) -> PeerReply:
-        until = self.clock.seconds() + min(op.seconds, SECONDS_MAX)
-        self.records.free(self.records.uses.renew_reader(op.reader, op.digests, until))
+        expires_at = self.clock.seconds() + min(op.seconds, SECONDS_MAX)
+        self.records.free(self.records.uses.renew_reader(op.reader, op.digests, expires_at))
         self._schedule_expiry()
-        if not (checked := self._select_checks(op)):
+        if not (digests := self._select_checks(op)):
             return ChunksReply(())
         records = self.records
-        if any(digest in records.removing for digest in checked):
+        if any(digest in records.removing for digest in digests):
             # A deletion in progress may not have seen the pin, so wait for its outcome.
             await records.committer.between_commits(lambda: None)
-        return ChunksReply(await records.preloader.call(partial(records.missing_chunks, checked)))
+        return ChunksReply(await records.preloader.call(partial(records.missing_chunks, digests)))
 
     def _select_checks(self, op: ChunksKeep) -> tuple[bytes, ...]:
         """Return the chunks to look up, which reveal a file that was freed just before its lease.
 
         An overwrite may share the first chunks, so recently freed ones are checked too.
         """
-        first = op.digests[: op.checks]
-        rest = op.digests[op.checks :]
-        if not (first and rest):
-            return first
-        freed = set(self.records.recently_removed)
-        return (*first, *islice(filter(freed.__contains__, rest), SUSPECTS_MAX))
+        first_digests = op.digests[: op.checks]
+        other_digests = op.digests[op.checks :]
+        if not (first_digests and other_digests):
+            return first_digests
+        freed_digests = set(self.records.recently_removed)
+        return (
+            *first_digests,
+            *islice(filter(freed_digests.__contains__, other_digests), SUSPECTS_MAX),
+        )
 
     def _schedule_expiry(self) -> None:
         if self.records.uses.may_expire and self._timer is None:

@@ -21,32 +21,32 @@ VERIFIED_AT_ONCE = 8
 
 async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[bytes]:
     """Make `target` read chunks. Return those that it lacks, cannot read, or finds corrupt."""
-    found: list[bytes] = []
-    for at in range(0, len(digests), VERIFIED_AT_ONCE):
-        some = tuple(digests[at : at + VERIFIED_AT_ONCE])
+    bad_digests: list[bytes] = []
+    for offset in range(0, len(digests), VERIFIED_AT_ONCE):
+        batch = tuple(digests[offset : offset + VERIFIED_AT_ONCE])
         try:
-            reply = await target.call(peer_messages.ChunksVerify(some))
+            reply = await target.call(peer_messages.ChunksVerify(batch))
         except PeerRefused:  # An older release verifies only the chunks that it sends.
-            reply = peer_messages.ChunksReply(tuple(await read_each(target, some)))
-        found += reply.digests
-    return found
+            reply = peer_messages.ChunksReply(tuple(await read_each(target, batch)))
+        bad_digests += reply.digests
+    return bad_digests
 
 
 async def answer_verify(holder: Replica, op: peer_messages.ChunksVerify) -> PeerReply:
     """Answer a request to verify chunks. Those beyond the limit count as not verified."""
-    found = await read_each(holder, op.digests[:VERIFIED_AT_ONCE])
-    return peer_messages.ChunksReply((*found, *op.digests[VERIFIED_AT_ONCE:]))
+    bad_digests = await read_each(holder, op.digests[:VERIFIED_AT_ONCE])
+    return peer_messages.ChunksReply((*bad_digests, *op.digests[VERIFIED_AT_ONCE:]))
 
 
 async def read_each(holder: Replica, digests: Sequence[bytes]) -> list[bytes]:
     """Read chunks one after another. Return those that `holder` does not have intact."""
-    found = []
+    bad_digests = []
     for digest in digests:
         try:
             await holder.read_chunk(digest)
         except StorageFault:
-            found.append(digest)
-    return found
+            bad_digests.append(digest)
+    return bad_digests
 
 
 async def confirm_chunks(
@@ -65,11 +65,11 @@ async def confirm_chunks(
     """
     if target.name == view.name:
         return
-    unverified = await find_unverified(target, digests)
-    if not unverified:
+    bad_digests = await find_unverified(target, digests)
+    if not bad_digests:
         return
     reply = await target.call(peer_messages.Read(*record_id, True))
-    for digest in sorted(reply.record.chunk_digests().intersection(unverified)):
+    for digest in sorted(reply.record.chunk_digests().intersection(bad_digests)):
         with await view.transfers.take(LARGE_READ):
             try:
                 data = await view.replica(view.name).read_chunk(digest)

@@ -43,30 +43,32 @@ class DeadRangeSearch:
         if not self.records.preloader.is_needed:
             return self._answer(op)
         after = self.records.dead_ranges.skip(op.bucket_id, op.rule, op.after)
-        loaded = self.records.preloader.load(partial(self._preload, op, after))
-        return loaded.addCallback(lambda _: self._answer(op))
+        preload = self.records.preloader.load(partial(self._preload, op, after))
+        return preload.addCallback(lambda _: self._answer(op))
 
     def _preload(self, op: FindDeadRange, after: bytes) -> None:
-        now = self.records.preloader.seconds
-        deadline = now() + LOAD_S
+        clock = self.records.preloader.seconds
+        deadline = clock() + LOAD_S
         for _ in range(BATCHES_MAX):
             after, is_done = self._read_batch(op, after)
-            if is_done or now() > deadline:
+            if is_done or clock() > deadline:
                 break
 
     def _answer(self, op: FindDeadRange) -> DeadRangeReply:
-        awaited = self.read_dependencies.members_awaited_for_listing(op.bucket_id, op.strict)
+        awaited_members = self.read_dependencies.members_awaited_for_listing(
+            op.bucket_id, op.strict
+        )
         cache = self.records.dead_ranges
         preloader = self.records.preloader
-        began = preloader.seconds()
-        last = op.after
+        started_at = preloader.seconds()
+        position = op.after
         for _ in range(BATCHES_MAX):
-            last, is_done = self._read_batch(op, cache.skip(op.bucket_id, op.rule, last))
-            if is_done or preloader.seconds() > began + SEARCH_S:
+            position, is_done = self._read_batch(op, cache.skip(op.bucket_id, op.rule, position))
+            if is_done or preloader.seconds() > started_at + SEARCH_S:
                 break
-        preloader.note_read(began)
-        cache.add(op.bucket_id, op.rule, op.after, last)
-        return DeadRangeReply(last, is_done, awaited)
+        preloader.note_read(started_at)
+        cache.add(op.bucket_id, op.rule, op.after, position)
+        return DeadRangeReply(position, is_done, awaited_members)
 
     def _read_batch(self, op: FindDeadRange, after: bytes) -> tuple[bytes, bool]:
         """Return how far the next keys are dead, and whether the range ends there. Thread-safe."""
@@ -80,21 +82,21 @@ class DeadRangeSearch:
 
     def _check_records(self, op: FindDeadRange, after: bytes) -> Iterator[tuple[bytes, bool]]:
         """Yield the key of each record, and whether it is dead. A corrupt record is not."""
-        corrupt: set[bytes] = set()
-        for key, record in self.records.scan(op.bucket_id, after, b"", corrupt):
-            yield key, not (corrupt or record.siblings())
+        corrupt_keys: set[bytes] = set()
+        for key, record in self.records.scan(op.bucket_id, after, b"", corrupt_keys):
+            yield key, not (corrupt_keys or record.siblings())
 
     def _check_files(self, op: FindDeadRange, after: bytes) -> Iterator[tuple[bytes, bool]]:
         """Yield the key of each file, and whether it is dead. One with a corrupt record is not."""
-        corrupt: set[bytes] = set()
+        corrupt_keys: set[bytes] = set()
         view = self.records.engine.view_in_place()
         while True:
-            scan = self.records.scan(op.bucket_id, after, b"", corrupt, view)
+            scan = self.records.scan(op.bucket_id, after, b"", corrupt_keys, view)
             for file, group in groupby(scan, lambda entry: entry[0].partition(b"\0")[0]):
                 records = list(islice(group, FILE_RECORDS_MAX))
                 is_complete = len(records) < FILE_RECORDS_MAX
                 is_decidable = is_complete or op.rule is DeadRule.MARKER_ON_TOP
-                yield file, is_decidable and not corrupt and is_dead_file(op.rule, records)
+                yield file, is_decidable and not corrupt_keys and is_dead_file(op.rule, records)
                 if not is_complete:
                     after = file + AFTER_COLOCATED
                     break

@@ -16,14 +16,14 @@ T = TypeVar("T")
 
 
 async def gather_replies(
-    clock: IReactorTime, calls: Mapping[str, Deferred[T]], seconds: float
+    clock: IReactorTime, calls: Mapping[str, Deferred[T]], timeout_s: float
 ) -> tuple[dict[str, T], dict[str, BaseException]]:
     """Return the responses and errors by member, omitting members that exceed the timeout."""
-    poll = Poll[str, T](clock)
+    requests = Poll[str, T](clock)
     for name, call in calls.items():
-        poll.ask(name, call)
-    await poll.wait(seconds)
-    return dict(poll.answers), dict(poll.errors)
+        requests.ask(name, call)
+    await requests.wait(timeout_s)
+    return dict(requests.answers), dict(requests.errors)
 
 
 async def ask_members(
@@ -31,8 +31,8 @@ async def ask_members(
     clock: IReactorTime,
     names: Iterable[str],
     request: PeerRequest[Reply],
-    seconds: float,
+    timeout_s: float,
 ) -> tuple[dict[str, Reply], dict[str, BaseException]]:
     """Send one request to all `names`. Return their responses and errors, by member."""
     calls = {name: view.replica(name).call(request) for name in names}
-    return await gather_replies(clock, calls, seconds)
+    return await gather_replies(clock, calls, timeout_s)

@@ -25,21 +25,21 @@ class RequestFences:
 
     def raise_fence(self, fence: MessageOrigin) -> None:
         """Reject all future requests of this member that are older than `fence`."""
-        known = self.by_name.get(fence.name)
-        if known is None or _order(fence) > _order(known):
+        old_fence = self.by_name.get(fence.name)
+        if old_fence is None or _order(fence) > _order(old_fence):
             self.by_name[fence.name] = fence
 
-    def allows(self, sent: MessageOrigin | None) -> bool:
+    def allows(self, origin: MessageOrigin | None) -> bool:
         """Return False if the sender abandoned this request before it raised its fence.
 
         A request without an origin does not come from a member and is allowed.
         """
-        fence = None if sent is None else self.by_name.get(sent.name)
-        if sent is None or fence is None or sent.incarnation > fence.incarnation:
+        fence = None if origin is None else self.by_name.get(origin.name)
+        if origin is None or fence is None or origin.incarnation > fence.incarnation:
             return True
         # Two starts have the same incarnation only if a disk was restored from a backup.
-        same = sent.incarnation == fence.incarnation and sent.boot == fence.boot
-        if same and sent.number >= fence.number:
+        is_same_boot = origin.incarnation == fence.incarnation and origin.boot == fence.boot
+        if is_same_boot and origin.number >= fence.number:
             return True
         self.refused += 1
         return False

@@ -89,42 +89,44 @@ class LocalReplica:
         merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
         if len(merges) < 2:
             return self._answer_each(ops)
-        # Cancellation only affects `done`; the merges continue.
-        done: Deferred[list[PeerReply]] = Deferred()
+        # Cancellation only affects `outcome`; the merges continue.
+        outcome: Deferred[list[PeerReply]] = Deferred()
         if len(merges) == len(ops):
-            self._merge_together(merges).chainDeferred(done)
-            return done
+            self._merge_together(merges).chainDeferred(outcome)
+            return outcome
         merge_ids = set(map(id, merges))
         replies = self._answer_each([op for op in ops if id(op) not in merge_ids])
-        others = replies if isinstance(replies, Deferred) else succeed(replies)
+        other_replies = replies if isinstance(replies, Deferred) else succeed(replies)
 
-        def in_order(both: list[list[PeerReply]]) -> list[PeerReply]:
-            merged, answered = map(iter, both)
-            return [next(merged if id(op) in merge_ids else answered) for op in ops]
+        def restore_order(reply_lists: list[list[PeerReply]]) -> list[PeerReply]:
+            merge_replies, plain_replies = map(iter, reply_lists)
+            return [next(merge_replies if id(op) in merge_ids else plain_replies) for op in ops]
 
-        both = gatherResults([self._merge_together(merges), others], consumeErrors=True)
-        both.addCallback(in_order).chainDeferred(done)
-        return done
+        all_replies = gatherResults(
+            [self._merge_together(merges), other_replies], consumeErrors=True
+        )
+        all_replies.addCallback(restore_order).chainDeferred(outcome)
+        return outcome
 
     def _merge_together(self, merges: list[peer_messages.Merge]) -> Deferred[list[PeerReply]]:
         """Write several merges in one job. Fire with one reply for each."""
 
-        def merged(outcomes: list[Record | DynamoError]) -> list[PeerReply]:
+        def make_replies(outcomes: list[Record | DynamoError]) -> list[PeerReply]:
             return [self._merged(outcome, op) for op, outcome in zip(merges, outcomes, strict=True)]
 
-        def merge_each(_: Failure) -> Replies:
+        def merge_separately(_: Failure) -> Replies:
             # The shared job failed, perhaps on a full disk. Individual merges may succeed.
             return self._answer_each(merges)
 
-        stored = self._records.merge_all(
+        commit = self._records.merge_all(
             [(op.bucket_id, op.key, op.record, self._keeps_latest(op)) for op in merges]
         )
-        return stored.addCallbacks(merged, merge_each)
+        return commit.addCallbacks(make_replies, merge_separately)
 
     def _answer_each(self, ops: Sequence[AnyRequest]) -> Replies:
         """Answer the requests one by one. A failure becomes an `ErrorReply`."""
         replies: list[Any] = []
-        waiting: dict[int, Deferred[PeerReply]] = {}
+        pending_replies: dict[int, Deferred[PeerReply]] = {}
         for index, op in enumerate(ops):
             try:
                 reply = self.handlers.get(type(op), _refuse)(op)
@@ -132,8 +134,8 @@ class LocalReplica:
                 reply = _fault(Failure())
             replies.append(reply)
             if not isinstance(reply, PeerReply):  # Most handlers are synchronous.
-                waiting[index] = reply
-        return _when_complete(replies, waiting) if waiting else replies
+                pending_replies[index] = reply
+        return _when_complete(replies, pending_replies) if pending_replies else replies
 
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._records.chunks.read(digest, start, stop).addErrback(
@@ -165,21 +167,21 @@ class LocalReplica:
 
         if digest in records.removing:
             # Wait for the delete in progress, which may not have seen the pin.
-            removed = records.committer.between_commits(lambda: None)
-            referenced = removed.addCallback(lambda _: records.is_referenced(digest))
+            removal = records.committer.between_commits(lambda: None)
+            reference_check = removal.addCallback(lambda _: records.is_referenced(digest))
         else:
-            referenced = records.is_referenced(digest)
-        written = referenced.addCallback(write)
-        written.addCallback(self._written, digest)
-        return written.addErrback(self._handle_write_error, digest, upload)
+            reference_check = records.is_referenced(digest)
+        chunk_write = reference_check.addCallback(write)
+        chunk_write.addCallback(self._written, digest)
+        return chunk_write.addErrback(self._handle_write_error, digest, upload)
 
     def _written(self, _: None, digest: bytes) -> None:
         for watcher in self._records.damage_watchers:
             watcher.chunk_intact(digest)
 
-    def _handle_write_error(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:
+    def _handle_write_error(self, failure: Failure, digest: bytes, upload_id: bytes) -> Failure:
         uses = self._records.uses
-        self._records.free(uses.end_upload([digest], upload))
+        self._records.free(uses.end_upload([digest], upload_id))
         if failure.check(StorageFull):
             self._records.free(uses.note_full())
         return failure
@@ -195,12 +197,12 @@ class LocalReplica:
     def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
         if op.is_background and op.full:
             return Deferred.fromCoroutine(self._read_back(op))
-        found = self._records.fetch(
+        outcome = self._records.fetch(
             op.bucket_id, op.key, whole=op.full, replaces=op.replaces, brief=op.brief
         )
-        if isinstance(found, Record):
-            return self._read_reply(found, op)
-        return found.addCallback(self._read_reply, op)
+        if isinstance(outcome, Record):
+            return self._read_reply(outcome, op)
+        return outcome.addCallback(self._read_reply, op)
 
     async def _read_back(self, op: peer_messages.Read) -> PeerReply:
         """Answer a read after which the sender may erase its copy, so the cache is no proof."""
@@ -208,8 +210,8 @@ class LocalReplica:
         return self._read_reply(self._records.read(op.bucket_id, op.key), op)
 
     def _read_reply(self, record: Record, op: peer_messages.Read) -> PeerReply:
-        awaits = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
-        return peer_messages.ReadReply(record, awaits)
+        awaited_members = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
+        return peer_messages.ReadReply(record, awaited_members)
 
     def _when_loaded(self, handler: Handler, op: Any) -> Any:
         """Answer a request about one key as soon as its record is in memory."""
@@ -226,20 +228,20 @@ class LocalReplica:
         return peer_messages.StampReply(stamp, knows_write, is_current=is_current)
 
     def _merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
-        latest = self._keeps_latest(op)
+        keeps_latest = self._keeps_latest(op)
         if op.hint_for:
-            stored = self._records.store_for_other(
-                op.hint_for, op.bucket_id, op.key, op.record, latest=latest
+            commit = self._records.store_for_other(
+                op.hint_for, op.bucket_id, op.key, op.record, latest=keeps_latest
             )
         else:
-            stored = self._records.merge(op.bucket_id, op.key, op.record, latest=latest)
-        return stored.addCallback(self._merged, op)
+            commit = self._records.merge(op.bucket_id, op.key, op.record, latest=keeps_latest)
+        return commit.addCallback(self._merged, op)
 
     def _merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
         merge = peer_messages.Merge(op.bucket_id, op.key, op.record, op.latest)
-        merging = (op.bucket_id, op.key, op.record, self._keeps_latest(merge))
-        stored = Deferred.fromCoroutine(merge_damaged(self._records, merging, op.lost))
-        return stored.addCallback(self._merged, merge)
+        merge_args = (op.bucket_id, op.key, op.record, self._keeps_latest(merge))
+        commit = Deferred.fromCoroutine(merge_damaged(self._records, merge_args, op.lost))
+        return commit.addCallback(self._merged, merge)
 
     def _keeps_latest(self, op: peer_messages.Merge) -> bool:
         """Return True if last-write-wins applies. The sender's bucket state may be stale."""
@@ -257,8 +259,8 @@ class LocalReplica:
         return peer_messages.BucketsReply((self._buckets.stored(op.name),), stamp=self._hybrid.last)
 
     def _bucket_merge(self, op: peer_messages.BucketMerge) -> Deferred[PeerReply]:
-        merged = self._buckets.merge(op.buckets)
-        return merged.addCallback(lambda held: peer_messages.BucketsReply(tuple(held)))
+        commit = self._buckets.merge(op.buckets)
+        return commit.addCallback(lambda states: peer_messages.BucketsReply(tuple(states)))
 
     def _bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
         return list_page(self._buckets, op.after)
@@ -271,8 +273,8 @@ class LocalReplica:
         )
 
     def _chunk_list(self, op: peer_messages.ChunkListRead) -> PeerReply:
-        found = self._records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
-        return peer_messages.ChunkListReply(found)
+        chunk_list = self._records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
+        return peer_messages.ChunkListReply(chunk_list)
 
     def _records_verify(self, op: peer_messages.RecordsVerify) -> Deferred[PeerReply]:
         return Deferred.fromCoroutine(verify_records(self._records, self._tree_responder.share, op))
@@ -291,10 +293,10 @@ class LocalReplica:
                 records.free(records.uses.add_upload(digest, op.upload))
             # Wait for deletes in progress, so that every chunk found is protected by its pin.
             await records.committer.between_commits(lambda: None)
-        if staged := records.chunks.find_pending(op.digests):
-            await records.flushes.wait(staged)  # This occupies no reader thread.
-        missing = await records.preloader.run(partial(records.missing_chunks, op.digests))
-        return peer_messages.ChunksReply(missing)
+        if staged_chunks := records.chunks.find_pending(op.digests):
+            await records.flushes.wait(staged_chunks)  # This occupies no reader thread.
+        missing_digests = await records.preloader.run(partial(records.missing_chunks, op.digests))
+        return peer_messages.ChunksReply(missing_digests)
 
     def _chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
         self._records.uses.end_upload(op.digests, op.upload)
@@ -303,26 +305,28 @@ class LocalReplica:
         return peer_messages.ChunksReply(())
 
     def _inspect(self, op: peer_messages.Inspect) -> PeerReply:
-        owned, held, targets = self._records.read_owned_and_held(op.bucket_id, op.key, whole=False)
-        exchanged = self._tree_responder.last_compared(op.bucket_id, op.key)
-        return peer_messages.InspectReply(owned, held, targets, exchanged)
+        owned_record, hinted_record, targets = self._records.read_owned_and_held(
+            op.bucket_id, op.key, whole=False
+        )
+        compared_at = self._tree_responder.last_compared(op.bucket_id, op.key)
+        return peer_messages.InspectReply(owned_record, hinted_record, targets, compared_at)
 
 
 def _when_complete(
-    replies: list[PeerReply], waiting: dict[int, Deferred[PeerReply]]
+    replies: list[PeerReply], pending_replies: dict[int, Deferred[PeerReply]]
 ) -> Deferred[list[PeerReply]]:
-    """Fill `replies` with the `waiting` results by index, and fire once all have arrived."""
-    done: Deferred[list[PeerReply]] = Deferred()
+    """Fill `replies` with the `pending_replies` by index, and fire once all have arrived."""
+    outcome: Deferred[list[PeerReply]] = Deferred()
 
-    def took(result: PeerReply | Failure, index: int) -> None:
+    def on_result(result: PeerReply | Failure, index: int) -> None:
         replies[index] = _fault(result) if isinstance(result, Failure) else result
-        del waiting[index]
-        if not waiting and not done.called:
-            done.callback(replies)
+        del pending_replies[index]
+        if not pending_replies and not outcome.called:
+            outcome.callback(replies)
 
-    for index, reply in list(waiting.items()):
-        reply.addBoth(took, index)
-    return done
+    for index, reply in list(pending_replies.items()):
+        reply.addBoth(on_result, index)
+    return outcome
 
 
 def _refuse(op: AnyRequest) -> PeerReply:
@@ -348,13 +352,13 @@ def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
     """
     if len(replies) < 2:
         return replies
-    fit: list[PeerReply] = []
+    fitted_replies: list[PeerReply] = []
     size = 0
     for reply in replies:
-        each = reply.payload_bytes()
-        if each and fit and size + each > REPLIES_BYTES_MAX:
-            fit.append(AGAIN)
+        reply_size = reply.payload_bytes()
+        if reply_size and fitted_replies and size + reply_size > REPLIES_BYTES_MAX:
+            fitted_replies.append(AGAIN)
             continue
-        size += each
-        fit.append(reply)
-    return fit
+        size += reply_size
+        fitted_replies.append(reply)
+    return fitted_replies

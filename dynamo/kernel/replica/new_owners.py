@@ -37,36 +37,36 @@ class NewOwners:
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return a key's previous owners that this node has not synchronized with yet."""
-        before = self.buckets.spreading.get(bucket_id)
-        if before is None:
+        old_copies = self.buckets.spreading.get(bucket_id)
+        if old_copies is None:
             return ()
         copies = self.merkle_index.copies_of(bucket_id)
-        return self._unsettled(self.view.ring.partition(bucket_id, key), before, copies)
+        return self._unsettled(self.view.ring.partition(bucket_id, key), old_copies, copies)
 
     def any_missing_from(self, bucket_id: bytes) -> tuple[str, ...]:
         """Return a bucket's previous owners that this node has not synchronized with yet."""
-        before = self.buckets.spreading.get(bucket_id)
-        if before is None:
+        old_copies = self.buckets.spreading.get(bucket_id)
+        if old_copies is None:
             return ()
         ring = self.view.ring
-        case = (before, self.merkle_index.copies_of(bucket_id))
+        cache_key = (old_copies, self.merkle_index.copies_of(bucket_id))
         if self._basis != (ring.version, self.exchanges.version):
             self._basis = (ring.version, self.exchanges.version)
             self._missing.clear()
-        if case not in self._missing:
-            found: dict[str, None] = {}
+        if cache_key not in self._missing:
+            names: dict[str, None] = {}
             for partition in range(ring.partitions):
-                found.update(dict.fromkeys(self._unsettled(partition, *case)))
-            self._missing[case] = tuple(found)
-        return self._missing[case]
+                names.update(dict.fromkeys(self._unsettled(partition, *cache_key)))
+            self._missing[cache_key] = tuple(names)
+        return self._missing[cache_key]
 
     def sources(self, partition: int, copies: int) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
         """For each bucket being re-replicated, return the partition's previous owners, and those
         among them that this node has not synchronized with."""
         owners = self.view.ring.owners(partition, copies)
         return [
-            (owners[:before], self._unsettled(partition, before, copies))
-            for bucket_id, before in self.buckets.spreading.items()
+            (owners[:old_copies], self._unsettled(partition, old_copies, copies))
+            for bucket_id, old_copies in self.buckets.spreading.items()
             if self.merkle_index.copies_of(bucket_id) == copies
         ]
 
@@ -76,13 +76,17 @@ class NewOwners:
             if bucket_id not in self.buckets.by_id or not self.any_missing_from(bucket_id):
                 await self.buckets.end_spreading(bucket_id)
 
-    def _unsettled(self, partition: int, before: int, copies: int) -> tuple[str, ...]:
+    def _unsettled(self, partition: int, old_copies: int, copies: int) -> tuple[str, ...]:
         """Return a partition's unsynchronized previous owners, if this node is a new owner."""
         owners = self.view.ring.owners(partition, copies)
-        me = self.view.name
-        former = owners[:before]
-        if me in former or me not in owners:
+        local_name = self.view.name
+        old_owners = owners[:old_copies]
+        if local_name in old_owners or local_name not in owners:
             return ()
         return tuple(
-            [name for name in former if not self.exchanges.is_settled((partition, name, copies))]
+            [
+                name
+                for name in old_owners
+                if not self.exchanges.is_settled((partition, name, copies))
+            ]
         )

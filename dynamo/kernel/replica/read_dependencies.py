@@ -59,11 +59,11 @@ class ReadDependencies:
         self, bucket_id: bytes, key: bytes, strict: bool = False
     ) -> tuple[str, ...]:
         """Return the members that must also respond before this node's read of a key counts."""
-        hinted = self.view.hint_holders()
+        hint_holders = self.view.hint_holders()
         if self._has_all:
-            return hinted
-        lacked = self._lacks(bucket_id, key)
-        return _union(hinted, self._expected(lacked) if strict else self._not_down(lacked))
+            return hint_holders
+        sources = self._lacks(bucket_id, key)
+        return _union(hint_holders, self._expected(sources) if strict else self._not_down(sources))
 
     def lacks_data(self, bucket_id: bytes, key: bytes) -> bool:
         """Return True if this node has yet to recover or receive its replica of a key."""
@@ -73,21 +73,21 @@ class ReadDependencies:
         self, bucket_id: bytes, strict: bool = False
     ) -> tuple[str, ...]:
         """Return the members that must also answer before this node's scan of a bucket counts."""
-        hinted = self.view.hint_holders()
+        hint_holders = self.view.hint_holders()
         if self._has_all:
-            return hinted
-        lacked = self._lacks_of_bucket(bucket_id)
-        return _union(hinted, self._expected(lacked) if strict else self._not_down(lacked))
+            return hint_holders
+        sources = self._lacks_of_bucket(bucket_id)
+        return _union(hint_holders, self._expected(sources) if strict else self._not_down(sources))
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the key's other live owners that may have writes that this node lacks."""
-        lost = () if self._has_all else self._not_down(self._lacks(bucket_id, key))
+        sources = () if self._has_all else self._not_down(self._lacks(bucket_id, key))
         if not (self.view.may_lack_writes() or self.view.hint_holders()):
-            return lost
+            return sources
         ring = self.view.ring
         copies = self.merkle_index.copies_of(bucket_id)
         owners = ring.owners(ring.partition(bucket_id, key), copies)
-        return _union(self._not_down(n for n in owners if n != self.view.name), lost)
+        return _union(self._not_down(n for n in owners if n != self.view.name), sources)
 
     def missing_from_leavers(self) -> tuple[str, ...]:
         """Return the leaving members that may still hold data that this node lacks.
@@ -95,31 +95,31 @@ class ReadDependencies:
         A ring change transfers nothing for partitions that this node already owns, so disk recovery
         and re-replication must finish before their source leaves.
         """
-        coming = self.view.second_ring
-        if self._has_all or coming is None:
+        pending_ring = self.view.second_ring
+        if self._has_all or pending_ring is None:
             return ()
-        staying = {member.name for member in coming.members}
-        leaving = {m.name for m in self.view.ring.members if m.name not in staying}
-        if self.view.name in leaving:
+        remaining_names = {member.name for member in pending_ring.members}
+        leaving_names = {m.name for m in self.view.ring.members if m.name not in remaining_names}
+        if self.view.name in leaving_names:
             return ()
-        lacked: set[str] = set()
+        sources: set[str] = set()
         for bucket_id in self.new_owners.buckets.spreading:
-            lacked.update(self.new_owners.any_missing_from(bucket_id))
+            sources.update(self.new_owners.any_missing_from(bucket_id))
         if not self.node_state.has_all_data:
             pairs = list(itertools.chain.from_iterable(self.state.incomplete_pairs()))
-            lacked.update(pair[1] for pair in pairs)
+            sources.update(pair[1] for pair in pairs)
             if not (pairs or self.state.is_done):  # The recovery has not begun.
-                lacked |= leaving
-        return self._expected(sorted(lacked & leaving))
+                sources |= leaving_names
+        return self._expected(sorted(sources & leaving_names))
 
     def _lacks(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
-        new = self.new_owners.owners_with_missed_writes(bucket_id, key)
+        sources = self.new_owners.owners_with_missed_writes(bucket_id, key)
         if self.view.may_be_read_early():
             partition = self.view.ring.partition(bucket_id, key)
             copies = self.merkle_index.copies_of(bucket_id)
-            new = _union(new, self._not_pulled_from(partition, copies))
+            sources = _union(sources, self._not_pulled_from(partition, copies))
         if self.node_state.has_all_data:
-            return new
+            return sources
         # Without an actor id, previous ownership is unknown, so any member may have data.
         if not self.node_state.actor:
             return self._others()
@@ -127,7 +127,7 @@ class ReadDependencies:
         copies = self.merkle_index.copies_of(bucket_id)
         partition = ring.partition(bucket_id, key)
         owners = ring.owners(partition, copies)
-        return _union(self.state.owners_with_missed_writes(partition, copies, owners), new)
+        return _union(self.state.owners_with_missed_writes(partition, copies, owners), sources)
 
     def is_pair_recovering(self, pair: Pair) -> bool:
         """Return True if this node's partition is too incomplete for the peer to compare.
@@ -163,9 +163,11 @@ class ReadDependencies:
         partition, peer, copies = pair
         if peer in self.view.ring.owners(partition, copies):
             return False
-        for former, missing in self.new_owners.sources(partition, copies):
-            wanted = self._expected(former)
-            if wanted and len(set(wanted) - set(missing)) < majority(len(wanted)):
+        for old_owners, unsynced_owners in self.new_owners.sources(partition, copies):
+            expected_owners = self._expected(old_owners)
+            if expected_owners and len(set(expected_owners) - set(unsynced_owners)) < majority(
+                len(expected_owners)
+            ):
                 return True
         return False
 
@@ -173,44 +175,52 @@ class ReadDependencies:
         """Return True if the other member pulls the partition because it gets fewer owners in the
         pending ring (`dynamo.kernel.ring.layout.data_requirements.gained_partitions`)."""
         partition, peer, copies = pair
-        coming = self.view.second_ring if self.view.layout.stage == "coming" else None
-        if coming is None:
+        pending_ring = self.view.second_ring if self.view.layout.stage == "coming" else None
+        if pending_ring is None:
             return False
-        after = coming.owners(partition, copies)
-        return peer in after and len(after) < len(owners)
+        new_owners = pending_ring.owners(partition, copies)
+        return peer in new_owners and len(new_owners) < len(owners)
 
     def _lacks_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
-        new = self.new_owners.any_missing_from(bucket_id)
+        sources = self.new_owners.any_missing_from(bucket_id)
         if self.view.may_be_read_early():
             copies = self.merkle_index.copies_of(bucket_id)
-            names = set(new)
+            names = set(sources)
             for partition in range(self.view.ring.partitions):
                 names.update(self._not_pulled_from(partition, copies))
-            new = tuple(sorted(names))
-        return new if self.node_state.has_all_data else _union(self._lost_of_bucket(bucket_id), new)
+            sources = tuple(sorted(names))
+        return (
+            sources
+            if self.node_state.has_all_data
+            else _union(self._lost_of_bucket(bucket_id), sources)
+        )
 
     def _lost_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
         if not self.node_state.actor:
             return self._others()
         ring = self.view.ring
         copies = self.merkle_index.copies_of(bucket_id)
-        case = (ring.version, copies, self.state.version)
-        found = self._of_bucket.get(case)
-        if found is None:
+        cache_key = (ring.version, copies, self.state.version)
+        sources = self._of_bucket.get(cache_key)
+        if sources is None:
             names: set[str] = set()
             for partition in range(ring.partitions):
                 owners = ring.owners(partition, copies)
                 names.update(self.state.owners_with_missed_writes(partition, copies, owners))
-            found = tuple(sorted(names))
-            self._of_bucket = {case: found}
-        return found
+            sources = tuple(sorted(names))
+            self._of_bucket = {cache_key: sources}
+        return sources
 
     def _not_pulled_from(self, partition: int, copies: int) -> tuple[str, ...]:
         """Return a partition's current owners, if this node only owns it in the pending ring."""
-        me = self.view.name
-        coming = self.view.second_ring
+        local_name = self.view.name
+        pending_ring = self.view.second_ring
         owners = self.view.ring.owners(partition, copies)
-        is_new = coming is not None and me not in owners and me in coming.owners(partition, copies)
+        is_new = (
+            pending_ring is not None
+            and local_name not in owners
+            and local_name in pending_ring.owners(partition, copies)
+        )
         return owners if is_new else ()
 
     def _others(self) -> tuple[str, ...]:
@@ -238,5 +248,5 @@ def is_given_up(view: ClusterView, name: str) -> bool:
     return name in view.layout.removed and not may_be_up(view, name)
 
 
-def _union(hinted: tuple[str, ...], lacked: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(sorted({*hinted, *lacked})) if hinted and lacked else hinted or lacked
+def _union(names: tuple[str, ...], other_names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(sorted({*names, *other_names})) if names and other_names else names or other_names

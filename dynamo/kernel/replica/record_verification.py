@@ -24,12 +24,12 @@ async def verify_records(
     records: RecordStore, share: Callable[[], float], op: RecordsVerify
 ) -> RecordsVerifyReply:
     """Read records from the device. `share` returns this node's background time budget."""
-    intact = await read_from_device(records, partial(_read_intact, op.keys[:RECORDS_MAX]))
-    return RecordsVerifyReply(intact, share())
+    intact_records = await read_from_device(records, partial(_read_intact, op.keys[:RECORDS_MAX]))
+    return RecordsVerifyReply(intact_records, share())
 
 
 def _read_intact(record_ids: Sequence[RecordId], view: View) -> tuple[Record, ...]:
-    intact: list[Record] = []
+    intact_records: list[Record] = []
     size = 0
     for bucket_id, key in record_ids:
         row = row_keys.row(bucket_id, key)
@@ -37,8 +37,8 @@ def _read_intact(record_ids: Sequence[RecordId], view: View) -> tuple[Record, ..
             record = bodies.join(view, RECORDS, row, load_row(view, RECORDS, row, key))
         except Corrupt:
             record = EMPTY  # The sender follows up with a `Read`, which starts the repair.
-        intact.append(record.strip())
+        intact_records.append(record.strip())
         size += size_of(record)
         if size >= READ_BYTES:
             break
-    return tuple(intact)
+    return tuple(intact_records)

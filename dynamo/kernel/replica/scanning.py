@@ -51,18 +51,22 @@ class ScanResponder:
         preloader = self.records.preloader
         if not preloader.is_needed:
             return self._answer(op)
-        loaded = preloader.load(lambda: self._read(op, (), LOAD_S))
-        return loaded.addCallback(lambda _: self._answer(op))
+        preload = preloader.load(lambda: self._read(op, (), LOAD_S))
+        return preload.addCallback(lambda _: self._answer(op))
 
     def _answer(self, op: Scan) -> PeerReply:
         if op.file:
-            awaits = self.read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
+            awaited_members = self.read_dependencies.members_awaited(
+                op.bucket_id, op.prefix, op.strict
+            )
         else:
-            awaits = self.read_dependencies.members_awaited_for_listing(op.bucket_id, op.strict)
-        began = self.records.preloader.seconds()
-        reply = self._read(op, awaits, SCAN_S)
+            awaited_members = self.read_dependencies.members_awaited_for_listing(
+                op.bucket_id, op.strict
+            )
+        started_at = self.records.preloader.seconds()
+        reply = self._read(op, awaited_members, SCAN_S)
         if op.page:
-            self.records.preloader.note_read(began)
+            self.records.preloader.note_read(started_at)
         for key in reply.corrupt:
             self.records.request_repair(op.bucket_id, key)
         if reply.corrupt and not op.marks_corrupt:
@@ -74,34 +78,36 @@ class ScanResponder:
     def _with_newest_body(self, bucket_id: bytes, reply: ScanReply) -> ScanReply:
         """Add the newest version's body if it is stored apart, which saves the sender a read."""
         entries = dict(reply.entries)
-        live = [(version, key) for key, record in reply.entries for version in record.siblings()]
-        if not live:
+        live_versions = [
+            (version, key) for key, record in reply.entries for version in record.siblings()
+        ]
+        if not live_versions:
             return reply
-        newest, key = max(live, key=lambda each: each[0].stamp)
+        newest, key = max(live_versions, key=lambda pair: pair[0].stamp)
         if newest.stripped and not newest.chunk_size:
             with suppress(Corrupt):  # The sender then reads the body from other replicas.
-                whole = self.records.read(bucket_id, key, brief=True)
-                if whole.has_same_versions(entries[key]):  # A commit may have intervened.
-                    entries[key] = whole
+                full_record = self.records.read(bucket_id, key, brief=True)
+                if full_record.has_same_versions(entries[key]):  # A commit may have intervened.
+                    entries[key] = full_record
         return replace(reply, entries=tuple(entries.items()))
 
-    def _read(self, op: Scan, awaits: tuple[str, ...], seconds: float) -> ScanReply:
-        """Run the scan for at most `seconds`. Thread-safe."""
+    def _read(self, op: Scan, awaited_members: tuple[str, ...], limit_s: float) -> ScanReply:
+        """Run the scan for at most `limit_s`. Thread-safe."""
         entries: list[tuple[bytes, Record]] = []
         gaps: list[tuple[int, int]] = []
-        corrupt: set[bytes] = set()
+        corrupt_keys: set[bytes] = set()
         bucket = self.records.buckets.by_id.get(op.bucket_id)
-        now = self.records.preloader.seconds
+        clock = self.records.preloader.seconds
         is_versioned = bucket is not None and has_versions(bucket.properties)
         page = _VersionedPageGuess(op) if is_versioned else _PageGuess(op)
         limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
         size = 0
-        until = now() + seconds
+        deadline = clock() + limit_s
         is_full = False
         is_done = True
         view = self.records.engine.view_in_place()
-        found = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt, view)
-        while (entry := next(found, None)) is not None:
+        scan = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt_keys, view)
+        while (entry := next(scan, None)) is not None:
             key, record = entry
             if op.file and key.partition(b"\0")[0] != op.prefix:
                 break
@@ -113,13 +119,15 @@ class ScanResponder:
             size += len(key) + size_of(record)
             if op.page:
                 page.unlisted += 1
-                if unneeded := page.add(key, record):
-                    gaps.append((len(entries) - 1, len(unneeded)))
-                    after = unneeded + AFTER_ALL
-                    found = self.records.scan(op.bucket_id, after, op.prefix, corrupt, view)
-                is_full = page.is_full or 0 < op.unlisted_max <= page.unlisted or now() > until
-        marked = tuple([key for key, _ in entries if key in corrupt]) if corrupt else ()
-        return ScanReply(tuple(entries), is_done, awaits, marked, tuple(gaps))
+                if skip_prefix := page.add(key, record):
+                    gaps.append((len(entries) - 1, len(skip_prefix)))
+                    after = skip_prefix + AFTER_ALL
+                    scan = self.records.scan(op.bucket_id, after, op.prefix, corrupt_keys, view)
+                is_full = page.is_full or 0 < op.unlisted_max <= page.unlisted or clock() > deadline
+        reported_keys = (
+            tuple([key for key, _ in entries if key in corrupt_keys]) if corrupt_keys else ()
+        )
+        return ScanReply(tuple(entries), is_done, awaited_members, reported_keys, tuple(gaps))
 
 
 @attrs.define(eq=False)
@@ -181,12 +189,12 @@ class _VersionedPageGuess(_PageGuess):
         if name[:1] > VERSION_PREFIX:  # No version of this file follows.
             self._unneeded = file + b"\0"
             self._count_version(None)
-        elif live := record.siblings():
+        elif siblings := record.siblings():
             if not is_companion:
-                self._own = live[0]
+                self._own = siblings[0]
             elif name.startswith(VERSION_PREFIX):
                 is_older = self._own is not None and self._own.stamp > stamp_of(name[1:].decode())
-                self._count_version(None if is_older else live[0])
+                self._count_version(None if is_older else siblings[0])
         return b""
 
     def _count_version(self, newest: Version | None) -> None:

@@ -64,23 +64,25 @@ class TombstoneResponder:
             control_messages.TombstonePurge: self._purge,
         }
 
-    def begin_round(self, sender: str, ring: str, number: int, keys: Sequence[RecordId]) -> None:
+    def begin_round(
+        self, sender: str, ring: str, round_number: int, keys: Sequence[RecordId]
+    ) -> None:
         """Start watching a purge round's keys. Call this before reading them, to miss no write.
 
         Raises `NotReady` if the sender has a different layout.
         """
         self._require_same_ring(ring, len(keys))
-        self.records.watches.watch(sender, number, keys)
+        self.records.watches.watch(sender, round_number, keys)
 
     def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
         if self.view.layout.stage != "steady":
             raise NotReady("The ring is changing.")
         self.begin_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
-        looked = purge.can_purge(self.records, op.graves, self.wall_ms())
-        return looked.addCallback(self._checked)
+        check = purge.can_purge(self.records, op.graves, self.wall_ms())
+        return check.addCallback(self._checked)
 
-    def _checked(self, clean: Sequence[bool]) -> PeerReply:
-        return control_messages.TombstoneCheckReply(tuple(clean), self.standing.current.prepared)
+    def _checked(self, verdicts: Sequence[bool]) -> PeerReply:
+        return control_messages.TombstoneCheckReply(tuple(verdicts), self.standing.current.prepared)
 
     def _prepare(self, op: control_messages.TombstoneDrain) -> Deferred[PeerReply]:
         return self.standing.prepare(op.generation).addCallback(lambda _: self._drain(op))
@@ -90,37 +92,37 @@ class TombstoneResponder:
         fence = self.view.fence()
         if fence is None:
             raise NotReady("This node has just started and cannot number its requests yet.")
-        ended = not op.mark or self.records.in_flight.has_passed(op.mark)
+        is_drained = not op.mark or self.records.in_flight.has_passed(op.mark)
         return control_messages.TombstoneDrainReply(
-            ended, self.records.in_flight.advance_epoch(), fence
+            is_drained, self.records.in_flight.advance_epoch(), fence
         )
 
     def _fence(self, op: control_messages.TombstoneFence) -> Deferred[PeerReply]:
         self._require_same_ring(op.ring, len(op.keys))
         for fence in op.fences:
             self.fences.raise_fence(fence)
-        intact = [self.records.watches.is_untouched(op.sender, op.number, key) for key in op.keys]
-        reply = control_messages.TombstoneCheckReply(tuple(intact))
+        verdicts = [self.records.watches.is_untouched(op.sender, op.number, key) for key in op.keys]
+        reply = control_messages.TombstoneCheckReply(tuple(verdicts))
         return self.standing.record_purge(op.generation).addCallback(lambda _: reply)
 
     def _purge(self, op: control_messages.TombstonePurge) -> Deferred[PeerReply]:
-        ready = [
+        tombstones = [
             (bucket_id, key, mark)
             for bucket_id, key, mark in op.graves[:GRAVES_MAX]
             if self.records.watches.is_untouched(op.sender, op.number, (bucket_id, key))
         ]
-        buried = purge.purge_tombstones(self.records, self.node_state.actor, ready)
-        return buried.addCallback(self._purged)
+        commit = purge.purge_tombstones(self.records, self.node_state.actor, tombstones)
+        return commit.addCallback(self._purged)
 
-    def _purged(self, gone: int) -> PeerReply:
-        self.reaped += gone
-        return control_messages.TombstoneCheckReply((True,) * gone)
+    def _purged(self, count: int) -> PeerReply:
+        self.reaped += count
+        return control_messages.TombstoneCheckReply((True,) * count)
 
-    def _require_same_ring(self, ring: str, number: int) -> None:
+    def _require_same_ring(self, ring: str, key_count: int) -> None:
         if ring != ring_of(self.view):
             raise NotReady("This node has a different ring layout.")
         if self.view.min_layout < self.view.layout.version:
             # A member that just left takes no part, so its requests must already be rejected.
             raise NotReady("Some members may still use an earlier ring layout.")
-        if number > GRAVES_MAX:
+        if key_count > GRAVES_MAX:
             raise BadRequest("bad_graves", f"One request may name at most {GRAVES_MAX} keys.")

@@ -33,7 +33,8 @@ ASK_MAX = 1000
 SENT_AT_ONCE = 4
 """Concurrent chunk transfers per file in background work."""
 
-TELL_TRIES, TELL_AGAIN_S = 60, 5.0
+TELL_TRIES = 60
+TELL_AGAIN_S = 5.0
 """The number of attempts for a notification, and the delay between them."""
 
 RESENDS_MAX = 8
@@ -59,11 +60,11 @@ def notify_with_retries(
 ) -> None:
     """Send a fire-and-forget request, and retry while the target is unreachable."""
 
-    def try_again(failure: Failure) -> None:
+    def retry(failure: Failure) -> None:
         if tries > 1 and failure.check(PeerUnreachable):
             clock.callLater(TELL_AGAIN_S, notify_with_retries, target, op, clock, tries - 1)
 
-    target.call(op).addErrback(try_again)
+    target.call(op).addErrback(retry)
 
 
 async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:
@@ -72,16 +73,18 @@ async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:
     Raises `MissingChunks` only if each of them answered that its copy is absent or corrupt.
     After any other error the chunk may still exist, and `ChunkUnavailable` is raised.
     """
-    doubt = ""
+    first_error = ""
     for holder in holders:
         try:
             return await holder.read_chunk(digest)
         except (MissingChunks, Corrupt):
             continue
         except (StorageFault, PeerFault, NotReady) as error:
-            doubt = doubt or f"{holder.name}: {str(error).removeprefix(f'{holder.name}: ')}"
-    if doubt:
-        raise ChunkUnavailable(doubt)
+            first_error = (
+                first_error or f"{holder.name}: {str(error).removeprefix(f'{holder.name}: ')}"
+            )
+    if first_error:
+        raise ChunkUnavailable(first_error)
     raise MissingChunks((digest,))
 
 
@@ -89,7 +92,7 @@ async def send_missing_chunks(
     target: Replica,
     digests: Sequence[bytes],
     source: Fetch,
-    upload: bytes = b"",
+    upload_id: bytes = b"",
     *,
     memory: MemoryBudget,
     bytes_max: float = math.inf,
@@ -98,36 +101,37 @@ async def send_missing_chunks(
     """Send `target` its missing chunks from `source`, stopping after `bytes_max` bytes.
 
     Return how many leading `digests` the target has received. New chunks become durable with their
-    record. `upload` pins all of them. Raises the errors of the target and the source, or
+    record. `upload_id` pins all of them. Raises the errors of the target and the source, or
     `Overloaded` if no memory becomes available.
     """
-    sent, lacking = 0, deque[bytes]()
+    sent_bytes = 0
+    missing_digests = deque[bytes]()
 
     async def copy(digest: bytes) -> None:
-        nonlocal sent
+        nonlocal sent_bytes
         data = await source(digest)
-        sent += len(data)
-        await target.write_chunk(digest, data, upload)
+        sent_bytes += len(data)
+        await target.write_chunk(digest, data, upload_id)
 
     async def send() -> None:
         try:
-            while lacking and sent < bytes_max:
-                digest = lacking.popleft()
+            while missing_digests and sent_bytes < bytes_max:
+                digest = missing_digests.popleft()
                 if pace is not None:
                     await pace.throttle()
                 with await memory.take(LARGE_READ):
                     await copy(digest)
         except Exception:
-            lacking.clear()  # Stop the other senders too.
+            missing_digests.clear()  # Stop the other senders too.
             raise
 
-    for at in range(0, len(digests), ASK_MAX):
-        some = tuple(digests[at : at + ASK_MAX])
-        reply = await target.call(peer_messages.ChunksMissing(some, upload))
-        lacking.extend(dict.fromkeys(reply.digests))  # A file may repeat a chunk.
+    for offset in range(0, len(digests), ASK_MAX):
+        batch = tuple(digests[offset : offset + ASK_MAX])
+        reply = await target.call(peer_messages.ChunksMissing(batch, upload_id))
+        missing_digests.extend(dict.fromkeys(reply.digests))  # A file may repeat a chunk.
         await all_results(send() for _ in range(1 if pace is None else SENT_AT_ONCE))
-        if lacking:
-            return at + some.index(lacking[0])
+        if missing_digests:
+            return offset + batch.index(missing_digests[0])
     return len(digests)
 
 
@@ -138,15 +142,15 @@ async def send_surviving_chunks(
 
     Raises `ChunkUnavailable` if a member cannot tell whether it has one.
     """
-    here = [] if target.name == view.name else [view.replica(view.name)]
-    source = partial(fetch_chunk, holders=here + other_members(view, target.name))
-    lost = []
+    local_replicas = [] if target.name == view.name else [view.replica(view.name)]
+    source = partial(fetch_chunk, holders=local_replicas + other_members(view, target.name))
+    lost_digests = []
     for digest in digests:
         try:
             await send_missing_chunks(target, [digest], source, memory=view.transfers, pace=pace)
         except MissingChunks:
-            lost.append(digest)
-    return lost
+            lost_digests.append(digest)
+    return lost_digests
 
 
 async def deliver_record(
@@ -191,15 +195,15 @@ async def with_chunks(
 
     The chunks are read from `source`, or else from any member that has them.
     """
-    sent: set[bytes] = set()
+    sent_digests: set[bytes] = set()
     # A restarted target has lost its pins, so its sweep may delete further chunks meanwhile.
     for _ in range(RESENDS_MAX):
         try:
             return await store()
         except MissingChunks as error:
-            if sent and sent.issuperset(error.digests):
+            if sent_digests and sent_digests.issuperset(error.digests):
                 raise
-            sent.update(error.digests)
+            sent_digests.update(error.digests)
             holders = [view.replica(view.name), *other_members(view, target.name)]
             fetch = source or partial(fetch_chunk, holders=holders)
             await send_missing_chunks(
@@ -228,8 +232,8 @@ async def deliver_to_owners(
         if owner == view.name or view.is_healthy(owner):
             await hand_over_record(view, view.replica(owner), merge, pace, source)
         elif merge.record.has_history():
-            hinted = msgspec.structs.replace(merge, hint_for=owner)
-            await deliver_record(view, view.replica(view.name), hinted, pace, source)
+            hinted_merge = msgspec.structs.replace(merge, hint_for=owner)
+            await deliver_record(view, view.replica(view.name), hinted_merge, pace, source)
 
 
 def other_members(view: ClusterView, target: str) -> list[Replica]:
@@ -237,8 +241,8 @@ def other_members(view: ClusterView, target: str) -> list[Replica]:
 
     Members that the operator has removed while they are down are left out.
     """
-    known = [*view.ring.members, *(() if view.second_ring is None else view.second_ring.members)]
-    names = list(dict.fromkeys([m.name for m in known]))
+    members = [*view.ring.members, *(() if view.second_ring is None else view.second_ring.members)]
+    names = list(dict.fromkeys([m.name for m in members]))
     names = [n for n in names if n not in (view.name, target) and not is_given_up(view, n)]
     names.sort(key=lambda name: not view.is_healthy(name))
     return [view.replica(name) for name in names]

@@ -71,11 +71,11 @@ class TreeResponder:
         digest, _, copies = basis.partition("/")
         return copies == str(self.buckets.default_copies) and self.buckets.has_digest(digest)
 
-    def note_comparison(self, pair: Pair, equal: bool, basis: str) -> None:
+    def note_comparison(self, pair: Pair, is_equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
         # Equal trees prove nothing if one of them does not have all keys yet.
         if not self.buckets.spreading or self._has_basis(basis):
-            self.exchanges.record_comparison(pair, self.wall_clock(), equal)
+            self.exchanges.record_comparison(pair, self.wall_clock(), is_equal)
 
     def last_compared(self, bucket_id: bytes, key: bytes) -> float | None:
         """Return when the key's partition was last compared with another owner's, in seconds since
@@ -89,53 +89,55 @@ class TreeResponder:
 
         `after` is the previous cursor. Deleted buckets and other replication factors are omitted.
         """
-        found: dict[bytes, IndexEntry] = {}
+        page: dict[bytes, IndexEntry] = {}
         view = self.records.engine.view()
-        listed = self.records.key_index.entries(
+        entries = self.records.key_index.entries(
             view, self.merkle_index.shape, partition, leaves, after
         )
-        for seen, (index_key, entry) in enumerate(listed, start=1):
+        for count, (index_key, entry) in enumerate(entries, start=1):
             if self._counts(entry.bucket_id, copies):
-                found[index_key] = entry
-            if seen >= KEYS_MAX:
-                return found, index_key
-        return found, b""
+                page[index_key] = entry
+            if count >= KEYS_MAX:
+                return page, index_key
+        return page, b""
 
     def _counts(self, bucket_id: bytes, copies: int) -> bool:
         return bucket_id in self.buckets.by_id and self.merkle_index.copies_of(bucket_id) == copies
 
     def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
         """Return the Merkle roots. A new owner compares only once, so it waits for older writes."""
-        earlier = self.earlier_writes
+        barrier = self.earlier_writes
         is_new_owner = not (op.refills or op.basis)
-        if not (is_new_owner and earlier.may_come):
+        if not (is_new_owner and barrier.may_come):
             return self._roots(op)
-        ended = Deferred.fromCoroutine(earlier.wait_for_end())
-        return ended.addCallback(lambda _: _no_roots(op) if earlier.may_come else self._roots(op))
+        barrier_end = Deferred.fromCoroutine(barrier.wait_for_end())
+        return barrier_end.addCallback(
+            lambda _: _no_roots(op) if barrier.may_come else self._roots(op)
+        )
 
     def _roots(self, op: peer_messages.TreeRoots) -> PeerReply:
         shape = self.merkle_index.shape
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
         roots = []
-        incomplete = []
+        incomplete_partitions = []
         if op.basis and not self._has_basis(op.basis):
             return _no_roots(op)
-        for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
+        for partition, peer_root in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
             self._check(partition)
             pair = (partition, op.sender, op.copies)
             # During disk recovery, the root would only reveal what is known to be missing.
-            known = op.refills or not self.read_dependencies.is_pair_recovering(pair)
-            if not known and op.takes_incomplete:
-                known = self.read_dependencies.is_recovery_stalled(pair)
-                incomplete += [partition] * known
-            mine = self.merkle_index.root(op.copies, partition) if known else b""
-            roots.append(mine)
-            if mine and theirs:
-                self.note_comparison(pair, mine == theirs, op.basis)
-                if op.unrepaired and mine != theirs:
+            is_comparable = op.refills or not self.read_dependencies.is_pair_recovering(pair)
+            if not is_comparable and op.takes_incomplete:
+                is_comparable = self.read_dependencies.is_recovery_stalled(pair)
+                incomplete_partitions += [partition] * is_comparable
+            local_root = self.merkle_index.root(op.copies, partition) if is_comparable else b""
+            roots.append(local_root)
+            if local_root and peer_root:
+                self.note_comparison(pair, local_root == peer_root, op.basis)
+                if op.unrepaired and local_root != peer_root:
                     self.exchanges.record_unrepaired(pair, op.unrepaired)
-        return peer_messages.TreeRootsReply(tuple(roots), tuple(incomplete))
+        return peer_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions))
 
     def _level(self, op: peer_messages.TreeLevel) -> PeerReply:
         shape = self.merkle_index.shape
@@ -151,22 +153,22 @@ class TreeResponder:
     def _keys(self, op: peer_messages.TreeKeys) -> PeerReply:
         self._check(op.partition)
         leaves = sorted({leaf for leaf in op.leaves if 0 <= leaf < self.merkle_index.shape.leaves})
-        found, last = self.listing(op.copies, op.partition, leaves, op.after)
-        keys = tuple((p.bucket_id, p.key, p.fingerprint or 0) for p in found.values())
-        return peer_messages.TreeKeysReply(keys, last)
+        entries, cursor = self.listing(op.copies, op.partition, leaves, op.after)
+        keys = tuple((e.bucket_id, e.key, e.fingerprint or 0) for e in entries.values())
+        return peer_messages.TreeKeysReply(keys, cursor)
 
     def _pull(self, op: peer_messages.Pull) -> Deferred[PeerReply]:
         keys = op.keys[:PULL_KEYS_MAX]
 
-        def answer(found: list[bytes]) -> PeerReply:
-            for record_id, row in zip(keys, found, strict=False):
+        def make_reply(rows: list[bytes]) -> PeerReply:
+            for record_id, row in zip(keys, rows, strict=False):
                 if row == CORRUPT_ROW:
                     self.records.request_repair(*record_id)
-            return peer_messages.PullReply(tuple(found), self.share())
+            return peer_messages.PullReply(tuple(rows), self.share())
 
         # These records are rarely cached, so read them in a worker thread.
-        rows = partial(self.records.rows_to_send, keys, PULL_BYTES)
-        return self.records.preloader.call(rows).addCallback(answer)
+        read_rows = partial(self.records.rows_to_send, keys, PULL_BYTES)
+        return self.records.preloader.call(read_rows).addCallback(make_reply)
 
     def _check(self, partition: int) -> None:
         if not 0 <= partition < self.merkle_index.shape.partitions:

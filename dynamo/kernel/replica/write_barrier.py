@@ -43,9 +43,9 @@ class LayoutWriteBarrier:
     async def wait_for_end(self) -> None:
         """Wait until `may_come` is False, or for at most `TIMEOUT_S` if a member lags behind."""
         version = self.view.layout.version
-        until = self.clock.seconds() + TIMEOUT_S
+        deadline = self.clock.seconds() + TIMEOUT_S
         while self.view.min_layout < version:
-            if self.clock.seconds() >= until:
+            if self.clock.seconds() >= deadline:
                 return
             await deferLater(self.clock, POLL_S)
         await self.records.flushes.wait()

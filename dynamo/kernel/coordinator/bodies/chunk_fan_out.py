@@ -123,14 +123,14 @@ class _Request(NamedTuple):
 class ChunkFanOut(Poll[_RequestId, None]):
     """Sends an upload's chunks to `targets`, of which a quorum must store them all.
 
-    The replicas pin the chunks under the id `upload`. The caller must finish with `complete` or
+    The replicas pin the chunks under `upload_id`. The caller must finish with `complete` or
     `discard`. Methods raise `StorageFull` or `QuorumNotMet` if too many replicas fail, or make no
     progress for `timeout` seconds.
     """
 
     def __init__(
         self,
-        upload: bytes,
+        upload_id: bytes,
         view: ClusterView,
         targets: ChunkTargets,
         clock: IReactorTime,
@@ -138,7 +138,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         timeout: float,
     ) -> None:
         Poll.__init__(self, clock)
-        self.upload = upload
+        self.upload = upload_id
         self._view = view
         self._needed = targets.needed
         self._budget = budget
@@ -209,15 +209,17 @@ class ChunkFanOut(Poll[_RequestId, None]):
             return
         self._dispatch_group()
         await self._wait_for_quorum(lambda target: target.is_idle)
-        active = self._active.values()
-        now = self.clock.seconds()
-        left_s = min(self._timeout, STRAGGLE_S)
-        if any(target.backlog for target in active):
-            grace_s = min(left_s, max(GATHER_S, BACKLOG_WAIT_PART * (now - self._started_at)))
-            await self.wait(grace_s, lambda: not any(target.backlog for target in active))
+        active_targets = self._active.values()
+        started_at = self.clock.seconds()
+        remaining_s = min(self._timeout, STRAGGLE_S)
+        if any(target.backlog for target in active_targets):
+            grace_s = min(
+                remaining_s, max(GATHER_S, BACKLOG_WAIT_PART * (started_at - self._started_at))
+            )
+            await self.wait(grace_s, lambda: not any(target.backlog for target in active_targets))
             self._drop_lagging(BACKLOG_MIN)
-            left_s -= self.clock.seconds() - now
-        await self._wait_for_stragglers(left_s, leaves_stragglers)
+            remaining_s -= self.clock.seconds() - started_at
+        await self._wait_for_stragglers(remaining_s, leaves_stragglers)
         self._drop_lagging(0)
         self.is_complete = True
         self._end_renewals()
@@ -225,28 +227,30 @@ class ChunkFanOut(Poll[_RequestId, None]):
             # A replica syncs its staged chunks when it is asked about them. Otherwise it would only
             # start when the record arrives, after the coordinator's own sync and commit.
             request = ChunksMissing(tuple(self._dispatched[-EARLY_SYNC_CHUNKS:]))
-            for target in list(active):
+            for target in list(active_targets):
                 notify_with_retries(target.replica, request, self.clock, 1)
 
     async def _wait_for_stragglers(self, timeout_s: float, may_leave: bool) -> None:
         """Wait until all targets are idle, or those that are overdue can finish on their own."""
-        active = self._active.values()
+        active_targets = self._active.values()
         deadline = self.clock.seconds() + timeout_s
 
         def can_finish_alone() -> bool:
             # Stragglers hold memory. If it is short, waiting for them slows the clients down.
             is_backfilling = any(not request.chunks for request in self._requests.values())
-            has_backlog = any(target.backlog for target in active)
+            has_backlog = any(target.backlog for target in active_targets)
             return may_leave and self._has_spare_memory() and not (is_backfilling or has_backlog)
 
-        def stragglers() -> set[str]:
+        def find_stragglers() -> set[str]:
             return self._select(lambda target: not target.is_idle)
 
-        await self.wait(timeout_s, lambda: not stragglers() or can_finish_alone())
+        await self.wait(timeout_s, lambda: not find_stragglers() or can_finish_alone())
         selector = ReplicaSelector(self._view, self.clock)
-        slow = set(selector.find_slow(self._active))
+        slow_names = set(selector.find_slow(self._active))
         delay_s = overdue_after_s(selector.fastest_s(self._active, LOOKUP_COST))
-        await self.wait(min(delay_s, deadline - self.clock.seconds()), lambda: stragglers() <= slow)
+        await self.wait(
+            min(delay_s, deadline - self.clock.seconds()), lambda: find_stragglers() <= slow_names
+        )
 
     def when_delivered(self, name: str) -> Deferred[None]:
         """Fire when no more chunks of the completed upload are on their way to this node."""
@@ -266,28 +270,28 @@ class ChunkFanOut(Poll[_RequestId, None]):
             if not target.requests:
                 free_chunks(target.replica, self._unwanted, self.upload, self.clock)
 
-    def on_response(self, name: _RequestId, answer: None) -> None:
-        target = self._targets[name.target]
-        request = self._requests[name]
+    def on_response(self, request_id: _RequestId, response: None) -> None:
+        target = self._targets[request_id.target]
+        request = self._requests[request_id]
         clock = self.clock
         if self.is_complete:
             # The target may already have the record, with chunks from another node. Nothing
             # would then release these pins.
-            unpin = (target.replica, request.digests, self.upload, clock)
-            clock.callLater(self._timeout, free_chunks, *unpin)
+            unpin_args = (target.replica, request.digests, self.upload, clock)
+            clock.callLater(self._timeout, free_chunks, *unpin_args)
         window = target.window
         window.delivered += len(request.chunks)
         window.resize(window.delivered - request.delivered, clock.seconds() - request.sent_at)
-        self._end_request(name)
+        self._end_request(request_id)
         self._send_backlog(target)
 
-    def on_error(self, name: _RequestId, error: BaseException) -> None:
+    def on_error(self, request_id: _RequestId, error: BaseException) -> None:
         drop_frames(error)
-        self.errors[name] = error
-        if name.target in self._active and not isinstance(error, StorageFull):
-            self._readmission.add_failed(name.target)
-        self._drop(name.target, str(error))
-        self._end_request(name)
+        self.errors[request_id] = error
+        if request_id.target in self._active and not isinstance(error, StorageFull):
+            self._readmission.add_failed(request_id.target)
+        self._drop(request_id.target, str(error))
+        self._end_request(request_id)
 
     def _admit(self, name: str) -> None:
         """Make a target active, and send it the earlier chunks that it lacks."""
@@ -312,9 +316,9 @@ class ChunkFanOut(Poll[_RequestId, None]):
             return await source(digest)
 
         async def send(replica: Replica) -> None:
-            for at in range(0, len(digests), ASK_MAX):
-                some = digests[at : at + ASK_MAX]
-                await send_missing_chunks(replica, some, fetch, self.upload, memory=self._budget)
+            for offset in range(0, len(digests), ASK_MAX):
+                batch = digests[offset : offset + ASK_MAX]
+                await send_missing_chunks(replica, batch, fetch, self.upload, memory=self._budget)
                 self._response_count += 1
 
         self._track(target, digests, (), Deferred.fromCoroutine(send(target.replica)))
@@ -323,8 +327,10 @@ class ChunkFanOut(Poll[_RequestId, None]):
         """Return a chunk from memory if it is still in flight, or else from another target."""
         if self.is_complete or receiver not in self._active:
             raise CancelledError
-        sent = (request.chunks for request in self._requests.values())
-        for chunk in chain(*sent, *(target.backlog for target in self._active.values())):
+        chunks_in_flight = (request.chunks for request in self._requests.values())
+        for chunk in chain(
+            *chunks_in_flight, *(target.backlog for target in self._active.values())
+        ):
             if chunk.digest == digest:
                 return chunk.data
         # This node has the chunks of a staged body without being a target.
@@ -375,33 +381,37 @@ class ChunkFanOut(Poll[_RequestId, None]):
     def _send_backlog(self, target: _Target) -> None:
         backlog = target.backlog
         window = target.window
-        write = target.replica.write_chunk
+        write_chunk = target.replica.write_chunk
         while backlog and window.in_flight < window.size:
             # A group may overshoot a larger window, so that groups do not stay fragmented.
             limit = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
             chunks = [backlog.popleft() for _ in range(min(len(backlog), limit))]
-            writes = [write(c.digest, c.data, self.upload, is_verified=True) for c in chunks]
-            sent = writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
-            self._track(target, [chunk.digest for chunk in chunks], chunks, sent)
+            writes = [write_chunk(c.digest, c.data, self.upload, is_verified=True) for c in chunks]
+            deferred = (
+                writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
+            )
+            self._track(target, [chunk.digest for chunk in chunks], chunks, deferred)
 
     def _track(
         self,
         target: _Target,
         digests: Sequence[bytes],
         chunks: Sequence[_Chunk],
-        sent: Deferred[Any],
+        deferred: Deferred[Any],
     ) -> None:
         self._request_count += 1
-        name = _RequestId(target.replica.name, self._request_count)
+        request_id = _RequestId(target.replica.name, self._request_count)
         window = target.window
-        self._requests[name] = _Request(digests, chunks, self.clock.seconds(), window.delivered)
+        self._requests[request_id] = _Request(
+            digests, chunks, self.clock.seconds(), window.delivered
+        )
         target.requests += 1
         window.in_flight += len(chunks)
-        self.ask(name, sent)
+        self.ask(request_id, deferred)
 
-    def _end_request(self, name: _RequestId) -> None:
-        target = self._targets[name.target]
-        request = self._requests.pop(name)
+    def _end_request(self, request_id: _RequestId) -> None:
+        target = self._targets[request_id.target]
+        request = self._requests.pop(request_id)
         self._response_count += 1
         target.requests -= 1
         target.window.in_flight -= len(request.chunks)
@@ -424,33 +434,33 @@ class ChunkFanOut(Poll[_RequestId, None]):
             if not self._needed.is_met(self._active.keys()):
                 self._require_enough()
             elif not await self._wait_for_response():
-                answered = self._needed.shortfall(self._select(lambda target: target.is_idle))
-                raise QuorumNotMet("write", *answered, "the chunks were not stored in time")
+                shortfall = self._needed.shortfall(self._select(lambda target: target.is_idle))
+                raise QuorumNotMet("write", *shortfall, "the chunks were not stored in time")
 
     async def _wait_for_response(self) -> bool:
         """Wait until any request succeeds or fails. Return False on timeout."""
-        before = self._response_count
-        await self.wait(self._timeout, lambda: self._response_count > before)
-        return self._response_count > before
+        count_before = self._response_count
+        await self.wait(self._timeout, lambda: self._response_count > count_before)
+        return self._response_count > count_before
 
-    def _select(self, matches: Callable[[_Target], bool]) -> set[str]:
-        return {name for name, target in self._active.items() if matches(target)}
+    def _select(self, predicate: Callable[[_Target], bool]) -> set[str]:
+        return {name for name, target in self._active.items() if predicate(target)}
 
     def _drop_lagging(self, backlog_max: int) -> None:
         """Stop sending to replicas with over `backlog_max` unsent chunks, if the rest form a
         quorum."""
-        lagging = self._select(lambda target: len(target.backlog) > backlog_max)
-        if lagging and self._needed.is_met(self._active.keys() - lagging):
-            for name in sorted(lagging):
+        lagging_names = self._select(lambda target: len(target.backlog) > backlog_max)
+        if lagging_names and self._needed.is_met(self._active.keys() - lagging_names):
+            for name in sorted(lagging_names):
                 self._readmission.add_slow(name)
                 self._drop(name, "too slow")
 
-    def _drop(self, name: str, why: str) -> None:
+    def _drop(self, name: str, reason: str) -> None:
         if (target := self._active.pop(name, None)) is not None:
-            self._faults[name] = why
-            unsent = list(target.backlog)
+            self._faults[name] = reason
+            unsent_chunks = list(target.backlog)
             target.backlog.clear()
-            self._release(unsent)
+            self._release(unsent_chunks)
 
     def _require_enough(self) -> None:
         if not self._needed.is_met(self._active.keys()):
@@ -458,10 +468,10 @@ class ChunkFanOut(Poll[_RequestId, None]):
                 self._admit(name)
         if self._needed.is_met(self._active.keys()):
             return
-        why = fault_clause(self._faults)
+        reason = fault_clause(self._faults)
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
-            raise StorageFull(f"Too few nodes have enough free space ({why}).")
-        raise QuorumNotMet("write", *self._needed.shortfall(self._active.keys()), why)
+            raise StorageFull(f"Too few nodes have enough free space ({reason}).")
+        raise QuorumNotMet("write", *self._needed.shortfall(self._active.keys()), reason)
 
     def _renew(self) -> None:
         """Readmit the targets that have recovered, and renew the pins when that is due."""
@@ -485,10 +495,10 @@ class ChunkFanOut(Poll[_RequestId, None]):
 
 
 def free_chunks(
-    replica: Replica, digests: Sequence[bytes], upload: bytes, clock: IReactorTime
+    replica: Replica, digests: Sequence[bytes], upload_id: bytes, clock: IReactorTime
 ) -> None:
     """Release an upload's pins on a node, which then deletes the unreferenced chunks.
 
     A node that misses the request deletes them after its next start, or after an hour.
     """
-    notify_with_retries(replica, ChunksDiscard(tuple(digests), upload), clock)
+    notify_with_retries(replica, ChunksDiscard(tuple(digests), upload_id), clock)

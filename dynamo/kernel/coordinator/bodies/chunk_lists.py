@@ -41,25 +41,25 @@ class ChunkLists:
 
     def get(self, record_id: RecordId, version: Version, start: int, stop: int) -> ChunkList | None:
         """Return a page that has the bytes from `start` up to `stop`, if one is known."""
-        name = record_id, version.id, version.write
-        pages = self._pages.touch(name)
+        cache_key = record_id, version.id, version.write
+        pages = self._pages.touch(cache_key)
         if pages is None:
             return None
-        first, behind, page = pages[bisect_right(pages, start, key=itemgetter(0)) - 1]
-        return page if first <= start and min(stop, version.size) <= behind else None
+        page_start, page_stop, page = pages[bisect_right(pages, start, key=itemgetter(0)) - 1]
+        return page if page_start <= start and min(stop, version.size) <= page_stop else None
 
     def add(self, record_id: RecordId, version: Version, page: ChunkList) -> None:
         """Remember some chunks of a version, unless they are more than a page."""
         count = len(page.digests)
         if count > PAGE_CHUNKS:
             return
-        name = record_id, version.id, version.write
-        pages = self._pages.get(name, [])
-        at = bisect_right(pages, page.offset, key=itemgetter(0))
-        if at and pages[at - 1][0] == page.offset:
+        cache_key = record_id, version.id, version.write
+        pages = self._pages.get(cache_key, [])
+        index = bisect_right(pages, page.offset, key=itemgetter(0))
+        if index and pages[index - 1][0] == page.offset:
             return
-        behind = page.offset + (sum(page.sizes) or count * version.chunk_size)
-        self._pages[name] = [*pages[:at], (page.offset, behind, page), *pages[at:]]
+        page_stop = page.offset + (sum(page.sizes) or count * version.chunk_size)
+        self._pages[cache_key] = [*pages[:index], (page.offset, page_stop, page), *pages[index:]]
 
 
 async def fetch_chunk_list(
@@ -70,16 +70,16 @@ async def fetch_chunk_list(
     Raises `MissingChunks` if it was replaced since it was read, and `QuorumNotMet`.
     """
 
-    def ask(name: str) -> Deferred[ChunkList]:
+    def send(name: str) -> Deferred[ChunkList]:
         return Deferred.fromCoroutine(_ask(replication.view.replica(name), op))
 
-    inquiry = HedgedRequest(ask, names, 1, replication.read_timer)
-    await inquiry.start(timeout)
-    for chunks in inquiry.answers.values():
+    request = HedgedRequest(send, names, 1, replication.read_timer)
+    await request.start(timeout)
+    for chunks in request.answers.values():
         return chunks
-    if any(isinstance(error, MissingChunks) for error in inquiry.errors.values()):
+    if any(isinstance(error, MissingChunks) for error in request.errors.values()):
         raise MissingChunks(())
-    raise QuorumNotMet("read", 0, 1, inquiry.describe_failures())
+    raise QuorumNotMet("read", 0, 1, request.describe_failures())
 
 
 async def _ask(replica: Replica, op: ChunkListRead) -> ChunkList:

@@ -58,41 +58,38 @@ class FileContents:
     _known_lists: ChunkLists = attrs.field(factory=ChunkLists)
 
     async def receive(
-        self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write: bytes
+        self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write_id: bytes
     ) -> ReceivedBody:
-        """Read the body of an upload, and bring its chunks to the replicas of `key`.
-
-        `write` is the id of the write.
-        """
+        """Read the body of an upload, and bring its chunks to the replicas of `key`."""
         body = upload.body
         targets = partial(self.targets, bucket, key, quorum)
         if type(body) is StoredBody:
-            return await self.bodies.share(body, upload, targets(), write)
+            return await self.bodies.share(body, upload, targets(), write_id)
         if type(body) is StagedBody:
-            return await self._take_staged(upload, body, bucket, targets, write)
+            return await self._take_staged(upload, body, bucket, targets, write_id)
         if upload.key is not None or encrypts_by_default(bucket.properties):
             upload = await offered(self.cipher, "encryption").protect(upload, bucket)
-        return await self.bodies.receive(upload, targets, write)
+        return await self.bodies.receive(upload, targets, write_id)
 
     def targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
         """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
-        prefer = self.replicas.preferences.preference_list
-        preference = prefer(bucket.bucket_id, key, quorum.n, quorum.strict)
+        preference_list = self.replicas.preferences.preference_list
+        preference = preference_list(bucket.bucket_id, key, quorum.n, quorum.strict)
         require_reachable(preference, quorum.w)
-        absent = [name for name in preference.all_owners if name not in preference.names]
+        absent_owners = [name for name in preference.all_owners if name not in preference.names]
         needed = preference.quorums(quorum.w)
-        return ChunkTargets(preference.names, needed, absent)
+        return ChunkTargets(preference.names, needed, absent_owners)
 
     def end_upload(
         self,
         received: ReceivedBody,
-        written: WriteResult,
+        write_result: WriteResult,
         bucket: Bucket,
         key: bytes,
         quorum: QuorumOptions,
     ) -> None:
         """Release the chunks that a successful write does not need."""
-        if written.is_repeated:
+        if write_result.is_repeated:
             self.bodies.discard(received)  # The earlier attempt stored its own chunks.
         elif received.keepers:
             self.release_fallbacks(received, bucket, key, quorum)
@@ -107,13 +104,13 @@ class FileContents:
         """
         if not received.draft.chunks:
             return
-        prefer = self.replicas.preferences.preference_list
-        preference = prefer(bucket.bucket_id, key, quorum.n, quorum.strict)
-        if others := [name for name in received.keepers if name not in preference.all_owners]:
+        preference_list = self.replicas.preferences.preference_list
+        preference = preference_list(bucket.bucket_id, key, quorum.n, quorum.strict)
+        if fallbacks := [name for name in received.keepers if name not in preference.all_owners]:
             # The record may still be on its way to some of them.
             bodies = self.bodies
             bodies.clock.callLater(
-                bodies.timeout, bodies.discard, replace(received, keepers=others)
+                bodies.timeout, bodies.discard, replace(received, keepers=fallbacks)
             )
 
     async def _take_staged(
@@ -122,39 +119,39 @@ class FileContents:
         staged: StagedBody,
         bucket: Bucket,
         targets: Callable[[], ChunkTargets],
-        write: bytes,
+        write_id: bytes,
     ) -> ReceivedBody:
         """Send the chunks of a staged body on. If the bucket encrypts files, read it again."""
         draft = staged.received.draft
         if not encrypts_by_default(bucket.properties):
-            return await self.bodies.send_staged(draft, targets(), write)
+            return await self.bodies.send_staged(draft, targets(), write_id)
         view = self.replicas.view
-        here = [view.replica(view.name)]
+        keepers = [view.replica(view.name)]
         if draft.chunk_size:
             spans = ChunkSpans(draft, ChunkList(draft.chunks, draft.sizes), 0, draft.size)
-            pieces = self._send(spans, self.bodies.source([view.name]), here)
+            pieces = self._send(spans, self.bodies.source([view.name]), keepers)
         else:
             pieces = _at_once(draft.body)
-        again = replace(upload, body=StreamedBody(pieces, draft.size))
-        again = await offered(self.cipher, "encryption").protect(again, bucket)
-        return await self.bodies.receive(again, targets, write)
+        streamed_upload = replace(upload, body=StreamedBody(pieces, draft.size))
+        streamed_upload = await offered(self.cipher, "encryption").protect(streamed_upload, bucket)
+        return await self.bodies.receive(streamed_upload, targets, write_id)
 
-    def stored(self, found: ReadResult, version: Version) -> StoredBody:
+    def stored(self, read_result: ReadResult, version: Version) -> StoredBody:
         """Return the chunks of a version that is not stripped, as the body of another write."""
-        origin, keeping = self._origin(found, version)
+        origin, fragment_holders = self._origin(read_result, version)
         return StoredBody(
             size=version.size,
             etag=version.etag,
             chunk_size=version.chunk_size,
             chunks=version.chunks,
             sizes=version.sizes,
-            holders=tuple([keeper.name for keeper in self._keepers(found, keeping)]),
+            holders=tuple([keeper.name for keeper in self._keepers(read_result, fragment_holders)]),
             origin=origin,
         )
 
     def stream(
         self,
-        found: ReadResult,
+        read_result: ReadResult,
         version: Version,
         start: int,
         stop: int,
@@ -162,17 +159,17 @@ class FileContents:
     ) -> AsyncIterator[bytes]:
         """Yield the bytes from `start` up to `stop` of one version, each piece verified.
 
-        `found` is the result of the read that showed the version. If a node fails, the next one
-        that may have the bytes is asked. An encrypted version is decrypted. `customer_key` is the
-        key that the client sent for it. The errors of `Cipher.content_key` are possible.
+        `read_result` must contain the version. If a node fails, the next one that may have the
+        bytes is asked. An encrypted version is decrypted. `customer_key` is the key that the client
+        sent for it. The errors of `Cipher.content_key` are possible.
         """
         if KEY_META in version.meta:
-            return self._decrypted(found, version, start, stop, customer_key)
-        return self._stored_bytes(found, version, start, stop)
+            return self._decrypted(read_result, version, start, stop, customer_key)
+        return self._stored_bytes(read_result, version, start, stop)
 
     async def _decrypted(
         self,
-        found: ReadResult,
+        read_result: ReadResult,
         version: Version,
         start: int,
         stop: int,
@@ -180,48 +177,52 @@ class FileContents:
     ) -> AsyncIterator[bytes]:
         cipher = offered(self.cipher, "encryption")
         content_key = cipher.content_key(version, customer_key)
-        parts, begins = await self._parts_between(found, version, start, stop)
-        decrypt = cipher.decryptor(content_key, parts, start - begins)
-        pieces = self._stored_bytes(found, version, start, stop)
+        parts, parts_offset = await self._parts_between(read_result, version, start, stop)
+        decrypt = cipher.decryptor(content_key, parts, start - parts_offset)
+        pieces = self._stored_bytes(read_result, version, start, stop)
         try:
             async for piece in pieces:
                 yield decrypt(piece)
         finally:
             await pieces.aclose()
 
-    async def parts(self, found: ReadResult, version: Version) -> list[Part]:
+    async def parts(self, read_result: ReadResult, version: Version) -> list[Part]:
         """Return the parts in which a version was uploaded, or [] if it came as a whole."""
         if PARTS_META not in version.meta:
             return []
-        return await self._fetch_parts(found, version, await self._find_parts(found, version))
+        return await self._fetch_parts(
+            read_result, version, await self._find_parts(read_result, version)
+        )
 
     async def _parts_between(
-        self, found: ReadResult, version: Version, start: int, stop: int
+        self, read_result: ReadResult, version: Version, start: int, stop: int
     ) -> tuple[list[Part], int]:
         """Return the parts with the bytes from `start` up to `stop`, and where the first begins."""
         if PARTS_META not in version.meta:
             return [], 0
-        span = await self._find_parts(found, version)
+        span = await self._find_parts(read_result, version)
         index = self._known_parts.get(span.digest)
         if index is None:
-            parts = await self._fetch_parts(found, version, span)
+            parts = await self._fetch_parts(read_result, version, span)
             index = self._known_parts.add(span.digest, parts)
         return index.between(start, stop)
 
-    async def _find_parts(self, found: ReadResult, version: Version) -> ChunkSpan:
+    async def _find_parts(self, read_result: ReadResult, version: Version) -> ChunkSpan:
         """Return the chunk with the list of a version's parts, which is its last."""
-        listed = await self.chunk_list(found, version, PAST_END_OFFSET, PAST_END_OFFSET)
-        number = listed.first + len(listed.digests) - 1
-        return ChunkSpan.whole(number, listed.digests[-1], list_size(version.meta[PARTS_META]))
+        chunk_list = await self.chunk_list(read_result, version, PAST_END_OFFSET, PAST_END_OFFSET)
+        chunk_number = chunk_list.first + len(chunk_list.digests) - 1
+        return ChunkSpan.whole(
+            chunk_number, chunk_list.digests[-1], list_size(version.meta[PARTS_META])
+        )
 
     async def _fetch_parts(
-        self, found: ReadResult, version: Version, span: ChunkSpan
+        self, read_result: ReadResult, version: Version, span: ChunkSpan
     ) -> list[Part]:
-        origin, _ = self._origin(found, version)
+        origin, _ = self._origin(read_result, version)
         return decode_parts(await read_piece(span, origin, self.bodies.budget))
 
     async def chunk_list(
-        self, found: ReadResult, version: Version, start: int, stop: int
+        self, read_result: ReadResult, version: Version, start: int, stop: int
     ) -> ChunkList:
         """Return at least those chunks of a version that have its bytes from `start` up to `stop`.
 
@@ -229,32 +230,36 @@ class FileContents:
         """
         if not version.stripped:
             return ChunkList(version.chunks, version.sizes)
-        record_id = _record_id(found)
+        record_id = _record_id(read_result)
         # The list of parts lies behind the content, in a page that no byte of the content finds.
-        may_be_known = start < version.size
-        if may_be_known and (listed := self._known_lists.get(record_id, version, start, stop)):
-            return listed
+        may_be_cached = start < version.size
+        if may_be_cached and (chunk_list := self._known_lists.get(record_id, version, start, stop)):
+            return chunk_list
         op = ChunkListRead(*record_id, version.id, start, stop)
         replication = self.replicas.replication
-        names = replication.selector.rank([*found.replicas, *found.clocks, *self._owners(found)])
-        listed = await fetch_chunk_list(replication, names, op, self.bodies.timeout)
-        self._known_lists.add(record_id, version, listed)
-        return listed
+        names = replication.selector.rank(
+            [*read_result.replicas, *read_result.clocks, *self._owners(read_result)]
+        )
+        chunk_list = await fetch_chunk_list(replication, names, op, self.bodies.timeout)
+        self._known_lists.add(record_id, version, chunk_list)
+        return chunk_list
 
     async def _stored_bytes(
-        self, found: ReadResult, version: Version, start: int, stop: int
+        self, read_result: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
-        listed = await self.chunk_list(found, version, start, stop)
+        chunk_list = await self.chunk_list(read_result, version, start, stop)
         if not version.chunk_size:
             yield version.body[start:stop]
             return
-        spans = ChunkSpans(version, listed, start, stop)
-        origin, keeping = self._origin(found, version)
+        spans = ChunkSpans(version, chunk_list, start, stop)
+        origin, fragment_holders = self._origin(read_result, version)
         if len(spans) == 1 and stop - start <= PIECE_BYTES:
             yield await read_piece(spans[0], origin, self.bodies.budget)
             return
-        async with aclosing(self._send(spans, origin, self._keepers(found, keeping))) as pieces:
+        async with aclosing(
+            self._send(spans, origin, self._keepers(read_result, fragment_holders))
+        ) as pieces:
             async for piece in pieces:
                 yield piece
 
@@ -263,37 +268,49 @@ class FileContents:
     ) -> AsyncGenerator[bytes, None]:
         """Yield the bytes of spans. The `keepers` keep their chunks until the download ends."""
         bodies = self.bodies
-        reader = bodies.rng.randbytes(12).hex()
-        lease = ChunkLease(reader, spans.digests, origin, keepers, bodies.clock)
+        reader_id = bodies.rng.randbytes(12).hex()
+        lease = ChunkLease(reader_id, spans.digests, origin, keepers, bodies.clock)
         return send_spans(spans, origin, lease, bodies.budget)
 
-    def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, Sequence[str]]:
+    def _origin(
+        self, read_result: ReadResult, version: Version
+    ) -> tuple[ChunkOrigin, Sequence[str]]:
         """Return where the chunks of a version come from, and the holders of its fragments."""
         view = self.replicas.view
         ring = self.replicas.view.ring
-        ranking = ring.ranking(ring.partition(found.bucket.bucket_id, found.key.encode()))
+        ranking = ring.ranking(
+            ring.partition(read_result.bucket.bucket_id, read_result.key.encode())
+        )
         # Any node may have the chunks, because it was a fallback or owned the key before the ring
         # changed. Trying this node costs no request.
-        origin = self.bodies.source([view.name, *found.replicas, *self._owners(found)], ranking)
+        origin = self.bodies.source(
+            [view.name, *read_result.replicas, *self._owners(read_result)], ranking
+        )
         if self.coded is not None and version.chunk_size:
-            return self.coded.origin(_record_id(found), version, origin)
+            return self.coded.origin(_record_id(read_result), version, origin)
         return origin, ()
 
-    def _keepers(self, found: ReadResult, holders: Sequence[str]) -> list[Replica]:
+    def _keepers(self, read_result: ReadResult, holders: Sequence[str]) -> list[Replica]:
         """Return the nodes that have to keep the chunks: the `holders` of fragments, if any."""
         view = self.replicas.view
-        names = holders or dict.fromkeys([*found.replicas, *self._owners(found)])
+        names = holders or dict.fromkeys([*read_result.replicas, *self._owners(read_result)])
         return [view.replica(name) for name in names if view.is_healthy(name)]
 
-    def _owners(self, found: ReadResult) -> Sequence[str]:
-        copies = found.bucket.properties.n or self.replicas.buckets.defaults.n
-        prefer = self.replicas.preferences.preference_list
-        return prefer(found.bucket.bucket_id, found.key.encode(), copies, False).owners
+    def _owners(self, read_result: ReadResult) -> Sequence[str]:
+        copies = read_result.bucket.properties.n or self.replicas.buckets.defaults.n
+        preference_list = self.replicas.preferences.preference_list
+        return preference_list(
+            read_result.bucket.bucket_id, read_result.key.encode(), copies, False
+        ).owners
 
 
-def _record_id(found: ReadResult) -> RecordId:
-    key = record_key(found.key, found.version_id) if found.version_id else found.key
-    return found.bucket.bucket_id, key.encode()
+def _record_id(read_result: ReadResult) -> RecordId:
+    key = (
+        record_key(read_result.key, read_result.version_id)
+        if read_result.version_id
+        else read_result.key
+    )
+    return read_result.bucket.bucket_id, key.encode()
 
 
 async def _at_once(body: bytes) -> AsyncGenerator[bytes, None]:

@@ -47,18 +47,18 @@ CHECKS_MAX = 60
 class ChunkLease:
     """Pins one download's chunks on the nodes in `keepers`.
 
-    `reader` is the download's unique id. `read` counts the `digests` already sent.
+    `reader_id` is unique to the download. `sent_count` counts the `digests` already sent.
     """
 
     def __init__(
         self,
-        reader: str,
+        reader_id: str,
         digests: Sequence[bytes],
         origin: ChunkOrigin,
         keepers: Sequence[Replica],
         clock: IReactorTime,
     ) -> None:
-        self._reader = reader
+        self._reader = reader_id
         self._digests = digests
         self._origin = origin
         self._pieces: Mapping[bytes, Sequence[bytes]] = {}
@@ -79,8 +79,8 @@ class ChunkLease:
         self._timer = self._clock.callLater(RENEW_S, self._renew)
         # The result decides whether a single chunk may be evicted from memory, so check it fully.
         checks = CHECKS_MAX // (len(self._keepers) if len(self._digests) > 1 else 1)
-        for asked in self._send(self._digests, KEEP_S, checks):
-            asked.addBoth(self._answered)
+        for deferred in self._send(self._digests, KEEP_S, checks):
+            deferred.addBoth(self._answered)
         self._acquired.addTimeout(ACQUIRE_TIMEOUT_S, self._clock, lambda result, seconds: None)
         await self._acquired
         self._lacking |= {d for d in pieces if not self._lacking.isdisjoint(pieces[d])}
@@ -91,14 +91,14 @@ class ChunkLease:
         timer, self._timer = self._timer, None
         if timer is not None and timer.active():
             timer.cancel()
-            for asked in self._send((), 0.0):
-                asked.addErrback(lambda _: None)  # The lease expires anyway.
+            for deferred in self._send((), 0.0):
+                deferred.addErrback(lambda _: None)  # The lease expires anyway.
         self._keepers = ()  # A concurrent `acquire` must not pin anything.
 
     def _send(
         self, digests: Sequence[bytes], seconds: float, checks: int = 0
     ) -> list[Deferred[Any]]:
-        pieces = [piece for d, its in self._pieces.items() if d in digests for piece in its]
+        pieces = [piece for d, tails in self._pieces.items() if d in digests for piece in tails]
         op = ChunksKeep(self._reader, (*digests, *pieces), seconds, checks)
         return [keeper.call(op) for keeper in self._keepers]
 
@@ -111,8 +111,8 @@ class ChunkLease:
 
     def _renew(self) -> None:
         self._timer = self._clock.callLater(RENEW_S, self._renew)
-        for asked in self._send(self._digests[self.read :], KEEP_S):
-            asked.addErrback(lambda _: None)
+        for deferred in self._send(self._digests[self.read :], KEEP_S):
+            deferred.addErrback(lambda _: None)
 
 
 SILENT_S = 2.0
@@ -170,13 +170,13 @@ class ChunkSource:
         holders = ReplicaSelector(view, self._silence.clock).rank(self._holders)
         names = [*dict.fromkeys([*holders, *self._others])]
         names.sort(key=lambda name: (name in self._unresponsive, not view.is_healthy(name)))
-        inquiry = HedgedRequest(
+        request = HedgedRequest(
             lambda name: view.replica(name).read_chunk(digest, start, stop), names, 1, self._silence
         )
-        await inquiry.start(self._timeout_s)
-        self._unresponsive |= inquiry.open
-        self._unresponsive -= inquiry.answers.keys()
-        for data in inquiry.answers.values():
+        await request.start(self._timeout_s)
+        self._unresponsive |= request.open
+        self._unresponsive -= request.answers.keys()
+        for data in request.answers.values():
             return data
         raise MissingChunks((digest,))
 
@@ -190,18 +190,22 @@ Keep = Callable[[], Coroutine[Any, Any, list[bytes]]]
 class ChunkSender:
     """An evictable buffer for one chunk span of a download.
 
-    If the chunk is not leased yet, `keep` acquires the lease and returns any missing digests.
+    A chunk that is not leased yet needs `acquire_lease`, which returns any missing digests.
     """
 
     def __init__(
-        self, budget: MemoryBudget, origin: ChunkOrigin, span: ChunkSpan, keep: Keep | None = None
+        self,
+        budget: MemoryBudget,
+        origin: ChunkOrigin,
+        span: ChunkSpan,
+        acquire_lease: Keep | None = None,
     ) -> None:
         self._budget = budget
         self._origin = origin
         self._span = span
         self.size = span.stop - span.start
-        self._keep = keep
-        self._is_kept = keep is None
+        self._keep = acquire_lease
+        self._is_kept = acquire_lease is None
         self._memory: MemoryLease | None = None
         self._fetching: Deferred[bytes] | None = None
         self._data: bytes | None = None
@@ -239,23 +243,23 @@ class ChunkSender:
 
         The memory budget repeats the call while it needs memory.
         """
-        keep, self._keep = self._keep, None
+        acquire_lease, self._keep = self._keep, None
         if self._is_kept or self._memory is None:
             self.release_memory()
-        elif keep is not None:
-            Deferred.fromCoroutine(keep()).addCallback(self._asked)
+        elif acquire_lease is not None:
+            Deferred.fromCoroutine(acquire_lease()).addCallback(self._asked)
 
-    def _asked(self, lacking: list[bytes]) -> None:
-        self._is_kept = not lacking
+    def _asked(self, missing_digests: list[bytes]) -> None:
+        self._is_kept = not missing_digests
 
     def release_memory(self) -> None:
         """Drop the chunk from memory. A later `read` fetches it again."""
         self._budget.recall(self._evict)
         self._data = None
-        fetching, self._fetching = self._fetching, None
-        if fetching is not None:
-            fetching.addErrback(lambda _: None)
-            fetching.cancel()
+        pending_fetch, self._fetching = self._fetching, None
+        if pending_fetch is not None:
+            pending_fetch.addErrback(lambda _: None)
+            pending_fetch.cancel()
         memory, self._memory = self._memory, None
         if memory is not None:
             memory.free()
@@ -283,12 +287,12 @@ class PauseWatch:
         self._budget.unwatch(self._paused)
 
     def _paused(self) -> bool:
-        kept = [chunk for chunk in self._chunks if not chunk.drop()]
-        if kept:
+        unleased_chunks = [chunk for chunk in self._chunks if not chunk.drop()]
+        if unleased_chunks:
             self._budget.watch(self._paused)
         else:
             self._timeout_s *= 4
-        return not kept
+        return not unleased_chunks
 
 
 async def read_piece(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget) -> bytes:
@@ -305,31 +309,33 @@ async def send_spans(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of the spans in pieces, acquiring and releasing `lease`."""
     count = len(spans)
-    pause = PauseWatch(budget)
+    stall_timer = PauseWatch(budget)
     if not count:
         return
-    chunk = ahead = ChunkSender(budget, origin, spans[0], lease.acquire if count == 1 else None)
+    chunk = next_chunk = ChunkSender(
+        budget, origin, spans[0], lease.acquire if count == 1 else None
+    )
     try:
         if count > 1:
-            ahead.fetch_ahead()
+            next_chunk.fetch_ahead()
             # Fetch a chunk that was reported missing now, so that the client gets an error instead
             # of a truncated body.
             for digest in (await lease.acquire())[:1]:
                 await origin.fetch(spans[spans.digests.index(digest)])
-        for done in range(count):
-            lease.read = done
-            chunk = ahead
-            if done + 1 < count:
-                ahead = ChunkSender(budget, origin, spans[done + 1])
-                ahead.fetch_ahead()
-            for at in range(0, chunk.size, PIECE_BYTES):
-                piece = await chunk.read(at, at + PIECE_BYTES)
-                if at + PIECE_BYTES >= chunk.size:
+        for index in range(count):
+            lease.read = index
+            chunk = next_chunk
+            if index + 1 < count:
+                next_chunk = ChunkSender(budget, origin, spans[index + 1])
+                next_chunk.fetch_ahead()
+            for offset in range(0, chunk.size, PIECE_BYTES):
+                piece = await chunk.read(offset, offset + PIECE_BYTES)
+                if offset + PIECE_BYTES >= chunk.size:
                     chunk.release_memory()
-                yield pause.begin(piece, chunk, ahead)
-                pause.end()
+                yield stall_timer.begin(piece, chunk, next_chunk)
+                stall_timer.end()
     finally:
-        pause.end()
+        stall_timer.end()
         lease.release()
         chunk.release_memory()
-        ahead.release_memory()
+        next_chunk.release_memory()

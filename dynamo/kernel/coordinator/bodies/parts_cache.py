@@ -26,8 +26,10 @@ class PartsIndex:
 
     def between(self, start: int, stop: int) -> tuple[list[Part], int]:
         """Return the parts with the bytes from `start` up to `stop`, and where the first begins."""
-        first = bisect_right(self._starts, start) - 1
-        return self.parts[first : bisect_left(self._starts, stop, first + 1)], self._starts[first]
+        first_index = bisect_right(self._starts, start) - 1
+        return self.parts[
+            first_index : bisect_left(self._starts, stop, first_index + 1)
+        ], self._starts[first_index]
 
 
 class PartsCache:

@@ -23,7 +23,8 @@ ROUND_TRIPS = 16
 """The send window holds what a replica can receive in this many round trips. The margin lets it
 grow even while new connections are still in their handshakes or TCP slow start."""
 
-DELAY_MIN_S, DELAY_MAX_S = 0.2, 2.0
+DELAY_MIN_S = 0.2
+DELAY_MAX_S = 2.0
 """Lower and upper bound, in seconds, on the transfer time for which a send window is sized."""
 
 
@@ -48,5 +49,5 @@ class SendWindow:
     def resize(self, chunks: int, seconds: float) -> None:
         """Adapt the window to a replica that has acknowledged `chunks` within `seconds`."""
         delay_s = min(max(ROUND_TRIPS * self.round_trip_s, DELAY_MIN_S), DELAY_MAX_S)
-        wanted = chunks * delay_s / seconds if seconds > 0 else self.size_max
-        self.size = min(GROUP_CHUNKS * max(ceil(wanted / GROUP_CHUNKS), 1), self.size_max)
+        ideal_size = chunks * delay_s / seconds if seconds > 0 else self.size_max
+        self.size = min(GROUP_CHUNKS * max(ceil(ideal_size / GROUP_CHUNKS), 1), self.size_max)

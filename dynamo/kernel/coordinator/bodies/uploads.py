@@ -119,15 +119,16 @@ class StreamedBody:
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end."""
-        found = [self._held[:size]]
-        left = size - len(self._held[:size])
+        pieces = [self._held[:size]]
+        remaining_bytes = size - len(self._held[:size])
         self._held = self._held[size:]
         # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
         with suppress(StopAsyncIteration):
-            while left and (piece := await anext(self.pieces)):
-                found.append(piece[:left])
-                self._held, left = piece[left:], left - len(piece[:left])
-        return b"".join(found)
+            while remaining_bytes and (piece := await anext(self.pieces)):
+                pieces.append(piece[:remaining_bytes])
+                self._held = piece[remaining_bytes:]
+                remaining_bytes -= len(piece[:remaining_bytes])
+        return b"".join(pieces)
 
 
 @attrs.define(eq=False)
@@ -154,9 +155,9 @@ class BodyTransfer:
         self._silence = TimeoutQueue(self.clock, SILENT_S)
 
     async def receive(
-        self, upload: Upload, targets: Callable[[], ChunkTargets], write: bytes
+        self, upload: Upload, targets: Callable[[], ChunkTargets], write_id: bytes
     ) -> ReceivedBody:
-        """Read a whole body for the write with id `write`, and send any chunks to `targets()`.
+        """Read a whole body, and send any chunks to `targets()`.
 
         The caller must then await `wait_until_stored`, and call `discard` on any failure.
         Raises `TooLarge`, `QuorumNotMet`, `StorageFull`, and errors from reading the body.
@@ -167,23 +168,23 @@ class BodyTransfer:
         if length is None or length > self.inline_max:
             # Fail before the client sends the body if too few replicas are up.
             targets()
-        first = await upload.body.read(self.inline_max + 1)
-        if len(first) > self.inline_max or (first and upload.in_chunks):
-            return await self._take_chunks(upload, first, targets(), write)
-        etag = blake3(first).hexdigest() if upload.describe is None else ""
-        body = first if upload.encrypt is None else upload.encrypt(first)
-        return ReceivedBody(_draft(upload, write, len(first), etag, body=body))
+        head = await upload.body.read(self.inline_max + 1)
+        if len(head) > self.inline_max or (head and upload.in_chunks):
+            return await self._take_chunks(upload, head, targets(), write_id)
+        etag = blake3(head).hexdigest() if upload.describe is None else ""
+        body = head if upload.encrypt is None else upload.encrypt(head)
+        return ReceivedBody(_draft(upload, write_id, len(head), etag, body=body))
 
     async def _take_chunks(
-        self, upload: Upload, first: bytes, targets: ChunkTargets, write: bytes
+        self, upload: Upload, head: bytes, targets: ChunkTargets, write_id: bytes
     ) -> ReceivedBody:
-        """Split a body into chunks and replicate them. `first` holds the bytes already read."""
-        fan_out = self._fan_out(targets, write)
+        """Split a body into chunks and replicate them. `head` holds the bytes already read."""
+        fan_out = self._fan_out(targets, write_id)
         maker = ChunkMaker(upload)
-        chunks: list[bytes] = []
+        digests: list[bytes] = []
         size = 0
         try:
-            piece = first + await upload.body.read(self.chunk_bytes - len(first))
+            piece = head + await upload.body.read(self.chunk_bytes - len(head))
             while piece:
                 size += len(piece)
                 if size > self.max_bytes:
@@ -196,32 +197,34 @@ class BodyTransfer:
                 except BaseException:
                     lease.free()
                     raise
-                chunks.append(digest)
+                digests.append(digest)
                 fan_out.send(digest, piece, lease)
                 del piece  # Do not retain the chunk while waiting for the client.
                 await fan_out.wait_for_window()
                 piece = await upload.body.read(self.chunk_bytes)
             await fan_out.drain()
-            stored = {"chunk_size": self.chunk_bytes, "chunks": tuple(chunks)}
-            draft = _draft(upload, write, size, maker.etag(), **stored)
+            chunk_fields = {"chunk_size": self.chunk_bytes, "chunks": tuple(digests)}
+            draft = _draft(upload, write_id, size, maker.etag(), **chunk_fields)
         except BaseException:
-            fan_out.discard(chunks)
+            fan_out.discard(digests)
             raise
         return ReceivedBody(draft, fan_out.names, fan_out.upload, fan_out)
 
-    def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
+    def _fan_out(self, targets: ChunkTargets, write_id: bytes) -> ChunkFanOut:
         """Return a chunk fan-out to `targets` with a new upload id."""
-        upload = write + self.rng.randbytes(ATTEMPT_BYTES)
-        return ChunkFanOut(upload, self.view, targets, self.clock, self.budget, self.timeout)
+        upload_id = write_id + self.rng.randbytes(ATTEMPT_BYTES)
+        return ChunkFanOut(upload_id, self.view, targets, self.clock, self.budget, self.timeout)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
         """Store a body on this node only, until `scope` exits.
 
         A full disk raises `NotReady` if the client can try another node.
         """
-        here = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
+        local_target = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
         try:
-            received = await self.receive(upload, lambda: here, self.rng.randbytes(WRITE_BYTES))
+            received = await self.receive(
+                upload, lambda: local_target, self.rng.randbytes(WRITE_BYTES)
+            )
             scope.callback(self.discard, received)
             await received.wait_until_stored()
         except StorageFull as error:
@@ -231,23 +234,25 @@ class BodyTransfer:
         return StagedBody(received)
 
     async def send_staged(
-        self, draft: Version, targets: ChunkTargets, write: bytes
+        self, draft: Version, targets: ChunkTargets, write_id: bytes
     ) -> ReceivedBody:
-        """Send the chunks of a staged body to `targets`, for the write with the id `write`."""
-        me = self.view.name
+        """Send the chunks of a staged body to `targets`."""
+        local_name = self.view.name
         names, needed, absent = targets
-        here = self.view.replica(me)
-        is_target = me in names
-        others = [name for name in names if name != me]
-        fan_out = self._fan_out(ChunkTargets(others, needed.without(me), absent), write)
-        sent = ReceivedBody(msgspec.structs.replace(draft, write=write), names, fan_out.upload)
+        local_replica = self.view.replica(local_name)
+        is_target = local_name in names
+        peers = [name for name in names if name != local_name]
+        fan_out = self._fan_out(ChunkTargets(peers, needed.without(local_name), absent), write_id)
+        received = ReceivedBody(
+            msgspec.structs.replace(draft, write=write_id), names, fan_out.upload
+        )
         try:
             if is_target and draft.chunks:
-                await here.call(peer_messages.ChunksMissing(draft.chunks, fan_out.upload))
+                await local_replica.call(peer_messages.ChunksMissing(draft.chunks, fan_out.upload))
             for digest in draft.chunks:
                 lease = await self.budget.take(self.chunk_bytes)
                 try:
-                    data = await here.read_chunk(digest)
+                    data = await local_replica.read_chunk(digest)
                 except BaseException as error:
                     lease.free()
                     if isinstance(error, StorageFault):
@@ -259,9 +264,9 @@ class BodyTransfer:
             await fan_out.complete()
         except BaseException:
             fan_out.discard(draft.chunks)
-            self.discard(msgspec.structs.replace(sent, keepers=[me]))
+            self.discard(msgspec.structs.replace(received, keepers=[local_name]))
             raise
-        return sent
+        return received
 
     def discard(self, received: ReceivedBody) -> None:
         """Delete the chunks of a body whose write has failed, unless a record refers to them."""
@@ -272,62 +277,64 @@ class BodyTransfer:
             free_chunks(self.view.replica(name), received.draft.chunks, received.upload, self.clock)
 
     async def share(
-        self, stored: StoredBody, upload: Upload, targets: ChunkTargets, write: bytes
+        self, body: StoredBody, upload: Upload, targets: ChunkTargets, write_id: bytes
     ) -> ReceivedBody:
-        """Copy existing chunks to the `targets` that lack them, and pin them for the write `write`.
+        """Copy existing chunks to the `targets` that lack them, and pin them for this write.
 
         The pins hold even if the source file is deleted. Raises `TooLarge`, `QuorumNotMet`,
         `StorageFull`, and `MissingChunks` if no node has a chunk.
         """
-        if len(stored.chunks) > CHUNKS_MAX:
+        if len(body.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
-        holders = [self.view.replica(name) for name in stored.holders]
-        source = stored.origin or self.source(stored.holders)
-        fan_out = self._fan_out(targets, write)
-        existing = stored.chunks[:-1] if stored.last_chunk else stored.chunks
-        lease = ChunkLease(fan_out.upload.hex(), existing, source, holders, self.clock)
-        is_kept = False
+        holders = [self.view.replica(name) for name in body.holders]
+        source = body.origin or self.source(body.holders)
+        fan_out = self._fan_out(targets, write_id)
+        existing_chunks = body.chunks[:-1] if body.last_chunk else body.chunks
+        lease = ChunkLease(fan_out.upload.hex(), existing_chunks, source, holders, self.clock)
+        is_leased = False
 
         async def fetch(digest: bytes) -> bytes:
-            nonlocal is_kept
-            if not is_kept:  # The source file may be deleted during the copy.
-                is_kept = True
+            nonlocal is_leased
+            if not is_leased:  # The source file may be deleted during the copy.
+                is_leased = True
                 await lease.acquire()
             return await source.fetch_whole(digest)
 
         try:
-            if new := stored.last_chunk:
-                fan_out.send(stored.chunks[-1], new, self.budget.hold(len(new)))
-            await fan_out.share(existing, fetch)
+            if last_chunk := body.last_chunk:
+                fan_out.send(body.chunks[-1], last_chunk, self.budget.hold(len(last_chunk)))
+            await fan_out.share(existing_chunks, fetch)
         except BaseException:
-            fan_out.discard(stored.chunks)
+            fan_out.discard(body.chunks)
             raise
         finally:
-            is_kept = True  # Lagging targets must not acquire the lease after its release.
+            is_leased = True  # Lagging targets must not acquire the lease after its release.
             lease.release()
-        chunks = {"chunk_size": stored.chunk_size, "chunks": stored.chunks, "sizes": stored.sizes}
-        draft = _draft(upload, write, stored.size, stored.etag, **chunks)
+        chunk_fields = {"chunk_size": body.chunk_size, "chunks": body.chunks, "sizes": body.sizes}
+        draft = _draft(upload, write_id, body.size, body.etag, **chunk_fields)
         return ReceivedBody(draft, fan_out.names, fan_out.upload)
 
-    def source(self, holders: Sequence[str], others: Sequence[str] = ()) -> ChunkSource:
-        """Return a chunk source that tries the best of `holders` first, and `others` last."""
-        return ChunkSource(self.view, holders, others, self._silence, self.timeout)
+    def source(self, holders: Sequence[str], fallbacks: Sequence[str] = ()) -> ChunkSource:
+        """Return a chunk source that tries the best of `holders` first, and `fallbacks` last."""
+        return ChunkSource(self.view, holders, fallbacks, self._silence, self.timeout)
 
 
 def _staging_error(fault: StorageFault) -> NotReady:
-    why = "is full" if isinstance(fault, StorageFull) else "has failed"
+    reason = "is full" if isinstance(fault, StorageFull) else "has failed"
     return NotReady(
-        f"This node cannot buffer the file, because its disk {why}. Use another node, or send the "
-        "fields 'name' and 'bucket' before the file."
+        f"This node cannot buffer the file, because its disk {reason}. Use another node, or send "
+        "the fields 'name' and 'bucket' before the file."
     )
 
 
-def _draft(source: Upload, write: bytes, size: int, etag: str, **stored: Any) -> Version:
-    """Build the new version for an upload. `stored` holds its inline body or chunk fields."""
-    meta = dict(source.meta)
-    if source.describe is not None:
-        described = source.describe()
-        etag = described.pop("etag")
-        meta.update(described)
-    notes = make_documents(source.notes) if source.notes else ()
-    return Version("", 0, 0, write, size, etag, source.content_type, meta, notes=notes, **stored)
+def _draft(upload: Upload, write_id: bytes, size: int, etag: str, **content_fields: Any) -> Version:
+    """Build the new version for an upload. `content_fields` holds its inline body or chunks."""
+    meta = dict(upload.meta)
+    if upload.describe is not None:
+        description = upload.describe()
+        etag = description.pop("etag")
+        meta.update(description)
+    notes = make_documents(upload.notes) if upload.notes else ()
+    return Version(
+        "", 0, 0, write_id, size, etag, upload.content_type, meta, notes=notes, **content_fields
+    )

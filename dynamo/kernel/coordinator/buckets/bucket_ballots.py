@@ -54,44 +54,44 @@ class BucketBallots:
     """The last ballot issued for each bucket whose timestamps exceed the clock skew limit."""
 
     async def change(
-        self, known: Bucket, derive: Derive, until: float, read: Callable[[], Awaitable[Bucket]]
+        self, bucket: Bucket, derive: Derive, deadline: float, read: Callable[[], Awaitable[Bucket]]
     ) -> Bucket:
-        """Apply `derive` to a bucket atomically, starting from `known`, and return the new state.
+        """Apply `derive` to a bucket atomically, starting from `bucket`, and return the new state.
 
         `read` rereads the state for a retry. Raises `NoSuchBucket` if the bucket is deleted
-        meanwhile, and `QuorumNotMet` or `NotReady` at the deadline `until`.
+        meanwhile, and `QuorumNotMet` or `NotReady` at the `deadline`.
         """
-        first = known
-        request = ""
-        sent: frozenset[str] = frozenset()
+        original = bucket
+        request_id = ""
+        sent_parts: frozenset[str] = frozenset()
 
-        async def follow(state: Bucket, stamp: int) -> Bucket:
-            if not state.exists or state.generation != first.generation:
-                raise NoSuchBucket(first.name)
-            wanted = await self.register.fit(state, await derive(state, stamp))
+        async def next_state(state: Bucket, stamp: int) -> Bucket:
+            if not state.exists or state.generation != original.generation:
+                raise NoSuchBucket(original.name)
+            candidate = await self.register.fit(state, await derive(state, stamp))
             # Rewrite the parts that an earlier attempt sent, which a higher ballot may still undo.
-            return wanted.restamp(sent, stamp)
+            return candidate.restamp(sent_parts, stamp)
 
         while True:
-            stamp = self._stamp(known)
-            request = request or f"{self.view.name}/{stamp}"
-            wanted = await follow(known, stamp)
-            if wanted.is_like(known):
+            stamp = self._stamp(bucket)
+            request_id = request_id or f"{self.view.name}/{stamp}"
+            new_state = await next_state(bucket, stamp)
+            if new_state.is_like(bucket):
                 # No change, but an earlier request may have reached only some members.
-                await self.register.publish(wanted, until)
-                return wanted
-            claim = BucketClaim(CHANGE_PREFIX + known.name, known.revision, request)
-            if await self.claim(known.name, claim) is not None:
-                ballot = await self.register.fit(known, known.with_ballot(stamp))
-                base = await self.register.spread(ballot, until)
-                if base.last_ballot <= stamp:
-                    wanted = await follow(base, stamp)
-                    held = await self.register.publish(wanted, until)
-                    if not held.has_overtaken(wanted, stamp):
-                        return wanted
-                    sent = wanted.parts_of(stamp)
-            await self._pause(known.name, until, is_sent=bool(sent))
-            known = await read()
+                await self.register.publish(new_state, deadline)
+                return new_state
+            claim = BucketClaim(CHANGE_PREFIX + bucket.name, bucket.revision, request_id)
+            if await self.claim(bucket.name, claim) is not None:
+                ballot = await self.register.fit(bucket, bucket.with_ballot(stamp))
+                base_state = await self.register.spread(ballot, deadline)
+                if base_state.last_ballot <= stamp:
+                    new_state = await next_state(base_state, stamp)
+                    merged_state = await self.register.publish(new_state, deadline)
+                    if not merged_state.has_overtaken(new_state, stamp):
+                        return new_state
+                    sent_parts = new_state.parts_of(stamp)
+            await self._pause(bucket.name, deadline, is_sent=bool(sent_parts))
+            bucket = await read()
 
     async def claim(self, name: str, op: BucketClaim) -> str | None:
         """Request the lease on a bucket's next change. Return the granting node, or None if
@@ -115,26 +115,26 @@ class BucketBallots:
 
     def grant(self, op: BucketClaim) -> BucketClaimReply:
         """Handle `BucketClaim`: grant or deny a lease."""
-        known = self.register.table.get(op.name)
-        new = known.generation < op.generation and self._claims.grant(
+        bucket = self.register.table.get(op.name)
+        is_granted = bucket.generation < op.generation and self._claims.grant(
             op.name, op.generation, op.request, self.clock.seconds()
         )
-        return BucketClaimReply(self.view.name, known, new)
+        return BucketClaimReply(self.view.name, bucket, is_granted)
 
-    def _stamp(self, known: Bucket) -> int:
+    def _stamp(self, bucket: Bucket) -> int:
         """Return a unique ballot above every ballot in the given bucket metadata."""
-        after = max(known.last_ballot, self._last.pop(known.name, 0))
-        least = self.stamps.tick(after=after)
-        own = sum(member.name < self.view.name for member in self.view.members())
-        stamp = least + (own - least) % STAMP_CLASSES
+        last_ballot = max(bucket.last_ballot, self._last.pop(bucket.name, 0))
+        min_stamp = self.stamps.tick(after=last_ballot)
+        member_index = sum(member.name < self.view.name for member in self.view.members())
+        stamp = min_stamp + (member_index - min_stamp) % STAMP_CLASSES
         self.stamps.observe(stamp)
         if stamp > self.stamps.hybrid.last:
-            self._last[known.name] = stamp
+            self._last[bucket.name] = stamp
         return stamp
 
-    async def _pause(self, name: str, until: float, *, is_sent: bool) -> None:
+    async def _pause(self, name: str, deadline: float, *, is_sent: bool) -> None:
         """Back off after a conflict. Raise `NotReady` if no time is left for another ballot."""
-        if self.clock.seconds() + 2 * PAUSE_S[1] >= until:
+        if self.clock.seconds() + 2 * PAUSE_S[1] >= deadline:
             outcome = "may still take effect" if is_sent else "was not made"
             raise NotReady(
                 f"Other requests kept changing the bucket {name!r}, so this change {outcome}. Try "

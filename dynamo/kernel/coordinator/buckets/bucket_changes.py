@@ -121,14 +121,14 @@ class BucketCoordinator:
         if self.table.get(bucket.name).deleted_generations >= bucket.generation:
             raise NoSuchBucket(bucket.name)
 
-    def require_version(self, version: int, needs: str) -> None:
+    def require_version(self, version: int, message_start: str) -> None:
         """Raise `NotOffered` unless all members support protocol `version`.
 
-        `needs` begins the error message, as in "Mirrors need release 0.3".
+        `message_start` begins the error message, as in "Mirrors need release 0.3".
         """
-        if older := self.view.protocol.members_before(version):
-            hosts = ", ".join(hosts_of(older))
-            raise NotOffered(f"{needs} or later on all nodes. Upgrade {hosts}.")
+        if older_members := self.view.protocol.members_before(version):
+            hosts = ", ".join(hosts_of(older_members))
+            raise NotOffered(f"{message_start} or later on all nodes. Upgrade {hosts}.")
 
     async def latest(self, name: str) -> Bucket:
         """Read a bucket's metadata from a majority, even if it is deleted. Raises
@@ -140,8 +140,8 @@ class BucketCoordinator:
         if self.view.may_be_stale():
             await self.catch_up()
         names = {*(bucket.name for bucket in self.table.live.values()), *self.table.unstored}
-        known = map(self.table.get, sorted(names))
-        return [bucket for bucket in known if bucket.exists and not bucket.is_entry]
+        buckets = map(self.table.get, sorted(names))
+        return [bucket for bucket in buckets if bucket.exists and not bucket.is_entry]
 
     async def catch_up(self) -> None:
         """Refresh stale metadata from the other members. Raise `NotReady` if that fails."""
@@ -166,39 +166,43 @@ class BucketCoordinator:
         a new bucket. Raises `BucketExists`, `ClientLeft`, `TooManyBuckets`, `SettingsFull`,
         `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been deleted.
         """
-        until = self._deadline()
+        deadline = self._deadline()
         while True:
-            known = await self._latest(name, until, client_left)
-            if (done := earlier_stamp(known, attempt)) is not None:
-                if not known.exists:
+            bucket = await self._latest(name, deadline, client_left)
+            if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
+                if not bucket.exists:
                     report_replaced(attempt)
-                return await self._replay_response(known, done, until)
-            if known.exists:
+                return await self._replay_response(bucket, applied_stamp, deadline)
+            if bucket.exists:
                 if not change:
                     raise BucketExists(name)
                 with suppress(NoSuchBucket):
                     edit = edit or (lambda _: properties)
-                    changed = await self._change(known, edit, attempt, until, client_left)
-                    return BucketClaimReply(self.view.name, changed, False)
+                    updated_bucket = await self._change(
+                        bucket, edit, attempt, deadline, client_left
+                    )
+                    return BucketClaimReply(self.view.name, updated_bucket, False)
                 continue  # The bucket was deleted meanwhile.
-            require_generation(known)
-            stamp = self._stamp(known)
-            may_have_rivals = not known.is_entry or name.startswith(CONTESTED)
-            intent = known.intend(stamp) if may_have_rivals else known
+            require_generation(bucket)
+            stamp = self._stamp(bucket)
+            may_have_rivals = not bucket.is_entry or name.startswith(CONTESTED)
+            intent = bucket.intend(stamp) if may_have_rivals else bucket
             # Use the hybrid clock, because the local wall clock may be behind.
             date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
-            wanted = _remember(intent.create(stamp, date_ms, properties), attempt, stamp)
-            self._check_limits(known, wanted)
-            claim = BucketClaim(name, wanted.generation, f"{self.view.name}/{stamp}")
+            new_state = _remember(intent.create(stamp, date_ms, properties), attempt, stamp)
+            self._check_limits(bucket, new_state)
+            claim = BucketClaim(name, new_state.generation, f"{self.view.name}/{stamp}")
             node = await self.ballots.claim(name, claim)
-            if node is not None and (not may_have_rivals or await self._announce(intent, until)):
+            if node is not None and (not may_have_rivals or await self._announce(intent, deadline)):
                 # Some members may now store this state. A retry with another state could create the
                 # bucket twice, so this request tries no other.
-                if (made := await self._publish_creation(known, wanted, until)) is None:
+                if (
+                    created_bucket := await self._publish_creation(bucket, new_state, deadline)
+                ) is None:
                     continue
-                if not wanted.is_entry:
+                if not new_state.is_entry:
                     self.tell(bucket_made(name, self.view.name))
-                return BucketClaimReply(node, made, True)
+                return BucketClaimReply(node, created_bucket, True)
             # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
 
@@ -207,15 +211,15 @@ class BucketCoordinator:
 
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
         """
-        until = self._deadline()
-        known = await self._latest(name, until, never_disconnects)
-        if not known.exists:
+        deadline = self._deadline()
+        bucket = await self._latest(name, deadline, never_disconnects)
+        if not bucket.exists:
             raise NoSuchBucket(name)
         await self._change(
-            known,
-            lambda old: BucketProperties(entry=edit(old.entry)),
+            bucket,
+            lambda properties: BucketProperties(entry=edit(properties.entry)),
             None,
-            until,
+            deadline,
             never_disconnects,
         )
 
@@ -232,14 +236,14 @@ class BucketCoordinator:
         `edit` maps the current properties to new texts by name ("" deletes), and may raise. Also
         raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet` and `ClientLeft`.
         """
-        until = self._deadline()
-        known = await self._latest(name, until, client_left)
-        if not known.exists:
+        deadline = self._deadline()
+        bucket = await self._latest(name, deadline, client_left)
+        if not bucket.exists:
             raise NoSuchBucket(name)
-        if earlier_stamp(known, attempt) is not None:
+        if earlier_stamp(bucket, attempt) is not None:
             # The earlier attempt may have reached only some members.
-            await self.register.publish(known, until)
-            return known
+            await self.register.publish(bucket, deadline)
+            return bucket
 
         async def derive(state: Bucket, stamp: int) -> Bucket:
             texts = edit(state.properties)
@@ -247,12 +251,12 @@ class BucketCoordinator:
             check_configuration_size(properties)
             # Only the documents get the new stamp. So a node of an earlier release, which has no
             # ballot, can change other properties at the same time.
-            changed = _remember(state.change(state.stamp, properties), attempt, stamp)
+            new_state = _remember(state.change(state.stamp, properties), attempt, stamp)
             if CLOSING not in texts:  # Deleting a bucket must work even at the limit.
-                self._check_limits(state, changed)
-            return changed
+                self._check_limits(state, new_state)
+            return new_state
 
-        return await self._change_by_ballot(known, derive, until, client_left)
+        return await self._change_by_ballot(bucket, derive, deadline, client_left)
 
     async def delete(
         self,
@@ -268,127 +272,137 @@ class BucketCoordinator:
         `require` checks the current state and may raise. Also raises `ClientLeft`, `NoSuchBucket`,
         `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been recreated.
         """
-        until = self._deadline()
-        known = await self._latest(name, until, client_left)
-        if (done := earlier_stamp(known, attempt)) is not None:
-            if known.exists:
+        deadline = self._deadline()
+        bucket = await self._latest(name, deadline, client_left)
+        if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
+            if bucket.exists:
                 report_replaced(attempt)
-            return await self._replay_response(known, done, until)
-        if not known.exists:
+            return await self._replay_response(bucket, applied_stamp, deadline)
+        if not bucket.exists:
             raise NoSuchBucket(name)
-        require(known)
-        stamp = self._stamp(known)
-        gone = _remember(self._deletion(known, stamp, 0 if purge else self.grace_s), attempt, stamp)
-        await self.register.publish(gone, until)
-        if not gone.is_entry:
+        require(bucket)
+        stamp = self._stamp(bucket)
+        deleted_state = _remember(
+            self._deletion(bucket, stamp, 0 if purge else self.grace_s), attempt, stamp
+        )
+        await self.register.publish(deleted_state, deadline)
+        if not deleted_state.is_entry:
             self.tell(bucket_deleted(name, self.view.name))
-            await self._purge_unwanted(gone, until)
-        return BucketClaimReply(self.view.name, gone, False)
+            await self._purge_unwanted(deleted_state, deadline)
+        return BucketClaimReply(self.view.name, deleted_state, False)
 
     def can_retain(self) -> bool:
         """Return True if all members support retaining deleted buckets for undelete."""
         return bool(self.table.retaining) or self.view.protocol.all_support(RETAINED_BUCKETS)
 
-    def _deletion(self, known: Bucket, stamp: int, grace_s: float) -> Bucket:
-        if known.is_entry or not self.can_retain():
-            return known.delete(stamp)
+    def _deletion(self, bucket: Bucket, stamp: int, grace_s: float) -> Bucket:
+        if bucket.is_entry or not self.can_retain():
+            return bucket.delete(stamp)
         # Even without a grace period, only consensus may free the data. A concurrent deletion may
         # have retained the bucket, and an undelete may follow that one.
         until_ms = self.stamps.wall_ms() + round(grace_s * 1000) if grace_s else 0
-        return retention.delete(known, stamp, until_ms)
+        return retention.delete(bucket, stamp, until_ms)
 
-    async def _purge_unwanted(self, gone: Bucket, until: float) -> None:
+    async def _purge_unwanted(self, deleted_state: Bucket, deadline: float) -> None:
         """Purge deleted buckets without a grace period or over the limit. `BucketExpiry`
         retries."""
-        chosen = retention.excess_of_name(gone) + [r for r in gone.retained if not r.until_ms]
+        victims = retention.excess_of_name(deleted_state) + [
+            r for r in deleted_state.retained if not r.until_ms
+        ]
         with suppress(QuorumNotMet, NotReady):
-            if chosen and any(each.until_ms for each in await self.purge(gone, chosen, until)):
-                why = "too many deleted buckets have this name"
-                self.tell(bucket_purged(gone.name, self.view.name, why, is_forced=True))
+            if victims and any(
+                retained.until_ms for retained in await self.purge(deleted_state, victims, deadline)
+            ):
+                reason = "too many deleted buckets have this name"
+                self.tell(bucket_purged(deleted_state.name, self.view.name, reason, is_forced=True))
 
     async def purge(
-        self, known: Bucket, chosen: Sequence[RetainedBucket], until: float
+        self, bucket: Bucket, victims: Sequence[RetainedBucket], deadline: float
     ) -> list[RetainedBucket]:
         """Purge these retained buckets by consensus. Return those that were not undeleted first."""
-        derive = partial(retention.purge, generations={each.generation for each in chosen})
-        stored = (await self.consensus.decide(known, derive, until)).stored_buckets()
-        return [each for each in chosen if each.bucket.bucket_id not in stored]
+        derive = partial(retention.purge, generations={retained.generation for retained in victims})
+        stored_buckets = (await self.consensus.decide(bucket, derive, deadline)).stored_buckets()
+        return [retained for retained in victims if retained.bucket.bucket_id not in stored_buckets]
 
-    async def _publish_creation(self, known: Bucket, wanted: Bucket, until: float) -> Bucket | None:
+    async def _publish_creation(
+        self, bucket: Bucket, new_state: Bucket, deadline: float
+    ) -> Bucket | None:
         """Replicate and return a new bucket. Return None if a concurrent undelete won the name."""
-        if not known.retained:
-            await self.register.publish(wanted, until)
-            return wanted
+        if not bucket.retained:
+            await self.register.publish(new_state, deadline)
+            return new_state
 
         def derive(state: Bucket) -> Bucket:
-            return state if is_taken(state) else state.merge(wanted)
+            return state if is_taken(state) else state.merge(new_state)
 
         def is_taken(state: Bucket) -> bool:
             return any(
-                each.generation == wanted.generation and each.data_generation
-                for each in (state, *state.stored_buckets().values())
+                other_state.generation == new_state.generation and other_state.data_generation
+                for other_state in (state, *state.stored_buckets().values())
             )
 
-        decided = await self.consensus.decide(known, derive, until)
-        return None if is_taken(decided) else wanted.with_vote(decided.vote)
+        decided_state = await self.consensus.decide(bucket, derive, deadline)
+        return None if is_taken(decided_state) else new_state.with_vote(decided_state.vote)
 
     async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
         """Recreate a deleted bucket if `is_needed(state)`, and return its current state."""
-        until = self._deadline()
-        known = await self.register.latest(name, until)
-        if known.exists or not is_needed(known):
-            return known
-        restored = known.restore()
-        await self._copy_permissions(known.bucket_id, restored.bucket_id)
-        if await self._publish_creation(known, restored, until) is None:
-            return await self.register.latest(name, until)
+        deadline = self._deadline()
+        bucket = await self.register.latest(name, deadline)
+        if bucket.exists or not is_needed(bucket):
+            return bucket
+        restored_bucket = bucket.restore()
+        await self._copy_permissions(bucket.bucket_id, restored_bucket.bucket_id)
+        if await self._publish_creation(bucket, restored_bucket, deadline) is None:
+            return await self.register.latest(name, deadline)
         log.warn(
             "Bucket {name} was recreated. After its deletion, clients stored files in it through "
             "nodes that were partitioned from the majority.",
             name=repr(name),
         )
         self.tell(bucket_made(name, self.view.name))
-        return restored
+        return restored_bucket
 
-    async def _copy_permissions(self, gone: bytes, restored: bytes) -> None:
-        """Copy permissions from the deleted bucket id `gone` to the recreated one, `restored`.
+    async def _copy_permissions(self, old_id: bytes, new_id: bytes) -> None:
+        """Copy permissions from the deleted bucket id `old_id` to the recreated one, `new_id`.
 
         A permission that already has an entry is skipped, because it may have been revoked.
         """
         table = self.table
-        for permission in table.list_permissions(gone):
+        for permission in table.list_permissions(old_id):
             # Revoking a key does not remove its permissions in purged buckets.
             holder = await self.latest(holder_of_permission(permission.name))
             is_revoked = permission.stamp < (holder.stamp if holder.deleted else holder.since)
-            entry = permission.name.replace(gone.hex(), restored.hex(), 1)
+            entry = permission.name.replace(old_id.hex(), new_id.hex(), 1)
             if not is_revoked and not table.get(entry).generation:
                 with suppress(BucketExists):
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 
-    def _check_limits(self, known: Bucket, wanted: Bucket) -> None:
-        self.limits.require_capacity(self.table.live, self.table.sizes, known, wanted)
+    def _check_limits(self, bucket: Bucket, new_state: Bucket) -> None:
+        self.limits.require_capacity(self.table.live, self.table.sizes, bucket, new_state)
 
-    async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
+    async def _latest(self, name: str, deadline: float, client_left: Callable[[], bool]) -> Bucket:
         """Read a bucket's metadata, and raise `ClientLeft` if the client has disconnected.
 
         After a long process pause, an abandoned request must not change newer state.
         """
-        known = await self.register.latest(name, until, queries_all=True)
+        bucket = await self.register.latest(name, deadline, queries_all=True)
         require_client(client_left)
-        return known
+        return bucket
 
-    async def _replay_response(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
-        """Republish a change that was applied at timestamp `done`, and repeat its response."""
-        await self.register.publish(known, until)
-        is_new = wall_ms_of(done) == known.created_ms
-        return BucketClaimReply(self.view.name, known, is_new)
+    async def _replay_response(
+        self, bucket: Bucket, applied_stamp: int, deadline: float
+    ) -> BucketClaimReply:
+        """Republish a change that was applied at `applied_stamp`, and repeat its response."""
+        await self.register.publish(bucket, deadline)
+        is_new = wall_ms_of(applied_stamp) == bucket.created_ms
+        return BucketClaimReply(self.view.name, bucket, is_new)
 
     async def _change(
         self,
-        known: Bucket,
+        bucket: Bucket,
         edit: Callable[[BucketProperties], BucketProperties],
         attempt: Attempt | None,
-        until: float,
+        deadline: float,
         client_left: Callable[[], bool],
     ) -> Bucket:
         """Apply `edit` to a bucket's properties, preserving its owner and configuration documents.
@@ -398,73 +412,75 @@ class BucketCoordinator:
         """
 
         async def derive(state: Bucket, stamp: int) -> Bucket:
-            before = state.properties
-            wanted = msgspec.structs.replace(
-                edit(before), owner=before.owner, documents=before.documents
+            old_properties = state.properties
+            new_properties = msgspec.structs.replace(
+                edit(old_properties), owner=old_properties.owner, documents=old_properties.documents
             )
-            await self._require_copies(state, wanted)
-            changed = state.change(state.stamp if wanted == before else stamp, wanted)
-            return _remember(changed, attempt, stamp)
+            await self._require_copies(state, new_properties)
+            changed_state = state.change(
+                state.stamp if new_properties == old_properties else stamp, new_properties
+            )
+            return _remember(changed_state, attempt, stamp)
 
         # The secret and the policy of a key share an entry. One change must not undo the other.
-        if not known.is_entry or known.name.startswith(ACCESS_KEY_PREFIX):
-            return await self._change_by_ballot(known, derive, until, client_left)
+        if not bucket.is_entry or bucket.name.startswith(ACCESS_KEY_PREFIX):
+            return await self._change_by_ballot(bucket, derive, deadline, client_left)
         # Other entries are replaced as a whole, so the later of two changes may simply win.
-        wanted = await derive(known, self._stamp(known))
-        await self.register.publish(wanted, until)
-        return wanted
+        new_state = await derive(bucket, self._stamp(bucket))
+        await self.register.publish(new_state, deadline)
+        return new_state
 
     async def _change_by_ballot(
-        self, known: Bucket, derive: Derive, until: float, client_left: Callable[[], bool]
+        self, bucket: Bucket, derive: Derive, deadline: float, client_left: Callable[[], bool]
     ) -> Bucket:
-        read = partial(self._latest, known.name, until, client_left)
-        return await self.ballots.change(known, derive, until, read)
+        read = partial(self._latest, bucket.name, deadline, client_left)
+        return await self.ballots.change(bucket, derive, deadline, read)
 
-    async def _require_copies(self, known: Bucket, properties: BucketProperties) -> None:
+    async def _require_copies(self, bucket: Bucket, properties: BucketProperties) -> None:
         """Raise `NotReady` if the replication factor would drop while a member recovers a lost
         disk.
 
         The replicas that it recovers from would be cleaned up.
         """
-        before = known.properties.n or self.defaults.n
-        after = properties.n or self.defaults.n
-        if after >= before:
+        old_n = bucket.properties.n or self.defaults.n
+        new_n = properties.n or self.defaults.n
+        if new_n >= old_n:
             return
         await self.view.refresh()
-        recovering = [m.name for m in self.view.members() if m.refill is not None]
-        if recovering:
+        recovering_names = [m.name for m in self.view.members() if m.refill is not None]
+        if recovering_names:
             raise NotReady(
-                f"{' and '.join(recovering)} must first recover lost data and may need all "
+                f"{' and '.join(recovering_names)} must first recover lost data and may need all "
                 "replicas. Lower the replication factor afterwards. `dynamo status` shows the "
                 "progress."
             )
 
-    async def _announce(self, intent: Bucket, until: float) -> bool:
+    async def _announce(self, intent: Bucket, deadline: float) -> bool:
         """Record a creation intent on a majority. Return False if the bucket was created
         meanwhile."""
-        return (await self.register.spread(intent, until)).generation == intent.generation
+        return (await self.register.spread(intent, deadline)).generation == intent.generation
 
-    def _stamp(self, known: Bucket) -> int:
-        return self.stamps.tick(after=known.last_stamp)
+    def _stamp(self, bucket: Bucket) -> int:
+        return self.stamps.tick(after=bucket.last_stamp)
 
     def _deadline(self) -> float:
         return self.clock.seconds() + self.defaults.timeout
 
 
-def require_generation(known: Bucket) -> None:
+def require_generation(bucket: Bucket) -> None:
     """Raise `BadRequest` if the bucket name has been created `GENERATIONS_MAX` times."""
-    if known.generation == GENERATIONS_MAX:
+    if bucket.generation == GENERATIONS_MAX:
         raise BadRequest(
             "bucket_name_used_up",
-            f"This name is used up, because {describe_name(known.name)} was created "
+            f"This name is used up, because {describe_name(bucket.name)} was created "
             f"{GENERATIONS_MAX} times. Use another name.",
         )
 
 
-def earlier_stamp(known: Bucket, attempt: Attempt | None) -> int | None:
+def earlier_stamp(bucket: Bucket, attempt: Attempt | None) -> int | None:
     """Return the timestamp at which this idempotent request was already applied, or None."""
-    return None if attempt is None else dict(known.changes).get(attempt.write)
+    return None if attempt is None else dict(bucket.changes).get(attempt.write)
 
 
-def _remember(wanted: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
-    return wanted if attempt is None else wanted.with_change(attempt.write, stamp)
+def _remember(bucket: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
+    return bucket if attempt is None else bucket.with_change(attempt.write, stamp)

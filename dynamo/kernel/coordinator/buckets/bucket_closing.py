@@ -56,7 +56,7 @@ class BucketClosing:
         `BucketCoordinator.delete`.
         """
 
-        def reject(known: Bucket) -> None:
+        def reject(bucket: Bucket) -> None:
             raise NotReady(f"The bucket {name!r} was created during this request. Try again.")
 
         if not await self._needs_closing(name, refusal, attempt):
@@ -65,29 +65,29 @@ class BucketClosing:
             )
         # The marker is the current time plus jitter, which identifies this request and gives its
         # age.
-        mine = str(self.replicas.wall_ms() + self.replicas.rng.randrange(1000))
-        until = self.clock.seconds() + CLOSING_S / 2
+        marker = str(self.replicas.wall_ms() + self.replicas.rng.randrange(1000))
+        deadline = self.clock.seconds() + CLOSING_S / 2
 
         def require_closed(properties: BucketProperties) -> None:
-            if properties.document(CLOSING) != mine or self.clock.seconds() > until:
+            if properties.document(CLOSING) != marker or self.clock.seconds() > deadline:
                 raise NotReady(f"Deleting the bucket {name!r} was interrupted. Try again.")
 
         def announce_deletion(properties: BucketProperties) -> Mapping[str, str]:
             require_closed(properties)
-            return {CLOSING: mine, DELETION: mine}
+            return {CLOSING: marker, DELETION: marker}
 
         def reopen(properties: BucketProperties) -> Mapping[str, str]:
-            return {CLOSING: ""} if properties.document(CLOSING) == mine else {}
+            return {CLOSING: ""} if properties.document(CLOSING) == marker else {}
 
         await self.buckets.change_documents(
-            name, lambda _: {CLOSING: mine}, client_left=client_left
+            name, lambda _: {CLOSING: marker}, client_left=client_left
         )
         try:
             await self._require_empty(name, refusal)
             await self.buckets.change_documents(name, announce_deletion, client_left=client_left)
             return await self.buckets.delete(
                 name,
-                require=lambda known: require_closed(known.properties),
+                require=lambda bucket: require_closed(bucket.properties),
                 purge=True,
                 attempt=attempt,
                 client_left=client_left,
@@ -113,17 +113,17 @@ class BucketClosing:
         return True
 
     async def _require_empty(self, name: str, refusal: Exception) -> None:
-        async def find(merged: MergedScan) -> None:
-            records = SkippingScan(merged, TOMBSTONES, is_bounded=True)
-            while (found := await records.next()) is not None:
-                if version_id_of(found[0].decode()) and found[1].siblings():
+        async def reject_any_file(scan: MergedScan) -> None:
+            records = SkippingScan(scan, TOMBSTONES, is_bounded=True)
+            while (entry := await records.next()) is not None:
+                if version_id_of(entry[0].decode()) and entry[1].siblings():
                     raise refusal
 
         bucket = await self.replicas.find_bucket(name)
         quorum = self.replicas.quorum_for(bucket, STRICT, "listing")
-        first = Scan(bucket.bucket_id, b"", b"", FETCH, quorum.strict)
+        first_request = Scan(bucket.bucket_id, b"", b"", FETCH, quorum.strict)
         with self.replicas.in_flight.work():
-            await self.replicas.scanner.scan(quorum, first, find)
+            await self.replicas.scanner.scan(quorum, first_request, reject_any_file)
 
     async def require_open(self, bucket: Bucket) -> None:
         """Raise `NotReady` if a bucket is closing, so that a write must not be acknowledged.
@@ -134,11 +134,11 @@ class BucketClosing:
         if view.may_lack_metadata():
             await view.require_metadata(needs_tcp=True)
             self.replicas.require_joined()
-        known = self.buckets.table.get(bucket.name)
-        if known.generation != bucket.generation:
+        local_state = self.buckets.table.get(bucket.name)
+        if local_state.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)
-        text = known.properties.document(CLOSING)
-        if not text or int(text) < self.replicas.wall_ms() - OLD_MS:
+        marker = local_state.properties.document(CLOSING)
+        if not marker or int(marker) < self.replicas.wall_ms() - OLD_MS:
             self._blocked_since.pop(bucket.name, None)
             return
         now = self.clock.seconds()
@@ -147,9 +147,9 @@ class BucketClosing:
             and next(iter(self._blocked_since.values()))[1] < now - OLD_MS / 1000
         ):
             del self._blocked_since[next(iter(self._blocked_since))]  # This bucket was deleted.
-        if self._blocked_since.get(bucket.name, ("", 0.0))[0] != text:
+        if self._blocked_since.get(bucket.name, ("", 0.0))[0] != marker:
             self._blocked_since.pop(bucket.name, None)
-            self._blocked_since[bucket.name] = (text, now)
+            self._blocked_since[bucket.name] = (marker, now)
         if now < self._blocked_since[bucket.name][1] + CLOSING_S:
             raise NotReady(
                 f"Writes to the bucket {bucket.name!r} are blocked while a delete request checks "

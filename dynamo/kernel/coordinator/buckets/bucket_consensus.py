@@ -30,35 +30,37 @@ class BucketConsensus:
     rng: Random
 
     async def decide(
-        self, known: Bucket, derive: Callable[[Bucket], Bucket], until: float
+        self, bucket: Bucket, derive: Callable[[Bucket], Bucket], deadline: float
     ) -> Bucket:
         """Reach consensus on `derive(current state)`, publish it and return it.
 
         `derive` may raise, and must accept its own result. Raises `QuorumNotMet` or `NotReady` at
-        the deadline `until`.
+        the `deadline`.
         """
         register = self.register
         clock = self.register.clock
         while True:
-            ballot = (known.vote.promised[0] + 1, self.rng.randbytes(16))
-            known = await register.spread(known.with_vote(BucketVote(ballot)), until)
-            if known.vote.promised == ballot:
-                earlier = known.vote.proposal
-                if earlier is not None and revives_purged_data(known, earlier):
-                    earlier = None  # An older release has deleted the bucket without retention.
-                proposal = earlier or replace(derive(known), vote=BucketVote())
+            ballot = (bucket.vote.promised[0] + 1, self.rng.randbytes(16))
+            bucket = await register.spread(bucket.with_vote(BucketVote(ballot)), deadline)
+            if bucket.vote.promised == ballot:
+                earlier_proposal = bucket.vote.proposal
+                if earlier_proposal is not None and revives_purged_data(bucket, earlier_proposal):
+                    earlier_proposal = (
+                        None  # An older release has deleted the bucket without retention.
+                    )
+                proposal = earlier_proposal or replace(derive(bucket), vote=BucketVote())
                 vote = BucketVote(ballot, ballot, proposal)
-                known = await register.spread(known.with_vote(vote), until)
-                if known.vote.promised == ballot:
-                    known = known.merge(proposal).with_vote(BucketVote(ballot, ballot))
-                    await register.publish(known, until)
-                    if earlier is None:
-                        return known
+                bucket = await register.spread(bucket.with_vote(vote), deadline)
+                if bucket.vote.promised == ballot:
+                    bucket = bucket.merge(proposal).with_vote(BucketVote(ballot, ballot))
+                    await register.publish(bucket, deadline)
+                    if earlier_proposal is None:
+                        return bucket
                     continue
-            if clock.seconds() + 2 * PAUSE_S[1] >= until:
+            if clock.seconds() + 2 * PAUSE_S[1] >= deadline:
                 raise NotReady(
-                    f"Other requests kept changing the bucket {known.name!r}. This change may "
+                    f"Other requests kept changing the bucket {bucket.name!r}. This change may "
                     "still take effect. Try again."
                 )
             await deferLater(clock, self.rng.uniform(*PAUSE_S))  # type: ignore[arg-type]
-            known = known.merge(register.table.get(known.name))
+            bucket = bucket.merge(register.table.get(bucket.name))

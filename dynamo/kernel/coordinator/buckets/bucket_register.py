@@ -2,7 +2,7 @@
 
 This is the ABD register (Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in Message-Passing
 Systems", 1995), with a merge in place of timestamp comparison. Each host has one vote. Deadlines
-(`until`) are reactor times.
+are reactor times.
 
 Members serve clients from their local table, so one that misses a write is notified over gossip and
 catches up before it serves again.
@@ -66,47 +66,56 @@ class BucketRegister:
     _revalidations: SingleFlight[tuple[str, int], Bucket] = attrs.field(factory=SingleFlight)
     _revalidations_sent: int = 0
 
-    async def fit(self, known: Bucket, wanted: Bucket) -> Bucket:
-        """Adapt the new state `wanted` to what members of older releases can store."""
-        return wanted if self.older is None else await self.older.fit_bucket(known, wanted)
+    async def fit(self, old_state: Bucket, new_state: Bucket) -> Bucket:
+        """Adapt `new_state` to what members of older releases can store."""
+        return (
+            new_state if self.older is None else await self.older.fit_bucket(old_state, new_state)
+        )
 
-    async def latest(self, name: str, until: float, *, queries_all: bool = False) -> Bucket:
+    async def latest(self, name: str, deadline: float, *, queries_all: bool = False) -> Bucket:
         """Read a bucket's metadata from a majority, writing it back if replicas differ.
 
         `queries_all` queries all members at once, so that an unresponsive one adds no delay. Raises
-        `QuorumNotMet` at `until` or after `READ_S`.
+        `QuorumNotMet` at `deadline` or after `READ_S`.
         """
-        me = self.view.name
-        poll = _Poll(self.clock)
-        until = min(until, self._now() + READ_S)
+        local_name = self.view.name
+        requests = _Poll(self.clock)
+        deadline = min(deadline, self._now() + READ_S)
         quorums = self._quorums()
-        live = [n for n in self._members(name) if n != me and not self._is_down(n)]
-        live.sort(key=self.view.is_healthy, reverse=True)
-        first = len(live) if queries_all else majority(len(live))
-        for asked, seconds in ((live[:first], STRAGGLER_TIMEOUT_S), (live[first:], READ_S)):
-            for node in asked:
+        live_members = [n for n in self._members(name) if n != local_name and not self._is_down(n)]
+        live_members.sort(key=self.view.is_healthy, reverse=True)
+        first_count = len(live_members) if queries_all else majority(len(live_members))
+        for nodes, timeout_s in (
+            (live_members[:first_count], STRAGGLER_TIMEOUT_S),
+            (live_members[first_count:], READ_S),
+        ):
+            for node in nodes:
                 call = self.view.replica(node).call(BucketRead(name))
-                poll.ask(node, call.addTimeout(READ_S, self.clock))
-            left = max(until - self._now(), 0.0)
-            await poll.wait(min(seconds, left), lambda: quorums.is_met({me, *poll.answers}))
-            if quorums.is_met({me, *poll.answers}):
+                requests.ask(node, call.addTimeout(READ_S, self.clock))
+            remaining_s = max(deadline - self._now(), 0.0)
+            await requests.wait(
+                min(timeout_s, remaining_s), lambda: quorums.is_met({local_name, *requests.answers})
+            )
+            if quorums.is_met({local_name, *requests.answers}):
                 break
         else:
-            answered = quorums.shortfall({me, *poll.answers})
-            raise _quorum_error("look-up", name, answered, poll.describe_failures())
-        for reply in poll.answers.values():
+            shortfall = quorums.shortfall({local_name, *requests.answers})
+            raise _quorum_error("look-up", name, shortfall, requests.describe_failures())
+        for reply in requests.answers.values():
             self.stamps.observe(reply.stamp)
-        states = [self.table.stored(name), *(_state(name, r) for r in poll.answers.values())]
-        latest = _merged(states)
-        if any(state != latest for state in states):
+        states = [self.table.stored(name), *(_state(name, r) for r in requests.answers.values())]
+        latest_state = _merged(states)
+        if any(state != latest_state for state in states):
             # The write-back may reveal a competing creation that is still in flight.
-            found = await self.spread(latest, self._now() + READ_S)
-            if found.generation == latest.generation and INTENT in dict(found.changes):
-                return latest.intend(dict(found.changes)[INTENT])
-        return latest
+            merged_state = await self.spread(latest_state, self._now() + READ_S)
+            if merged_state.generation == latest_state.generation and INTENT in dict(
+                merged_state.changes
+            ):
+                return latest_state.intend(dict(merged_state.changes)[INTENT])
+        return latest_state
 
     def revalidate(self, name: str) -> Deferred[Bucket]:
-        """Like `latest`, but the callers of one reactor iteration share the read.
+        """Like `read_latest`, but the callers of one reactor iteration share the read.
 
         None joins a read that has been sent, because it could miss a change that precedes the call.
         """
@@ -119,151 +128,170 @@ class BucketRegister:
         key = (name, self._revalidations_sent)
         return self._revalidations.run(key, lambda: Deferred.fromCoroutine(read()))
 
-    async def merge_majority(self, until: float) -> None:
+    async def merge_majority(self, deadline: float) -> None:
         """Merge a majority's bucket tables into the local one. Raises `QuorumNotMet`."""
-        poll = Poll[str, None](self.clock)
+        requests = Poll[str, None](self.clock)
         quorums = self._quorums()
-        me = self.view.name
+        local_name = self.view.name
         for node in self._members(""):
-            if node != me and not self._is_down(node):
+            if node != local_name and not self._is_down(node):
                 has_ranges = self.view.protocol.version_of(node) >= BUCKET_RANGES
                 sync = BucketSync(self.table, self.view.replica(node), self.clock, has_ranges)
-                poll.ask(node, Deferred.fromCoroutine(sync.pull()))
-        await poll.wait(max(until - self._now(), 0.0), lambda: quorums.is_met({me, *poll.answers}))
-        if not quorums.is_met({me, *poll.answers}):
-            answered = quorums.shortfall({me, *poll.answers})
-            raise QuorumNotMet("list of all buckets", *answered, poll.describe_failures())
+                requests.ask(node, Deferred.fromCoroutine(sync.pull()))
+        await requests.wait(
+            max(deadline - self._now(), 0.0),
+            lambda: quorums.is_met({local_name, *requests.answers}),
+        )
+        if not quorums.is_met({local_name, *requests.answers}):
+            shortfall = quorums.shortfall({local_name, *requests.answers})
+            raise QuorumNotMet("list of all buckets", *shortfall, requests.describe_failures())
 
-    async def spread(self, bucket: Bucket, until: float) -> Bucket:
+    async def spread(self, bucket: Bucket, deadline: float) -> Bucket:
         """Replicate a ballot or a read's write-back to a majority, and return the merged replies.
 
-        It must contain no new client-visible change. Raises `QuorumNotMet` at the deadline `until`.
+        It must contain no new client-visible change. Raises `QuorumNotMet` at the `deadline`.
         """
-        self._require_time(bucket, until)
-        poll = _Poll(self.clock)
-        lacking = await self._write_majority(bucket, poll, until)
-        if lacking is not None:
-            raise _quorum_error("look-up", bucket.name, *lacking)
-        theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
-        return _merged([bucket, self.table.get(bucket.name), *theirs])
+        self._require_time(bucket, deadline)
+        requests = _Poll(self.clock)
+        failure = await self._write_majority(bucket, requests, deadline)
+        if failure is not None:
+            raise _quorum_error("look-up", bucket.name, *failure)
+        peer_states = (_state(bucket.name, reply) for reply in requests.answers.values())
+        return _merged([bucket, self.table.get(bucket.name), *peer_states])
 
-    async def publish(self, bucket: Bucket, until: float) -> Bucket:
+    async def publish(self, bucket: Bucket, deadline: float) -> Bucket:
         """Write new bucket metadata to all members. Return it merged with a majority's states.
 
         On return it is durable on a majority, and every other live member has it or knows that it
-        is stale. Raises `QuorumNotMet` at the deadline `until`.
+        is stale. Raises `QuorumNotMet` at the `deadline`.
         """
         bucket = await self.fit(self.table.get(bucket.name), bucket)
-        self._require_time(bucket, until)
-        poll = _Poll(self.clock)
-        lacking = await self._write_majority(bucket, poll, until)
-        if lacking is not None:
-            answered, why = lacking
+        self._require_time(bucket, deadline)
+        requests = _Poll(self.clock)
+        failure = await self._write_majority(bucket, requests, deadline)
+        if failure is not None:
+            shortfall, reason = failure
             raise _quorum_error(
-                "change", bucket.name, answered, f"{why}; the change may still take effect"
+                "change", bucket.name, shortfall, f"{reason}; the change may still take effect"
             )
-        held = _merged([bucket, *(_state(bucket.name, reply) for reply in poll.answers.values())])
-        await self._notify_stragglers(poll)
-        return held
+        merged_state = _merged(
+            [bucket, *(_state(bucket.name, reply) for reply in requests.answers.values())]
+        )
+        await self._notify_stragglers(requests)
+        return merged_state
 
     def pass_on(self, op: BucketForward) -> Deferred[BucketsReply]:
         """Relay bucket metadata to a member that the sender cannot reach directly."""
 
-        def late(result: Any, seconds: float) -> Any:
+        def on_timeout(result: Any, seconds: float) -> Any:
             raise PeerUnreachable(op.to, f"did not respond for {seconds:g} s")
 
         response = self.view.replica(op.to).call(BucketMerge((op.bucket,)))
-        return response.addTimeout(READ_S, self.clock, late)
+        return response.addTimeout(READ_S, self.clock, on_timeout)
 
     def ranking(self, name: str) -> list[str]:
         """Return the voting members in the preference order for this bucket name."""
         ring = self.view.ring
         return list(map(host_of, ring.ranking(ring.partition(NAMESPACE, name.encode()))))
 
-    def _require_time(self, bucket: Bucket, until: float) -> None:
-        if self._now() >= until:
+    def _require_time(self, bucket: Bucket, deadline: float) -> None:
+        if self._now() >= deadline:
             # This process may have been stopped for hours, and the client has given up long ago.
-            why = "this node took too long, so nothing was changed"
-            raise _quorum_error("change", bucket.name, self._quorums().shortfall(frozenset()), why)
+            reason = "this node took too long, so nothing was changed"
+            raise _quorum_error(
+                "change", bucket.name, self._quorums().shortfall(frozenset()), reason
+            )
 
     async def _write_majority(
-        self, bucket: Bucket, poll: _Poll, until: float
+        self, bucket: Bucket, requests: _Poll, deadline: float
     ) -> tuple[tuple[int, int], str] | None:
         """Send bucket metadata to all members, and wait until a majority has stored it.
 
-        Return None on success, or ((stored, needed), reason) at `until`. `poll` collects the
+        Return None on success, or ((stored, needed), reason) at `deadline`. `requests` collects the
         replies.
         """
         # Store a bucket deletion locally last. Otherwise a coordinator that crashed before
         # replicating it would later delete files written meanwhile. System entries have no files.
-        me = self.view.name
-        is_last = bucket.deleted and not bucket.is_entry
+        local_name = self.view.name
+        stores_locally_last = bucket.deleted and not bucket.is_entry
 
-        def is_met(*more: str) -> bool:
-            return self._quorums().is_met({*poll.answers, *more})
+        def is_met(*extra_names: str) -> bool:
+            return self._quorums().is_met({*requests.answers, *extra_names})
 
         def is_own_copy_due() -> bool:
-            is_tried = me in poll.open or me in poll.answers or me in poll.errors
-            return not is_tried and (not is_last or is_met(me))
+            is_tried = (
+                local_name in requests.open
+                or local_name in requests.answers
+                or local_name in requests.errors
+            )
+            return not is_tried and (not stores_locally_last or is_met(local_name))
 
         while True:
             if is_own_copy_due():
-                poll.ask(me, self.view.replica(me).call(BucketMerge((bucket,))))
+                requests.ask(local_name, self.view.replica(local_name).call(BucketMerge((bucket,))))
             # This process may have been stopped in the loop. Then the client has given up.
-            for name in self._others() if self._now() < until else ():
-                is_sent = name in poll.open or name in poll.answers
+            for name in self._others() if self._now() < deadline else ():
+                is_sent = name in requests.open or name in requests.answers
                 if not is_sent and not self._is_down(name):
-                    pause = RETRY_S if name in poll.errors else 0.0
-                    poll.ask(
+                    delay_s = RETRY_S if name in requests.errors else 0.0
+                    requests.ask(
                         name,
-                        Deferred.fromCoroutine(self._send_with_retries(name, bucket, until, pause)),
+                        Deferred.fromCoroutine(
+                            self._send_with_retries(name, bucket, deadline, delay_s)
+                        ),
                     )
             if is_met():
-                await self._apply_locally(bucket, poll)
+                await self._apply_locally(bucket, requests)
                 return None
-            if self._now() >= until:
-                why = poll.describe_failures() or "the other members are down"
-                return self._quorums().shortfall({*poll.answers, me}), why
-            pause = min(RETRY_S, until - self._now())
-            if poll.open:
-                await poll.wait(pause, lambda: is_met() or is_own_copy_due())
+            if self._now() >= deadline:
+                reason = requests.describe_failures() or "the other members are down"
+                return self._quorums().shortfall({*requests.answers, local_name}), reason
+            wait_s = min(RETRY_S, deadline - self._now())
+            if requests.open:
+                await requests.wait(wait_s, lambda: is_met() or is_own_copy_due())
             else:  # Nobody is left to ask until a member comes back.
-                await deferLater(self.clock, pause)  # type: ignore[arg-type]
+                await deferLater(self.clock, wait_s)  # type: ignore[arg-type]
 
-    async def _apply_locally(self, bucket: Bucket, poll: _Poll) -> None:
+    async def _apply_locally(self, bucket: Bucket, requests: _Poll) -> None:
         """Apply committed metadata locally, in memory if the disk fails."""
-        held = self.table.get(bucket.name)
-        if held.merge(bucket) != held:
-            await poll.wait(STRAGGLER_TIMEOUT_S, lambda: self.view.name not in poll.open)
+        local_state = self.table.get(bucket.name)
+        if local_state.merge(bucket) != local_state:
+            await requests.wait(STRAGGLER_TIMEOUT_S, lambda: self.view.name not in requests.open)
             self.table.hold([bucket])
 
-    async def _notify_stragglers(self, poll: _Poll) -> None:
+    async def _notify_stragglers(self, requests: _Poll) -> None:
         """Wait briefly for the remaining members, then notify those that missed the write."""
 
-        def awaited() -> list[str]:
-            return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
+        def find_stragglers() -> list[str]:
+            return [
+                n
+                for n in sorted(requests.open)
+                if self.view.is_healthy(n) and n not in excluded_names
+            ]
 
-        refusing = {*poll.errors, self.view.name}
-        await poll.wait(max(STRAGGLER_TIMEOUT_S, self.view.patience_s()), lambda: not awaited())
-        for name in awaited():
+        excluded_names = {*requests.errors, self.view.name}
+        await requests.wait(
+            max(STRAGGLER_TIMEOUT_S, self.view.patience_s()), lambda: not find_stragglers()
+        )
+        for name in find_stragglers():
             self.view.report_request(name, False)
-        lacking = [name for name in self._others() if name not in poll.answers]
+        stale_members = [name for name in self._others() if name not in requests.answers]
         # If the client leaves, the reminders are cancelled, and that is no error.
-        await DeferredList([self.view.remind(name) for name in lacking], consumeErrors=True)
+        await DeferredList([self.view.remind(name) for name in stale_members], consumeErrors=True)
 
     async def _send_with_retries(
-        self, name: str, bucket: Bucket, until: float, pause: float
+        self, name: str, bucket: Bucket, deadline: float, delay_s: float
     ) -> BucketsReply:
-        """After `pause` seconds, send bucket metadata to one member, retrying until `until`.
+        """After `delay_s` seconds, send bucket metadata to one member, retrying until `deadline`.
 
         Every second attempt is relayed through another member, in case the direct route is broken.
         """
         attempts = 0
         timeout = FIRST_ATTEMPT_S
-        if pause:
-            await deferLater(self.clock, pause)  # type: ignore[arg-type]
+        if delay_s:
+            await deferLater(self.clock, delay_s)  # type: ignore[arg-type]
         while True:
-            if self._now() >= until:
+            if self._now() >= deadline:
                 raise PeerUnreachable(name, "did not receive the change in time", sent=attempts > 0)
             response = self._send_once(name, bucket, attempts)
             try:
@@ -271,7 +299,7 @@ class BucketRegister:
             except StorageFault:
                 raise
             except (DynamoError, TimeoutError):
-                if self._is_down(name) or self._now() + RETRY_S >= until:
+                if self._is_down(name) or self._now() + RETRY_S >= deadline:
                     raise
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
             attempts = attempts + 1
@@ -287,10 +315,10 @@ class BucketRegister:
 
     def _send_once(self, name: str, bucket: Bucket, attempts: int) -> Deferred[BucketsReply]:
         """Make one attempt to send bucket metadata to a member, directly or through a relay."""
-        others = [n for n in self.ranking(bucket.name) if n not in (name, self.view.name)]
-        others = [n for n in others if self.view.is_healthy(n)]
-        if attempts % 2 and others:
-            relay = others[attempts // 2 % len(others)]
+        relays = [n for n in self.ranking(bucket.name) if n not in (name, self.view.name)]
+        relays = [n for n in relays if self.view.is_healthy(n)]
+        if attempts % 2 and relays:
+            relay = relays[attempts // 2 % len(relays)]
             return self.view.replica(relay).call(BucketForward(name, bucket))
         return self.view.replica(name).call(BucketMerge((bucket,)))
 
@@ -302,8 +330,8 @@ class BucketRegister:
 
     def _members(self, name: str) -> list[str]:
         """Return the voting members, including those of both rings during a ring change."""
-        beside = () if self.view.second_ring is None else self.view.second_ring.hosts
-        return list(dict.fromkeys([*self.ranking(name), *beside]))
+        second_ring_hosts = () if self.view.second_ring is None else self.view.second_ring.hosts
+        return list(dict.fromkeys([*self.ranking(name), *second_ring_hosts]))
 
     def _quorums(self) -> JointQuorum:
         """Return the required quorum: a majority of the hosts in each active ring."""
@@ -312,8 +340,10 @@ class BucketRegister:
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))
 
 
-def _quorum_error(what: str, name: str, answered: tuple[int, int], why: str) -> QuorumNotMet:
-    return QuorumNotMet(f"{what} of {describe_name(name)}", *answered, why)
+def _quorum_error(
+    operation: str, name: str, shortfall: tuple[int, int], reason: str
+) -> QuorumNotMet:
+    return QuorumNotMet(f"{operation} of {describe_name(name)}", *shortfall, reason)
 
 
 def _state(name: str, reply: BucketsReply) -> Bucket:
@@ -321,7 +351,7 @@ def _state(name: str, reply: BucketsReply) -> Bucket:
 
 
 def _merged(states: Iterable[Bucket]) -> Bucket:
-    first, *others = states
-    for state in others:
-        first = first.merge(state)
-    return first
+    merged_state, *other_states = states
+    for state in other_states:
+        merged_state = merged_state.merge(state)
+    return merged_state

@@ -66,26 +66,36 @@ class BucketTotals:
         sizes = self._sizes
         if not sizes:
             return {}
-        owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
-        share = sum(owned.get(name, 0) for name in sizes) / max(sum(owned.values()), 1)
+        partition_counts = {
+            member.name: ring.partitions_owned(member.name) for member in ring.members
+        }
+        responding_share = sum(partition_counts.get(name, 0) for name in sizes) / max(
+            sum(partition_counts.values()), 1
+        )
         is_settled = (
-            sizes.keys() >= owned.keys() and self._are_complete and self.view.second_ring is None
+            sizes.keys() >= partition_counts.keys()
+            and self._are_complete
+            and self.view.second_ring is None
         )
         totals = {}
         for bucket in buckets:
             copies = min(bucket.properties.n or self.defaults.n, len(ring.hosts))
-            found = [each.get(bucket.bucket_id, (0, 0)) for each in sizes.values()]
-            files = sum(f for f, _ in found)
-            size = sum(s for _, s in found)
-            seen = max(copies * share, 1.0)
+            counters = [
+                member_sizes.get(bucket.bucket_id, (0, 0)) for member_sizes in sizes.values()
+            ]
+            files = sum(f for f, _ in counters)
+            size = sum(s for _, s in counters)
+            counted_copies = max(copies * responding_share, 1.0)
             total = BucketTotal(
-                round(files / seen), round(size / seen), is_settled and files % copies == 0
+                round(files / counted_copies),
+                round(size / counted_copies),
+                is_settled and files % copies == 0,
             )
             if has_versions(bucket.properties):
-                share_shown, is_counted = self._current_fraction(bucket.bucket_id)
-                shown = round(files * share_shown / seen)
+                current_fraction, is_counted = self._current_fraction(bucket.bucket_id)
+                current_files = round(files * current_fraction / counted_copies)
                 is_exact = total.exact and is_counted
-                total = VersionedTotal(shown, total.bytes, is_exact, total.objects)
+                total = VersionedTotal(current_files, total.bytes, is_exact, total.objects)
             totals[bucket.name] = total
         return totals
 
@@ -95,24 +105,24 @@ class BucketTotals:
 
         Members of release 0.3 do not count this, so their part is extrapolated.
         """
-        versions = hidden = 0
+        versions = hidden_versions = 0
         is_exact = True
         for name, sizes in self._sizes.items():
-            owned = sizes.get(bucket_id, (0, 0))[0]
-            counted = self._hidden[name].get(bucket_id)
-            if counted is not None:
-                versions = versions + owned
-                hidden = hidden + min(counted[0], owned)
-            is_exact &= not owned or (counted is not None and counted[1])
-        return 1 - hidden / max(versions, 1), is_exact
+            version_count = sizes.get(bucket_id, (0, 0))[0]
+            hidden_counter = self._hidden[name].get(bucket_id)
+            if hidden_counter is not None:
+                versions = versions + version_count
+                hidden_versions = hidden_versions + min(hidden_counter[0], version_count)
+            is_exact &= not version_count or (hidden_counter is not None and hidden_counter[1])
+        return 1 - hidden_versions / max(versions, 1), is_exact
 
     async def _refresh(self) -> None:
         """Refresh the cached counters from all healthy members."""
         view = self.view
         names = [member.name for member in view.ring.members if view.is_healthy(member.name)]
-        answers, _ = await ask_members(view, self.clock, names, BucketSizes(), TIMEOUT_S)
+        replies, _ = await ask_members(view, self.clock, names, BucketSizes(), TIMEOUT_S)
         # Index by bucket id, because quota checks look up one bucket among thousands.
-        self._sizes = {n: {row[0]: row[1:] for row in a.sizes} for n, a in answers.items()}
-        self._hidden = {n: {row[0]: row[1:] for row in a.hidden} for n, a in answers.items()}
-        self._are_complete = all(answer.complete for answer in answers.values())
+        self._sizes = {n: {row[0]: row[1:] for row in r.sizes} for n, r in replies.items()}
+        self._hidden = {n: {row[0]: row[1:] for row in r.hidden} for n, r in replies.items()}
+        self._are_complete = all(reply.complete for reply in replies.values())
         self._fresh_until = self.clock.seconds() + FRESH_S

@@ -23,10 +23,10 @@ class NoSuchDeletedBucket(CallersFault):
     http_status = 404
 
     def __init__(self, name: str, generation: int | None) -> None:
-        which = "" if generation is None else f" with id {generation}"
+        id_clause = "" if generation is None else f" with id {generation}"
         super().__init__(
-            f"No deleted bucket {name!r}{which} is retained. It may have been purged or undeleted. "
-            "`dynamo bucket ls --deleted` lists those that can be restored."
+            f"No deleted bucket {name!r}{id_clause} is retained. It may have been purged or "
+            "undeleted. `dynamo bucket ls --deleted` lists those that can be restored."
         )
 
 
@@ -39,8 +39,10 @@ class DeletedBuckets:
         self.replicas.require_joined()
         if self.replicas.view.may_be_stale():
             await self.replicas.buckets.catch_up()
-        found = (each for each in self.replicas.buckets.table.retained.values() if each.until_ms)
-        return sorted(found, key=lambda each: -each.stamp)
+        restorable_buckets = (
+            bucket for bucket in self.replicas.buckets.table.retained.values() if bucket.until_ms
+        )
+        return sorted(restorable_buckets, key=lambda bucket: -bucket.stamp)
 
     async def undelete(
         self,
@@ -56,29 +58,31 @@ class DeletedBuckets:
         a create.
         """
         buckets = self.replicas.buckets
-        known, until = await self._read(name, client_left)
-        if earlier_stamp(known, attempt) is not None:
-            if not known.exists:
+        bucket, deadline = await self._read(name, client_left)
+        if earlier_stamp(bucket, attempt) is not None:
+            if not bucket.exists:
                 report_replaced(attempt)
-            await buckets.register.publish(known, until)
-            return known
-        chosen = _select(known, generation)[-1]
+            await buckets.register.publish(bucket, deadline)
+            return bucket
+        target = _select(bucket, generation)[-1]
 
         def derive(state: Bucket) -> Bucket:
-            if state.exists and state.bucket_id == chosen.bucket.bucket_id:
+            if state.exists and state.bucket_id == target.bucket.bucket_id:
                 return state  # Another proposer has completed this undelete.
-            (retained,) = _select(state, chosen.generation)
+            (retained,) = _select(state, target.generation)
             if state.exists:
                 raise BucketExists(name)
             require_generation(state)
             stamp = buckets.stamps.tick(after=state.last_stamp)
-            wanted = retention.undelete(state, retained, stamp)
-            buckets.limits.require_capacity(buckets.table.live, buckets.table.sizes, state, wanted)
-            return wanted if attempt is None else wanted.with_change(attempt.write, stamp)
+            new_state = retention.undelete(state, retained, stamp)
+            buckets.limits.require_capacity(
+                buckets.table.live, buckets.table.sizes, state, new_state
+            )
+            return new_state if attempt is None else new_state.with_change(attempt.write, stamp)
 
-        restored = await buckets.consensus.decide(known, derive, until)
+        restored_bucket = await buckets.consensus.decide(bucket, derive, deadline)
         buckets.tell(bucket_undeleted(name, buckets.view.name))
-        return restored
+        return restored_bucket
 
     async def purge(
         self,
@@ -92,26 +96,26 @@ class DeletedBuckets:
         Raises `NoSuchDeletedBucket`, `ClientLeft`, `NotReady` and `QuorumNotMet`.
         """
         buckets = self.replicas.buckets
-        known, until = await self._read(name, client_left)
-        chosen = _select(known, generation)
-        purged = await buckets.purge(known, chosen, until)
-        if purged:
+        bucket, deadline = await self._read(name, client_left)
+        victims = _select(bucket, generation)
+        purged_buckets = await buckets.purge(bucket, victims, deadline)
+        if purged_buckets:
             buckets.tell(bucket_purged(name, buckets.view.name, "a client requested it"))
-        if kept := [each for each in chosen if each not in purged]:
-            raise NoSuchDeletedBucket(name, kept[0].generation)
+        if survivors := [victim for victim in victims if victim not in purged_buckets]:
+            raise NoSuchDeletedBucket(name, survivors[0].generation)
 
     async def _read(self, name: str, client_left: Callable[[], bool]) -> tuple[Bucket, float]:
         """Read a bucket's metadata from a majority, and return it with the request's deadline."""
         self.replicas.require_joined()
         buckets = self.replicas.buckets
-        until = buckets.clock.seconds() + buckets.defaults.timeout
-        known = await buckets.register.latest(name, until, queries_all=True)
+        deadline = buckets.clock.seconds() + buckets.defaults.timeout
+        bucket = await buckets.register.latest(name, deadline, queries_all=True)
         require_client(client_left)
-        return known, until
+        return bucket, deadline
 
 
 def _select(state: Bucket, generation: int | None) -> list[RetainedBucket]:
-    found = [r for r in state.retained if r.until_ms and generation in (None, r.generation)]
-    if not found:
+    matches = [r for r in state.retained if r.until_ms and generation in (None, r.generation)]
+    if not matches:
         raise NoSuchDeletedBucket(state.name, generation)
-    return found
+    return matches

@@ -39,10 +39,10 @@ class BucketOperations:
         `QuorumNotMet`.
         """
         self.replicas.require_joined()
-        made = await self.buckets.make(
+        reply = await self.buckets.make(
             name, properties, change=False, attempt=attempt, client_left=client_left
         )
-        return made.coordinator, made.bucket
+        return reply.coordinator, reply.bucket
 
     async def put_bucket(
         self,
@@ -58,10 +58,10 @@ class BucketOperations:
         Return (coordinator name, bucket, whether it was created).
         """
         self.replicas.require_joined()
-        made = await self.buckets.make(
+        reply = await self.buckets.make(
             name, properties, change=True, edit=edit, attempt=attempt, client_left=client_left
         )
-        return made.coordinator, made.bucket, made.new
+        return reply.coordinator, reply.bucket, reply.new
 
     async def change_documents(
         self,
@@ -91,20 +91,20 @@ class BucketOperations:
         """
         refusal = None
         try:
-            found = await self.find_bucket(name)
+            bucket = await self.find_bucket(name)
         except NoSuchBucket:
             if attempt is None:  # A retry gets the response of its earlier attempt.
                 raise
         else:
-            refusal = None if self.locks is None else self.locks.refusal(found)
+            refusal = None if self.locks is None else self.locks.refusal(bucket)
         if refusal is not None:
             return await self.delete_empty_bucket(
                 name, refusal, attempt=attempt, client_left=client_left
             )
-        made = await self.buckets.delete(
+        reply = await self.buckets.delete(
             name, purge=purge, attempt=attempt, client_left=client_left
         )
-        return made.coordinator, made.bucket
+        return reply.coordinator, reply.bucket
 
     async def delete_empty_bucket(
         self,
@@ -116,10 +116,10 @@ class BucketOperations:
     ) -> tuple[str, Bucket]:
         """Delete a bucket unless it has files, as `BucketClosing.delete_if_empty` does."""
         self.replicas.require_joined()
-        made = await self.closing.delete_if_empty(
+        reply = await self.closing.delete_if_empty(
             name, refusal, attempt=attempt, client_left=client_left
         )
-        return made.coordinator, made.bucket
+        return reply.coordinator, reply.bucket
 
     async def find_bucket(self, name: str) -> Bucket:
         """Look up a bucket. Raises `NoSuchBucket` only if a majority agrees, else

@@ -56,51 +56,55 @@ class SpaceShortage:
 
     async def select_buckets(self) -> list[RetainedBucket]:
         """Return the retained buckets to purge now. Call this every few seconds."""
-        retained = dict(self.records.buckets.retained)
-        usable, threshold = self._measure()
-        if usable >= threshold:
+        retained_buckets = dict(self.records.buckets.retained)
+        usable_bytes, threshold = self._measure()
+        if usable_bytes >= threshold:
             self.reset()
             return []
         if self._since is None:
             self._since = self.clock.seconds()
-        if not retained or self.clock.seconds() < self._since + LASTING_S:
+        if not retained_buckets or self.clock.seconds() < self._since + LASTING_S:
             return []
         self.reset()
-        oldest_first = sorted(retained, key=lambda bucket_id: retained[bucket_id].stamp)
+        oldest_first = sorted(
+            retained_buckets, key=lambda bucket_id: retained_buckets[bucket_id].stamp
+        )
         gains = await self.records.preloader.call(
-            lambda: _estimate_gains(self.records, oldest_first, is_full=usable <= 0)
+            lambda: _estimate_gains(self.records, oldest_first, is_full=usable_bytes <= 0)
         )
         # An unfinished upload may turn out too large, and then frees at most this much.
-        uploading = CHUNK_BYTES * self.records.uses.count_uploading()
-        for target in (threshold, CRITICAL_SHARE * threshold):
-            if usable + uploading < target and (chosen := cover(gains, target - usable)):
-                return [retained[bucket_id] for bucket_id in chosen]
+        upload_bytes = CHUNK_BYTES * self.records.uses.count_uploading()
+        for target_bytes in (threshold, CRITICAL_SHARE * threshold):
+            if usable_bytes + upload_bytes < target_bytes and (
+                victims := cover(gains, target_bytes - usable_bytes)
+            ):
+                return [retained_buckets[bucket_id] for bucket_id in victims]
         return []
 
     def _measure(self) -> tuple[float, float]:
         """Return the usable bytes, which are negative within the reserve, and their threshold."""
         space = self.health.space
         threshold = LOW_BYTES if space is None else min(space.size * LOW_SHARE, LOW_BYTES)
-        usable = threshold if space is None else space.free - RESERVE_BYTES
+        usable_bytes = threshold if space is None else space.free - RESERVE_BYTES
         # A quota or a lack of inodes rejects writes despite free bytes.
-        return min(usable, 0) if self.health.full else usable, threshold
+        return min(usable_bytes, 0) if self.health.full else usable_bytes, threshold
 
 
-def cover(gains: Mapping[bytes, float], missing: float) -> list[bytes]:
-    """Return buckets that together free `missing` bytes, or none if that is impossible.
+def cover(gains: Mapping[bytes, float], missing_bytes: float) -> list[bytes]:
+    """Return buckets that together free `missing_bytes`, or none if that is impossible.
 
     Those that come last in `gains` are spared first, and none is returned needlessly.
     """
-    surplus = sum(gains.values()) - missing
-    if surplus < 0 or missing <= 0:
+    surplus = sum(gains.values()) - missing_bytes
+    if surplus < 0 or missing_bytes <= 0:
         return []
-    chosen: list[bytes] = []
+    victims: list[bytes] = []
     for bucket_id, gain in reversed(list(gains.items())):
         if gain <= surplus:
             surplus -= gain
         else:
-            chosen.insert(0, bucket_id)
-    return chosen
+            victims.insert(0, bucket_id)
+    return victims
 
 
 def _estimate_gains(
@@ -112,23 +116,27 @@ def _estimate_gains(
     because the store reuses their pages but does not shrink.
     """
     view = records.engine.view()
-    sizes = {each: size for each, (_, _, size) in read_sizes(view).items()}
-    largest = sorted(bucket_ids, key=lambda each: -sizes.get(each, 0))[:BUCKETS_MAX]
+    sizes = {bucket_id: size for bucket_id, (_, _, size) in read_sizes(view).items()}
+    largest_ids = sorted(bucket_ids, key=lambda bucket_id: -sizes.get(bucket_id, 0))[:BUCKETS_MAX]
     samples = {
-        each: _sample_bucket(view, each, sizes.get(each, 0))
-        for each in bucket_ids
-        if each in largest
+        bucket_id: _sample_bucket(view, bucket_id, sizes.get(bucket_id, 0))
+        for bucket_id in bucket_ids
+        if bucket_id in largest_ids
     }
     counts = Counter(digest for sample in samples.values() for digest, _ in sample.chunks)
 
-    def estimate(sample: _Sample) -> float:
-        freed = [(d, n / counts[d]) for d, n in sample.chunks if counts[d] >= references(view, d)]
-        measured = freed[:: 1 + len(freed) // MEASURED_MAX]
-        stored = sum(records.chunks.measure(digest).stored * n for digest, n in measured)
-        mean_size = stored / sum(n for _, n in measured) if measured else 0
-        return mean_size * sum(n for _, n in freed) + (sample.inline_bytes if is_full else 0)
+    def estimate_gain(sample: _Sample) -> float:
+        freed_chunks = [
+            (d, n / counts[d]) for d, n in sample.chunks if counts[d] >= references(view, d)
+        ]
+        measured_chunks = freed_chunks[:: 1 + len(freed_chunks) // MEASURED_MAX]
+        stored_bytes = sum(
+            records.chunks.measure(digest).stored * n for digest, n in measured_chunks
+        )
+        mean_size = stored_bytes / sum(n for _, n in measured_chunks) if measured_chunks else 0
+        return mean_size * sum(n for _, n in freed_chunks) + (sample.inline_bytes if is_full else 0)
 
-    return {each: estimate(sample) for each, sample in samples.items()}
+    return {bucket_id: estimate_gain(sample) for bucket_id, sample in samples.items()}
 
 
 class _Sample(NamedTuple):
@@ -143,14 +151,16 @@ def _sample_bucket(view: View, bucket_id: bytes, total_bytes: int) -> _Sample:
     inline_bytes = sampled_bytes = 0
     for key, data in islice(row_keys.walk(view, record_rows.RECORDS, bucket_id), SAMPLE_MAX):
         record = record_rows.decode_owned(row_keys.row(bucket_id, key), data)
-        sampled_bytes += sum(each.size for each in record.versions)
-        inline_bytes += sum(each.size for each in record.versions if not each.chunks)
+        sampled_bytes += sum(version.size for version in record.versions)
+        inline_bytes += sum(version.size for version in record.versions if not version.chunks)
         digests += sorted(record.chunk_digests())[:SAMPLE_MAX]
         if len(digests) >= SAMPLE_MAX:
             break
     scale = max(total_bytes / max(sampled_bytes, 1), 1)
     rows = islice(fragment_rows.rows_under(view, bucket_id), SAMPLE_MAX)
     fragments = filter(None, (fragment_rows.read_intact_row(view, row) for row in rows))
-    coded = ((digest, 1.0) for each in fragments for digest in dict.fromkeys(each.own_chunks))
-    chunks = [*((digest, scale) for digest in digests), *islice(coded, SAMPLE_MAX)]
+    coded_chunks = (
+        (digest, 1.0) for fragment in fragments for digest in dict.fromkeys(fragment.own_chunks)
+    )
+    chunks = [*((digest, scale) for digest in digests), *islice(coded_chunks, SAMPLE_MAX)]
     return _Sample(chunks, inline_bytes * scale)
