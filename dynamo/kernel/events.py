@@ -65,19 +65,19 @@ class NoticeReport(msgspec.Struct, frozen=True):
 
 
 def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Notice:
-    writes = format_count(count, "hint")
-    text = f"{target} has received {writes} from {holder} in {format_time(seconds)}."
+    hints = format_count(count, "hint")
+    message = f"{target} has received {hints} from {holder} in {format_time(seconds)}."
     summary = f"{host_of(target)} has received hints from {host_of(holder)}."
     if host_of(target) == host_of(holder):
-        return Notice("hints_delivered", host_of(target), text, quiet=True)
-    return Notice("hints_delivered", host_of(target), text, own=True, summary=summary)
+        return Notice("hints_delivered", host_of(target), message, quiet=True)
+    return Notice("hints_delivered", host_of(target), message, own=True, summary=summary)
 
 
 def copies_repaired(node: str, count: int, seconds: float) -> Notice:
     copies = format_count(count, "corrupt replica")
     node = host_of(node)
-    text = f"{node} has repaired {copies} on its disk in {format_time(seconds)}."
-    return Notice("copies_repaired", node, text, own=True)
+    message = f"{node} has repaired {copies} on its disk in {format_time(seconds)}."
+    return Notice("copies_repaired", node, message, own=True)
 
 
 def bucket_made(bucket: str, node: str) -> Notice:
@@ -85,17 +85,19 @@ def bucket_made(bucket: str, node: str) -> Notice:
 
 
 def bucket_deleted(bucket: str, node: str) -> Notice:
-    text = f"The bucket {bucket} was deleted with all its files."
-    return Notice("bucket_deleted", host_of(node), text, own=True)
+    message = f"The bucket {bucket} was deleted with all its files."
+    return Notice("bucket_deleted", host_of(node), message, own=True)
 
 
 def bucket_undeleted(bucket: str, node: str) -> Notice:
-    text = f"The deleted bucket {bucket} was restored."
-    return Notice("bucket_undeleted", host_of(node), text, own=True)
+    message = f"The deleted bucket {bucket} was restored."
+    return Notice("bucket_undeleted", host_of(node), message, own=True)
 
 
-def bucket_purged(bucket: str, node: str, why: str, *, is_forced: bool = False) -> Notice:
+def bucket_purged(bucket: str, node: str, reason: str, *, is_forced: bool = False) -> Notice:
     """Build the purge event. `is_forced` means that the node ended the grace period early."""
-    text = f"The deleted bucket {bucket} was purged because {why}. It can no longer be restored."
+    message = (
+        f"The deleted bucket {bucket} was purged because {reason}. It can no longer be restored."
+    )
     level: Literal["warn", "info"] = "warn" if is_forced else "info"
-    return Notice("bucket_purged", host_of(node), text, level=level, own=True)
+    return Notice("bucket_purged", host_of(node), message, level=level, own=True)

@@ -58,10 +58,10 @@ def hosts_of(members: Iterable[str]) -> list[str]:
 
 def by_host(members: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """Return the members of each host. Hosts are sorted by name, and their members by index."""
-    found: dict[str, list[str]] = {}
+    host_members: dict[str, list[str]] = {}
     for member in members:
-        found.setdefault(host_of(member), []).append(member)
-    return {host: tuple(sorted(found[host], key=index_of)) for host in sorted(found)}
+        host_members.setdefault(host_of(member), []).append(member)
+    return {host: tuple(sorted(host_members[host], key=index_of)) for host in sorted(host_members)}
 
 
 def divide_partitions(partitions: int, count: int) -> list[int]:
@@ -70,11 +70,13 @@ def divide_partitions(partitions: int, count: int) -> list[int]:
     The split is even, and adding a process moves only the partitions that it takes over. All hosts
     use the same mapping, so a process mostly talks to one process per host and batches stay large.
     """
-    held = [list(range(partitions))]
-    while len(held) < count:
-        held.append([max(held, key=len).pop() for _ in range(partitions // (len(held) + 1))])
+    assignments = [list(range(partitions))]
+    while len(assignments) < count:
+        assignments.append(
+            [max(assignments, key=len).pop() for _ in range(partitions // (len(assignments) + 1))]
+        )
     indexes = [0] * partitions
-    for index, own in enumerate(held):
-        for partition in own:
+    for index, assignment in enumerate(assignments):
+        for partition in assignment:
             indexes[partition] = index
     return indexes

@@ -270,8 +270,8 @@ class ClusterView(Protocol):
         The Deferred fires within a second, or longer with gossip timings for slow networks.
         """
 
-    def watch_members(self, changed: Callable[[str, Liveness], None]) -> None:
-        """Call `changed(name, liveness)` whenever the liveness of a member changes."""
+    def watch_members(self, watcher: Callable[[str, Liveness], None]) -> None:
+        """Call `watcher(name, liveness)` whenever the liveness of a member changes."""
 
 
 class LocalMember(ClusterView, Protocol):
@@ -289,7 +289,7 @@ class LocalMember(ClusterView, Protocol):
     def speaks_tls(self, name: str) -> bool:
         """Return True if a member accepts TLS. `name` is empty for a seed not yet identified."""
 
-    def answer_hello(self, asker: str) -> NodeInfo:
+    def answer_hello(self, requester: str) -> NodeInfo:
         """Return this node's `NodeInfo`, and record that a peer has reached the TCP port."""
 
     def answer_exchange(self, body: bytes) -> bytes:

@@ -43,12 +43,13 @@ class Journal:
         now = self._wall_clock()
         summary = notice.summary if self.has_processes else ""
         if any(
-            earlier.text == summary and now - earlier.at < TOGETHER_S for earlier in self._reports
+            old_report.text == summary and now - old_report.at < TOGETHER_S
+            for old_report in self._reports
         ):
             return
         self._reported += notice.own
-        text = summary or notice.text
-        report = NoticeReport(self._reported, now, notice.kind, notice.node, text)
+        message = summary or notice.text
+        report = NoticeReport(self._reported, now, notice.kind, notice.node, message)
         if notice.own:
             self._reports.append(report)
         for watcher in self.watchers:
@@ -56,5 +57,5 @@ class Journal:
 
     def reports(self) -> tuple[NoticeReport, ...]:
         """Return the recent events that peers cannot observe themselves."""
-        since = self._wall_clock() - REPORTED_S
-        return tuple(report for report in self._reports if report.at > since)
+        cutoff = self._wall_clock() - REPORTED_S
+        return tuple(report for report in self._reports if report.at > cutoff)

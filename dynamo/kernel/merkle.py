@@ -69,10 +69,10 @@ class TreeShape:
 
     def bounds(self, partition: int, leaf: int) -> tuple[bytes, bytes | None]:
         """Return a leaf's half-open range of hash positions. The end is None for the last leaf."""
-        first = (partition * self.leaves + leaf) << self.shift
-        behind = first + (1 << self.shift)
-        stop = None if behind > MASK else behind.to_bytes(8, "big")
-        return first.to_bytes(8, "big"), stop
+        start = (partition * self.leaves + leaf) << self.shift
+        end = start + (1 << self.shift)
+        stop = None if end > MASK else end.to_bytes(8, "big")
+        return start.to_bytes(8, "big"), stop
 
     def empty(self) -> array[int]:
         """Return the leaves of a partition without keys."""
@@ -84,21 +84,21 @@ class TreeShape:
 
     def children(self, level: int, nodes: Sequence[int]) -> list[int]:
         """Return the child indexes of these Merkle tree nodes, ignoring indexes out of range."""
-        each = self.span(level) // self.span(level + 1)
+        fan_out = self.span(level) // self.span(level + 1)
         width = self.leaves // self.span(level)
-        return [n * each + i for n in nodes if 0 <= n < width for i in range(each)]
+        return [n * fan_out + i for n in nodes if 0 <= n < width for i in range(fan_out)]
 
     def hash(self, leaves: array[int], level: int, node: int) -> bytes:
         """Return the 8-byte hash of a Merkle tree node."""
         span = self.span(level)
-        part = leaves[node * span : (node + 1) * span]
+        subtree = leaves[node * span : (node + 1) * span]
         # Hash big-endian bytes, so that all architectures agree.
         if sys.byteorder == "little":
-            part.byteswap()
+            subtree.byteswap()
         # A leaf already has 64 bits, so it is sent as it is.
         if span == 1:
-            return part.tobytes()
-        return blake2b(part, digest_size=HASH_BYTES).digest()
+            return subtree.tobytes()
+        return blake2b(subtree, digest_size=HASH_BYTES).digest()
 
     def root(self, leaves: array[int]) -> bytes:
         return self.hash(leaves, 0, 0)
@@ -108,18 +108,18 @@ class TreeShape:
         return b"".join([self.hash(leaves, level, node) for node in nodes])
 
     def differing(
-        self, leaves: array[int], level: int, nodes: Sequence[int], theirs: bytes
+        self, leaves: array[int], level: int, nodes: Sequence[int], peer_hashes: bytes
     ) -> list[int]:
-        """Return the nodes whose hashes differ from `theirs`, which a peer got from `hashes`.
+        """Return the nodes whose hashes differ from `peer_hashes`, which a peer got from `hashes`.
 
-        Raises `ValueError` if the length of `theirs` does not fit the number of nodes.
+        Raises `ValueError` if the length of `peer_hashes` does not fit the number of nodes.
         """
-        if len(theirs) != HASH_BYTES * len(nodes):
-            raise ValueError(f"{len(theirs)} bytes are not the hashes of {len(nodes)} nodes")
+        if len(peer_hashes) != HASH_BYTES * len(nodes):
+            raise ValueError(f"{len(peer_hashes)} bytes are not the hashes of {len(nodes)} nodes")
         return [
             node
             for i, node in enumerate(nodes)
-            if self.hash(leaves, level, node) != theirs[HASH_BYTES * i : HASH_BYTES * (i + 1)]
+            if self.hash(leaves, level, node) != peer_hashes[HASH_BYTES * i : HASH_BYTES * (i + 1)]
         ]
 
 

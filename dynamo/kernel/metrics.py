@@ -109,8 +109,8 @@ class Metrics:
 
         `operation` is the S3 operation name, or "" on other ports.
         """
-        case = (route, method, operation, status)
-        self._requests[case] = self._requests.get(case, 0) + 1
+        label_values = (route, method, operation, status)
+        self._requests[label_values] = self._requests.get(label_values, 0) + 1
         histogram = self._seconds.get((route, method, operation))
         if histogram is None:
             histogram = self._seconds[route, method, operation] = _ResponseTimes()
@@ -122,26 +122,28 @@ class Metrics:
         return self._traffic.read(now, self._count_file_requests)
 
     def _count_file_requests(self) -> RequestCounts:
-        requests = failed = 0
+        requests = failures = 0
         for (route, _, _, status), count in self._requests.items():
             # Requests shed under overload have no route.
             if route.startswith(FILE_ROUTES) or (route == "none" and status >= 500):
                 requests += count
-                failed += count if status >= 500 else 0
+                failures += count if status >= 500 else 0
         histograms = [
-            s.counts for (r, _, _), s in self._seconds.items() if r.startswith(FILE_ROUTES)
+            times.counts
+            for (route, _, _), times in self._seconds.items()
+            if route.startswith(FILE_ROUTES)
         ]
-        empty = [0] * (len(SECONDS) + 1)
-        histogram = tuple(map(sum, zip(empty, *histograms, strict=True)))
-        return RequestCounts(requests, failed, histogram)
+        zeros = [0] * (len(SECONDS) + 1)
+        histogram = tuple(map(sum, zip(zeros, *histograms, strict=True)))
+        return RequestCounts(requests, failures, histogram)
 
     def operation_ended(self, operation: str, outcome: str) -> None:
         """Count a request to another replica.
 
         `outcome` is "ok", "failed", "late", or "skipped" for a read repair that was not sent.
         """
-        case = (operation, outcome)
-        self._outcomes[case] = self._outcomes.get(case, 0) + 1
+        label_values = (operation, outcome)
+        self._outcomes[label_values] = self._outcomes.get(label_values, 0) + 1
         if (operation, outcome) == ("repair", "ok"):
             self._repairs.inc()
 
@@ -211,40 +213,40 @@ def _request_metrics(
     histograms: Iterable[tuple[Labels, _ResponseTimes]],
 ) -> Iterable[Metric]:
     """Yield the counter and the histogram of requests. Those with equal labels are added up."""
-    answered = CounterMetricFamily(
+    counter = CounterMetricFamily(
         f"{prefix}_requests", "Requests answered", labels=(*labels, "status")
     )
-    for case, equal in groupby(sorted(counts), _FIRST):
-        answered.add_metric(case, sum(count for _, count in equal))
-    yield answered
-    seconds = HistogramMetricFamily(
+    for label_values, count_group in groupby(sorted(counts), _FIRST):
+        counter.add_metric(label_values, sum(count for _, count in count_group))
+    yield counter
+    latencies = HistogramMetricFamily(
         f"{prefix}_request_seconds",
         "Latency from the end of the request headers to the end of the response",
         labels=labels,
     )
     bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]
-    for case, alike in groupby(sorted(histograms, key=_FIRST), _FIRST):
-        parts = [histogram for _, histogram in alike]
+    for label_values, histogram_group in groupby(sorted(histograms, key=_FIRST), _FIRST):
+        parts = [histogram for _, histogram in histogram_group]
         totals = map(sum, zip(*(part.counts for part in parts), strict=True))
-        upto = list(zip(bounds, accumulate(totals), strict=True))
-        seconds.add_metric(case, upto, sum(part.sum for part in parts))
-    yield seconds
+        buckets = list(zip(bounds, accumulate(totals), strict=True))
+        latencies.add_metric(label_values, buckets, sum(part.sum for part in parts))
+    yield latencies
 
 
+@attrs.define(eq=False)
 class _FunctionCollector(Collector):
     """A collector that calls a function at scrape time."""
 
-    def __init__(self, made: Callable[[], Iterable[Metric]]) -> None:
-        self._made = made
+    _collect_metrics: Callable[[], Iterable[Metric]]
 
     def collect(self) -> Iterable[Metric]:
-        return self._made()
+        return self._collect_metrics()
 
 
-def _family(reading: Gauge) -> Metric:
-    kind = CounterMetricFamily if reading.counter else GaugeMetricFamily
-    words = reading.name.replace("_", " ")
-    family = kind(f"dynamo_{reading.name}", words, labels=list(reading.labels))
-    for values, number in sorted(reading.values.items()):
-        family.add_metric(list(values), number)
+def _family(gauge: Gauge) -> Metric:
+    family_type = CounterMetricFamily if gauge.counter else GaugeMetricFamily
+    description = gauge.name.replace("_", " ")
+    family = family_type(f"dynamo_{gauge.name}", description, labels=list(gauge.labels))
+    for label_values, number in sorted(gauge.values.items()):
+        family.add_metric(list(label_values), number)
     return family

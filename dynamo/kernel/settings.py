@@ -379,7 +379,9 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         """The host names and IP addresses by which clients may call this node."""
         listen = self.listen
         advertise = self.advertise
-        needed = (listen.api, listen.cluster, advertise.api, advertise.cluster)
-        optional = (each for each in (listen.s3, advertise.s3) if each is not None)
-        hosts = (address.host for address in (*needed, *optional))
+        required_addresses = (listen.api, listen.cluster, advertise.api, advertise.cluster)
+        optional_addresses = (
+            address for address in (listen.s3, advertise.s3) if address is not None
+        )
+        hosts = (address.host for address in (*required_addresses, *optional_addresses))
         return (*advertise.names, self.node.host, *hosts)

@@ -123,15 +123,15 @@ class AdmissionControl:
         self._from = self._until = 0.0
         self._share = 1.0
 
-    def request_waited(self, now: float, seconds: float) -> None:
+    def request_waited(self, now: float, latency_s: float) -> None:
         """Record the latency of a client request."""
         if not self._from <= now < self._until:
             self._advance(now)
         slot = self._slots[-1]
         bounds = self._bounds
-        slot.counts[bisect_left(bounds, seconds, 0, len(bounds) - 1)] += 1
-        if seconds > slot.slowest:
-            slot.slowest = seconds
+        slot.counts[bisect_left(bounds, latency_s, 0, len(bounds) - 1)] += 1
+        if latency_s > slot.slowest:
+            slot.slowest = latency_s
 
     def queue_overflowed(self, now: float) -> None:
         """Record that a queue holds more than one batch of work."""
@@ -157,40 +157,41 @@ class AdmissionControl:
     def pause(
         self,
         now: float,
-        took: float,
-        part: float = 1.0,
+        duration_s: float,
+        task_fraction: float = 1.0,
         granted: float = 1.0,
         guaranteed: float = 0.0,
     ) -> float:
-        """Return how long a task must pause after a step of `took` seconds.
+        """Return how long a task must pause after a step of `duration_s` seconds.
 
-        `part` is the task's fraction of the background time budget, `granted` a limit set by a peer
-        that the step loaded, and `guaranteed` the task's minimum (`guaranteed_share`).
+        `task_fraction` is the task's part of the background time budget. `granted` is
+        a limit set by a peer that the step loaded, and `guaranteed` the task's minimum
+        (`guaranteed_share`).
         """
         share = self.effective_share(now, granted)
-        self._slots[-1].worked += max(0.0, took)
+        self._slots[-1].worked += max(0.0, duration_s)
         # The step overlapped earlier seconds, which must leave the baseline.
-        if took > QUIET * SLOT_S:
-            self._drop_baseline_from(int((now - took) // SLOT_S))
+        if duration_s > QUIET * SLOT_S:
+            self._drop_baseline_from(int((now - duration_s) // SLOT_S))
         if share >= 1.0:
             return 0.0
-        share = max(share * part, min(guaranteed, 1.0))
-        return min(max(0.0, took) * (1.0 / share - 1.0), PAUSE_MAX_S)
+        share = max(share * task_fraction, min(guaranteed, 1.0))
+        return min(max(0.0, duration_s) * (1.0 / share - 1.0), PAUSE_MAX_S)
 
-    def effective_share(self, now: float, granted: float) -> float:
-        """Return the lower of the local time budget and a peer's (`granted`), at least `FLOOR`."""
-        return max(FLOOR, min(self.share(now), granted))
+    def effective_share(self, now: float, granted_share: float) -> float:
+        """Return the lower of the local time budget and a peer's, at least `FLOOR`."""
+        return max(FLOOR, min(self.share(now), granted_share))
 
     def p99(self, now: float) -> float | None:
         """Return the recent p99 latency in seconds (up to 10 % high), or None without requests."""
         self._advance(now)
         return self._recent_p99()
 
-    def _percentile(self, seconds: Iterable[list[int]], least: int = 1) -> float | None:
-        """Return the 99th percentile, or None if there were fewer than `least` requests."""
-        counts = [sum(column) for column in zip(*filter(any, seconds), strict=True)]
+    def _percentile(self, histograms: Iterable[list[int]], min_requests: int = 1) -> float | None:
+        """Return the 99th percentile, or None if there were fewer than `min_requests` requests."""
+        counts = [sum(column) for column in zip(*filter(any, histograms), strict=True)]
         total = sum(counts)
-        if total < least:
+        if total < min_requests:
             return None
         rank = total - total // 100
         for bound, count in zip(self._bounds, counts, strict=True):
@@ -207,55 +208,55 @@ class AdmissionControl:
         second = int(now // SLOT_S)
         if self._second is None:
             self._second = self._last_quiet = second
-        last, self._second = self._second, second
+        previous_second, self._second = self._second, second
         self._from = second * SLOT_S
         self._until = (second + 1) * SLOT_S
-        if second < last:
+        if second < previous_second:
             self._last_quiet = min(self._last_quiet, second)
             self._drop_baseline_from(second)
         # More rounds than this would change nothing, because no slot has any requests left.
-        for _ in range(min(second - last, SLOTS + 1)):
-            self._sample_baseline(last)
+        for _ in range(min(second - previous_second, SLOTS + 1)):
+            self._sample_baseline(previous_second)
             self._adjust_share()
             self._begin_slot()
 
     def _sample_baseline(self, second: int) -> None:
         """Add the elapsed second to the latency baseline if background work was nearly idle."""
-        latest = self._slots[-1]
-        if latest.worked > QUIET * SLOT_S or not any(latest.counts):
+        last_slot = self._slots[-1]
+        if last_slot.worked > QUIET * SLOT_S or not any(last_slot.counts):
             return
-        served = 0 <= second - self._last_served <= 1
-        if not served:
+        has_served_peers = 0 <= second - self._last_served <= 1
+        if not has_served_peers:
             self._last_quiet = second
         # Peers were served in this second. Use it only after a long time without a quiet one.
         elif self._share > QUIET or second - self._last_quiet <= RELEARN_S:
             return
-        self._quiet.append((second, latest.counts))
+        self._quiet.append((second, last_slot.counts))
         self._set_limit()
 
-    def _drop_baseline_from(self, first: int) -> None:
-        """Drop baseline samples from second `first` on, after a long step or a backward clock
+    def _drop_baseline_from(self, first_second: int) -> None:
+        """Drop baseline samples from `first_second` on, after a long step or a backward clock
         jump."""
-        if self._quiet and self._quiet[-1][0] >= first:
-            while self._quiet and self._quiet[-1][0] >= first:
+        if self._quiet and self._quiet[-1][0] >= first_second:
+            while self._quiet and self._quiet[-1][0] >= first_second:
                 self._quiet.pop()
             self._set_limit()
 
     def _set_limit(self) -> None:
-        latest = itertools.islice(reversed(self._quiet), BASELINE_SLOTS)
-        baseline = self._percentile((counts for _, counts in latest), BASELINE_REQUESTS_MIN)
-        slowed = self.target if baseline is None else max(LIMIT_MIN_S, SLOWDOWN * baseline)
-        self.limit = min(self.target, slowed)
+        samples = itertools.islice(reversed(self._quiet), BASELINE_SLOTS)
+        baseline = self._percentile((counts for _, counts in samples), BASELINE_REQUESTS_MIN)
+        tolerated_s = self.target if baseline is None else max(LIMIT_MIN_S, SLOWDOWN * baseline)
+        self.limit = min(self.target, tolerated_s)
 
     def _adjust_share(self) -> None:
-        latest = self._slots[-1]
-        high = self._recent_p99()
-        late = high is not None and high > self.limit
-        if latest.crowded or (late and latest.slowest > self.limit):
+        last_slot = self._slots[-1]
+        p99 = self._recent_p99()
+        is_over_limit = p99 is not None and p99 > self.limit
+        if last_slot.crowded or (is_over_limit and last_slot.slowest > self.limit):
             self._share = max(FLOOR, self._share * DECREASE)
-        elif high is None and not any(slot.crowded for slot in self._slots):
+        elif p99 is None and not any(slot.crowded for slot in self._slots):
             self._share = 1.0
-        elif not late:
+        elif not is_over_limit:
             self._share = min(1.0, self._share + INCREASE)
 
     def _begin_slot(self) -> None:
@@ -292,8 +293,8 @@ class RateMeter:
         samples = self._samples
         while len(samples) > 1 and samples[1][0] <= now - WINDOW_S:
             samples.popleft()
-        first, before = samples[0]
-        return (samples[-1][1] - before) / min(max(now - first, EVERY_S), WINDOW_S)
+        oldest_time, oldest_count = samples[0]
+        return (samples[-1][1] - oldest_count) / min(max(now - oldest_time, EVERY_S), WINDOW_S)
 
 
 FIRST = 0.1
@@ -305,10 +306,10 @@ GROWTH_S = 30.0
 """Seconds over which the guaranteed fraction ramps from `FIRST` to `FULL`."""
 
 
-def guaranteed_share(waited: float, tasks: float = 1) -> float:
+def guaranteed_share(waited_s: float, tasks: float = 1) -> float:
     """Return the minimum fraction of time for a task that restores redundancy or capacity.
 
-    `waited` is how long it has had work. The guarantee is split evenly among `tasks` busy tasks.
+    `waited_s` is how long it has had work. The guarantee is split evenly among `tasks` busy tasks.
     """
-    grown = min(max(0.0, waited) / GROWTH_S, 1.0)
-    return (FIRST + (FULL - FIRST) * grown) / tasks
+    ramp = min(max(0.0, waited_s) / GROWTH_S, 1.0)
+    return (FIRST + (FULL - FIRST) * ramp) / tasks

@@ -20,50 +20,50 @@ SPACING_S = 0.05
 class WorkEstimate:
     """Extrapolates a task's remaining active time, excluding pauses, from its progress."""
 
-    def __init__(self, done: int = 0) -> None:
+    def __init__(self, units_done: int = 0) -> None:
         self._worked = 0.0
-        self._samples = deque([(0.0, done)])
+        self._samples = deque([(0.0, units_done)])
 
-    def add_step(self, took: float, done: int) -> None:
+    def add_step(self, duration_s: float, units_done: int) -> None:
         """Record a step's duration and the cumulative progress. A decrease resets the estimate."""
-        self._worked += max(0.0, took)
+        self._worked += max(0.0, duration_s)
         samples = self._samples
-        if done < samples[-1][1]:
+        if units_done < samples[-1][1]:
             samples.clear()
-        if not samples or done > samples[-1][1]:
+        if not samples or units_done > samples[-1][1]:
             if len(samples) > 1 and samples[-1][0] - samples[-2][0] < SPACING_S:
                 samples.pop()
-            samples.append((self._worked, done))
+            samples.append((self._worked, units_done))
         while len(samples) > 2 and samples[1][0] <= self._worked - WINDOW_S:
             samples.popleft()
 
-    def left(self, units: int, running: float = 0.0) -> float | None:
+    def left(self, units: int, step_age_s: float = 0.0) -> float | None:
         """Return the active seconds needed for `units` more, or None if there is no progress yet.
 
-        `running` is the age of the current step. Units may complete in batches, so time spent since
-        the last progress is credited, and is also the lower bound of the estimate.
+        Units may complete in batches, so time spent since the last progress is credited, and is
+        also the lower bound of the estimate.
         """
-        (first, had) = self._samples[0]
-        (last, has) = self._samples[-1]
+        (first_time, first_units) = self._samples[0]
+        (last_time, last_units) = self._samples[-1]
         if not units:
             return 0.0
-        if has == had:
+        if last_units == first_units:
             return None
-        spent = self._worked - last + max(0.0, running)
-        return max(units * (last - first) / (has - had) - spent, spent)
+        spent_s = self._worked - last_time + max(0.0, step_age_s)
+        return max(units * (last_time - first_time) / (last_units - first_units) - spent_s, spent_s)
 
 
-def seconds_until(work: float, waited: float, tasks: float, share: float) -> float:
-    """Estimate the wall time for `work` seconds of work at the duty cycle `share`.
+def seconds_until(work_s: float, waited_s: float, tasks: float, share: float) -> float:
+    """Estimate the wall time for `work_s` seconds of work at the duty cycle `share`.
 
-    `waited` and `tasks` are the arguments of `guaranteed_share`, which may raise the duty cycle.
+    `waited_s` and `tasks` are the arguments of `guaranteed_share`, which may raise the duty cycle.
     """
     seconds = 0.0
     # Integrate second by second while the guaranteed share is ramping up.
-    while waited + seconds < GROWTH_S:
-        now = max(share, guaranteed_share(waited + seconds + 0.5, tasks))
-        if work <= now:
-            return seconds + work / now
-        work -= now
+    while waited_s + seconds < GROWTH_S:
+        duty_cycle = max(share, guaranteed_share(waited_s + seconds + 0.5, tasks))
+        if work_s <= duty_cycle:
+            return seconds + work_s / duty_cycle
+        work_s -= duty_cycle
         seconds += 1.0
-    return seconds + work / max(share, guaranteed_share(GROWTH_S, tasks))
+    return seconds + work_s / max(share, guaranteed_share(GROWTH_S, tasks))

@@ -35,14 +35,16 @@ class StateSources:
 
     async def take(self, names: Iterable[str]) -> dict[str, DynamoError]:
         """Copy the state of members not yet in `copied`. Return the errors by member."""
-        copied = self.copied
-        wanted = set(names)
-        if wanted <= copied:
+        copied_names = self.copied
+        requested_names = set(names)
+        if requested_names <= copied_names:
             return {}
         # Earlier sources are asked again, because all must agree on something, such as a ballot.
-        asked = sorted(wanted | {name for name in copied if self.view.is_healthy(name)})
-        failed: dict[str, DynamoError] = {}
+        sources = sorted(
+            requested_names | {name for name in copied_names if self.view.is_healthy(name)}
+        )
+        errors: dict[str, DynamoError] = {}
         for state in self.states:
-            failed |= await state.copy_from(asked)
-        copied.update(name for name in asked if name not in failed)
-        return {name: error for name, error in failed.items() if name not in copied}
+            errors |= await state.copy_from(sources)
+        copied_names.update(name for name in sources if name not in errors)
+        return {name: error for name, error in errors.items() if name not in copied_names}

@@ -178,9 +178,10 @@ class Runner:
         self._began = clock.seconds()
 
     def add(self, task: Task) -> TaskRun:
-        done, _ = task.progress() or (0, None)
-        run = TaskRun(task, RateMeter(self._clock.seconds(), done), WorkEstimate(done))
-        self._runs[task.name], task.runner = run, self
+        units_done, _ = task.progress() or (0, None)
+        run = TaskRun(task, RateMeter(self._clock.seconds(), units_done), WorkEstimate(units_done))
+        self._runs[task.name] = run
+        task.runner = self
         self._schedule(run, task.busy_s)
         return run
 
@@ -221,8 +222,8 @@ class Runner:
         if now - run.working_since >= SLICE_S:
             # Ring changes wait for running steps, so a long step must not starve.
             self._set_pause(run, now, guaranteed_share(now - run.began, self._restoring(run)))
-        if wait := self._wait(run):
-            await deferLater(self._clock, wait)  # type: ignore[arg-type]
+        if pause_s := self._wait(run):
+            await deferLater(self._clock, pause_s)  # type: ignore[arg-type]
 
     def stop(self) -> None:
         """Start no more steps, and cancel those that are in progress."""
@@ -278,30 +279,39 @@ class Runner:
         """Return a task's progress and throttling state. Raises `KeyError` for an unknown task."""
         run = self._runs[name]
         now = self._clock.seconds()
-        done, left = run.counts()
+        units_done, units_left = run.counts()
         rate = run.rate.per_second(now)
         share = round(self._guaranteed(run, now), 3)
-        end = self.seconds_left(name)
+        eta_s = self.seconds_left(name)
         return TaskStatus(
-            name, run.state, done, left, round(rate, 3), end, share, hurried=run.hurried
+            name,
+            run.state,
+            units_done,
+            units_left,
+            round(rate, 3),
+            eta_s,
+            share,
+            hurried=run.hurried,
         )
 
     def seconds_left(self, name: str) -> float | None:
         """Estimate when a task will finish its unblocked work. None if unknown or paused."""
         run = self._runs[name]
         now = self._clock.seconds()
-        left = run.task.due()
-        if left is None or run.paused:
+        units_left = run.task.due()
+        if units_left is None or run.paused:
             return None
-        work = run.eta.left(left, run.seconds_worked(now) if run.running is not None else 0.0)
-        if work is None:
+        work_s = run.eta.left(
+            units_left, run.seconds_worked(now) if run.running is not None else 0.0
+        )
+        if work_s is None:
             return None
         if run.hurried:
-            return round(work, 1)
-        waited = 0.0 if run.restoring_since is None else now - run.restoring_since
+            return round(work_s, 1)
+        waited_s = 0.0 if run.restoring_since is None else now - run.restoring_since
         share = self._admission.effective_share(now, run.task.granted_share()) * self._part(run)
         tasks = self._restoring(run) if run.task.is_restoring() else inf
-        return round(seconds_until(work, waited, tasks, share), 1)
+        return round(seconds_until(work_s, waited_s, tasks, share), 1)
 
     def throttle_status(self) -> ThrottleStatus:
         now = self._clock.seconds()
@@ -316,19 +326,19 @@ class Runner:
         """Return the tasks that are in a step or have failed, except those that may not run."""
         unfinished = []
         for name, run in self._runs.items():
-            why = run.error or run.task.why_failing()
-            if (why or run.running is not None) and not run.paused and self._may_run(run.task):
-                done, _ = run.task.progress() or (0, None)
-                unfinished.append(UnfinishedWork(name, (run.advances, done), why))
+            reason = run.error or run.task.why_failing()
+            if (reason or run.running is not None) and not run.paused and self._may_run(run.task):
+                units_done, _ = run.task.progress() or (0, None)
+                unfinished.append(UnfinishedWork(name, (run.advances, units_done), reason))
         return unfinished
 
     # Scheduling.
 
-    def _schedule(self, run: TaskRun, seconds: float) -> None:
+    def _schedule(self, run: TaskRun, delay_s: float) -> None:
         if run.timer is not None and run.timer.active():
             run.timer.cancel()
         if not run.paused:
-            run.timer = self._clock.callLater(seconds, self._begin, run)
+            run.timer = self._clock.callLater(delay_s, self._begin, run)
 
     def _wait(self, run: TaskRun) -> float:
         """Return the remaining seconds of a task's throttling pause."""
@@ -339,9 +349,9 @@ class Runner:
         """Return an idle task's polling delay, rounded down to the common tick."""
         if run.task.idle_s < IDLE_BEAT_S:
             return run.task.idle_s
-        past_beat = (self._clock.seconds() - self._began + run.task.idle_s) % IDLE_BEAT_S
+        past_tick_s = (self._clock.seconds() - self._began + run.task.idle_s) % IDLE_BEAT_S
         # A step that ended just before a tick must not run again at that tick.
-        return run.task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else run.task.idle_s
+        return run.task.idle_s - past_tick_s if past_tick_s < IDLE_BEAT_S * 0.9 else run.task.idle_s
 
     @timed
     def _begin(self, run: TaskRun) -> None:
@@ -357,33 +367,33 @@ class Runner:
 
     async def _step(self, run: TaskRun) -> bool:
         """Run and time one step, then compute its throttling pause."""
-        began = run.began = run.working_since = self._clock.seconds()
+        started_at = run.began = run.working_since = self._clock.seconds()
         run.worked = 0.0
         try:
-            more = self._may_run(run.task) and await run.task.step()
+            has_more = self._may_run(run.task) and await run.task.step()
         finally:
             run.steps += 1
         now = self._clock.seconds()
-        done = run.counts()[0]
-        run.rate.add_count(now, done)
-        run.eta.add_step(run.seconds_worked(now) if more else 0.0, done)
+        units_done = run.counts()[0]
+        run.rate.add_count(now, units_done)
+        run.eta.add_step(run.seconds_worked(now) if has_more else 0.0, units_done)
         if not run.task.is_restoring():
             run.restoring_since = None
-            run.hurried = run.hurried and more
+            run.hurried = run.hurried and has_more
         elif run.restoring_since is None:
-            run.restoring_since = began
-        if more:
+            run.restoring_since = started_at
+        if has_more:
             self._set_pause(run, now)
-        return more
+        return has_more
 
     def _set_pause(self, run: TaskRun, now: float, min_share: float = 0.0) -> None:
         """Compute a task's next throttling pause. `min_share` is its minimum duty cycle."""
         if self._node.is_crowded():
             self._admission.queue_overflowed(now)
-        took = now - run.working_since
+        duration_s = now - run.working_since
         min_share = max(min_share, self._guaranteed(run, now))
         pause = self._admission.pause(
-            now, took, self._part(run), run.task.granted_share(), min_share
+            now, duration_s, self._part(run), run.task.granted_share(), min_share
         )
         run.worked = run.seconds_worked(now)
         run.not_before = run.working_since = now + max(pause, self._wait(run))
@@ -407,30 +417,30 @@ class Runner:
     def _restoring(self, run: TaskRun) -> int:
         """Count the busy tasks that restore redundancy or capacity, including `run`."""
         return 1 + sum(
-            other.restoring_since is not None and other.busy and not other.paused
-            for other in self._runs.values()
-            if other is not run
+            other_run.restoring_since is not None and other_run.busy and not other_run.paused
+            for other_run in self._runs.values()
+            if other_run is not run
         )
 
     def _part(self, run: TaskRun) -> float:
         """Return the task's weighted fraction of the background time budget."""
-        all_busy = sum(
-            other.task.weight
-            for other in self._runs.values()
-            if other is run or (other.busy and not other.paused)
+        busy_weight = sum(
+            other_run.task.weight
+            for other_run in self._runs.values()
+            if other_run is run or (other_run.busy and not other_run.paused)
         )
-        return run.task.weight / all_busy
+        return run.task.weight / busy_weight
 
-    def _stepped(self, more: bool, run: TaskRun) -> None:
+    def _stepped(self, has_more: bool, run: TaskRun) -> None:
         run.running = None
         run.faults = 0
-        run.busy = more
+        run.busy = has_more
         run.error = ""
         if self._stopping:
             return
         if not run.task.why_failing():
             run.advances += 1
-        if more:
+        if has_more:
             self._schedule(run, max(run.task.busy_s, self._wait(run)))
         else:
             self._schedule(run, run.task.busy_s if run.woken else self._idle_delay(run))

@@ -44,9 +44,9 @@ def short_names(actors: Iterable[str]) -> dict[str, str]:
 
     If two different actors would get the same name, both keep their full names.
     """
-    short = {actor: _without_base(actor) for actor in actors}
-    uses = Counter(short.values())
-    return {actor: name if uses[name] == 1 else actor for actor, name in short.items()}
+    names = {actor: _without_base(actor) for actor in actors}
+    uses = Counter(names.values())
+    return {actor: name if uses[name] == 1 else actor for actor, name in names.items()}
 
 
 def _without_base(actor: str) -> str:

@@ -110,8 +110,8 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
 
     def with_documents(self, stamp: int, texts: Mapping[str, str]) -> BucketProperties:
         """Return a copy with these configuration documents replaced. "" deletes one."""
-        changed = make_documents(texts, stamp)
-        return msgspec.structs.replace(self, documents=join_documents(self.documents, changed))
+        updates = make_documents(texts, stamp)
+        return msgspec.structs.replace(self, documents=join_documents(self.documents, updates))
 
 
 class RetainedBucket(msgspec.Struct, frozen=True, array_like=True):
@@ -193,7 +193,9 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return True if an attempted deletion of this bucket may still arrive at a paused
         member."""
         documents = self.properties.documents
-        return any(each.name == DELETION and each.stamp > self.made for each in documents)
+        return any(
+            document.name == DELETION and document.stamp > self.made for document in documents
+        )
 
     @property
     def deleted_generations(self) -> int:
@@ -222,8 +224,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def stored_buckets(self) -> dict[bytes, Bucket]:
         """Return the retained buckets and the existing one, by bucket id."""
-        found = {each.bucket.bucket_id: each.bucket for each in self.retained}
-        return found | {self.bucket_id: self} if self.exists else found
+        buckets = {retained.bucket.bucket_id: retained.bucket for retained in self.retained}
+        return buckets | {self.bucket_id: self} if self.exists else buckets
 
     def without_history(self) -> Bucket:
         """Return a copy without idempotency keys, retained generations and Paxos state."""
@@ -241,7 +243,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def revision(self) -> int:
         """Return the newest timestamp of any property or configuration document."""
-        return max([self.stamp, *(each.stamp for each in self.properties.documents)])
+        return max([self.stamp, *(document.stamp for document in self.properties.documents)])
 
     @property
     def last_ballot(self) -> int:
@@ -254,8 +256,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
         It is deterministic, so changes made on different nodes still merge.
         """
-        intended = dict(self.changes).get(INTENT, 0)
-        return intended + 1 if intended > self.made else self.made
+        intent_stamp = dict(self.changes).get(INTENT, 0)
+        return intent_stamp + 1 if intent_stamp > self.made else self.made
 
     @property
     def _origin(self) -> tuple[int, int]:
@@ -267,27 +269,27 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def with_ballot(self, stamp: int) -> Bucket:
         """Return a copy that records a ballot for a change at this timestamp."""
-        taken = self.with_change(BALLOT, stamp)
-        if taken._made_unrivalled == self._made_unrivalled:
-            return taken
+        state = self.with_change(BALLOT, stamp)
+        if state._made_unrivalled == self._made_unrivalled:
+            return state
         # The ballot has pushed an old intent out of `changes`.
-        return msgspec.structs.replace(taken, made=self._made_unrivalled)
+        return msgspec.structs.replace(state, made=self._made_unrivalled)
 
     def is_like(self, other: Bucket) -> bool:
         """Return True if the metadata is equal, ignoring idempotency keys, intents and ballots."""
         return msgspec.structs.replace(self, changes=other.changes) == other
 
-    def has_overtaken(self, changed: Bucket, ballot: int) -> bool:
+    def has_overtaken(self, changed_state: Bucket, ballot: int) -> bool:
         """Return True if a later ballot or creation may overwrite the change made under
         `ballot`."""
-        if self.deleted_generations >= changed.generation:
+        if self.deleted_generations >= changed_state.generation:
             return False  # The change counts as made before the deletion.
-        return self.last_ballot > ballot or self.made > changed.made
+        return self.last_ballot > ballot or self.made > changed_state.made
 
     def parts_of(self, stamp: int) -> frozenset[str]:
         """Return the names of the configuration entries (and `_PROPERTIES`) with this timestamp."""
         stamps = {_PROPERTIES: self.stamp, **{d.name: d.stamp for d in self.properties.documents}}
-        return frozenset(name for name, each in stamps.items() if each == stamp)
+        return frozenset(name for name, part_stamp in stamps.items() if part_stamp == stamp)
 
     def restamp(self, parts: frozenset[str], stamp: int) -> Bucket:
         """Return a copy in which the named configuration entries have a new timestamp."""
@@ -315,8 +317,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         )
 
     def change(self, stamp: int, properties: BucketProperties) -> Bucket:
-        made = self._made_unrivalled
-        return msgspec.structs.replace(self, stamp=stamp, properties=properties, made=made)
+        creation_stamp = self._made_unrivalled
+        return msgspec.structs.replace(
+            self, stamp=stamp, properties=properties, made=creation_stamp
+        )
 
     def delete(self, stamp: int) -> Bucket:
         return msgspec.structs.replace(self, stamp=stamp, deleted=True)
@@ -332,9 +336,9 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
             properties = properties.with_documents(stamp, {CLOSING: ""})
         return self.create(stamp, wall_ms_of(self.stamp), properties)
 
-    def with_change(self, write: bytes, stamp: int) -> Bucket:
-        """Return a copy that remembers the idempotent change with the id `write`."""
-        return self.merge(msgspec.structs.replace(self, changes=((write, stamp),)))
+    def with_change(self, write_id: bytes, stamp: int) -> Bucket:
+        """Return a copy that remembers the idempotent change with this id."""
+        return self.merge(msgspec.structs.replace(self, changes=((write_id, stamp),)))
 
     def merge(self, other: Bucket) -> Bucket:
         """Return the join of two states: the later one, with the newest value of each document."""
@@ -349,41 +353,43 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def _merge(self, other: Bucket) -> Bucket:
         latest = max(self, other, key=_order)
-        mine = self.properties.documents
-        theirs = other.properties.documents
-        if mine == theirs or latest.deleted or self._origin != other._origin:
+        own_documents = self.properties.documents
+        other_documents = other.properties.documents
+        if own_documents == other_documents or latest.deleted or self._origin != other._origin:
             return latest
         properties = msgspec.structs.replace(
-            latest.properties, documents=join_documents(mine, theirs)
+            latest.properties, documents=join_documents(own_documents, other_documents)
         )
         return msgspec.structs.replace(latest, properties=properties)
 
 
 def _join_retained(first: Bucket, second: Bucket) -> tuple[RetainedBucket, ...]:
     """Merge two lists of retained buckets, omitting those that either side purged or undeleted."""
-    joined = {}
-    for mine, theirs in ((first, second), (second, first)):
-        twins = {each.generation: each for each in theirs.retained}
-        for each in mine.retained:
-            if (twin := twins.get(each.generation)) is not None:
-                joined[each.generation] = RetainedBucket(
-                    each.bucket.merge(twin.bucket),
-                    max(each.stamp, twin.stamp),
-                    min(each.until_ms, twin.until_ms),
+    by_generation = {}
+    for state, other_state in ((first, second), (second, first)):
+        counterparts = {retained.generation: retained for retained in other_state.retained}
+        for retained in state.retained:
+            if (counterpart := counterparts.get(retained.generation)) is not None:
+                by_generation[retained.generation] = RetainedBucket(
+                    retained.bucket.merge(counterpart.bucket),
+                    max(retained.stamp, counterpart.stamp),
+                    min(retained.until_ms, counterpart.until_ms),
                 )
-            elif theirs.deleted_generations < each.generation:
+            elif other_state.deleted_generations < retained.generation:
                 # A change that raced with the deletion may have revoked a permission.
-                bucket = each.bucket.merge(theirs.without_history())
-                joined[each.generation] = msgspec.structs.replace(each, bucket=bucket)
-    return tuple(joined[generation] for generation in sorted(joined))
+                bucket = retained.bucket.merge(other_state.without_history())
+                by_generation[retained.generation] = msgspec.structs.replace(
+                    retained, bucket=bucket
+                )
+    return tuple(by_generation[generation] for generation in sorted(by_generation))
 
 
-def _join_changes(mine: Changes, theirs: Changes) -> Changes:
+def _join_changes(first: Changes, second: Changes) -> Changes:
     """Merge two histories of idempotent changes, dropping expired and excess entries."""
-    joined = dict(sorted({*mine, *theirs}))  # Keeps the later timestamp of a duplicate.
-    found = sorted(joined.items(), key=lambda item: (item[1], item[0]))[-CHANGES_MAX:]
-    oldest = found[-1][1] - (RETRIED_MS << LOGICAL_BITS)
-    return tuple(sorted(item for item in found if item[1] >= oldest))
+    stamps = dict(sorted({*first, *second}))  # Keeps the later timestamp of a duplicate.
+    changes = sorted(stamps.items(), key=lambda change: (change[1], change[0]))[-CHANGES_MAX:]
+    cutoff = changes[-1][1] - (RETRIED_MS << LOGICAL_BITS)
+    return tuple(sorted(change for change in changes if change[1] >= cutoff))
 
 
 def describe_name(name: str) -> str:
@@ -393,14 +399,14 @@ def describe_name(name: str) -> str:
 
 @lru_cache(maxsize=10_000)
 def _bucket_id(generation: int, name: str) -> bytes:
-    text = f"{generation}:{name}".encode()
-    return hashlib.blake2b(text, digest_size=BUCKET_ID_BYTES).digest()
+    identity = f"{generation}:{name}".encode()
+    return hashlib.blake2b(identity, digest_size=BUCKET_ID_BYTES).digest()
 
 
 class Claims:
     """Short leases that let one request at a time create or change a bucket.
 
-    A lease expires after `seconds`. For a change, the bucket's revision serves as the generation.
+    A lease expires after `lease_s`. For a change, the bucket's revision serves as the generation.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -419,9 +425,9 @@ class Claims:
         # All claims last equally long, so the oldest one expires first.
         while self._held and next(iter(self._held.values()))[2] <= now:
             del self._held[next(iter(self._held))]
-        held = self._held.get(name)
-        if held is not None and held[0] >= generation:
-            return held[:2] == (generation, request)
+        lease = self._held.get(name)
+        if lease is not None and lease[0] >= generation:
+            return lease[:2] == (generation, request)
         self._held.pop(name, None)
         self._held[name] = (generation, request, now + self._seconds)
         return True
@@ -440,9 +446,9 @@ def first_page(buckets: Iterable[Bucket]) -> tuple[Bucket, ...]:
 
 
 def _text_size(state: Bucket) -> int:
-    nested = [state.vote.proposal, *(each.bucket for each in state.retained)]
-    own = sum(len(document.text) for document in state.properties.documents)
-    return own + sum(_text_size(each) for each in nested if each is not None)
+    nested_buckets = [state.vote.proposal, *(retained.bucket for retained in state.retained)]
+    own_size = sum(len(document.text) for document in state.properties.documents)
+    return own_size + sum(_text_size(bucket) for bucket in nested_buckets if bucket is not None)
 
 
 def _order(bucket: Bucket) -> tuple[int, bool, int, int, bytes, bytes]:
@@ -454,5 +460,5 @@ def _order(bucket: Bucket) -> tuple[int, bool, int, int, bytes, bytes]:
         properties = msgspec.structs.replace(bucket.properties, documents=())
         bucket = msgspec.structs.replace(bucket, properties=properties)
     encode = msgspec.msgpack.encode
-    place = (bucket.generation, bucket.deleted, bucket.made, bucket.stamp)
-    return (*place, encode(bucket), encode(documents))
+    rank = (bucket.generation, bucket.deleted, bucket.made, bucket.stamp)
+    return (*rank, encode(bucket), encode(documents))

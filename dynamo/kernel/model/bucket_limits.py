@@ -21,13 +21,15 @@ def size_of(state: Bucket) -> int:
     """Estimate the memory used by a bucket's or permission's entry; 0 if it is deleted."""
     if state.deleted:
         return 0
-    texts = sum(len(each.name) + len(each.text.encode()) for each in state.properties.documents)
-    return STATE_BYTES + 2 * len(state.name.encode()) + texts
+    document_bytes = sum(
+        len(document.name) + len(document.text.encode()) for document in state.properties.documents
+    )
+    return STATE_BYTES + 2 * len(state.name.encode()) + document_bytes
 
 
 def check_configuration_size(properties: BucketProperties) -> None:
     """Raise `TooLarge` if a bucket's configuration exceeds `DOCUMENTS_BYTES_MAX`."""
-    if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
+    if sum(len(document.text.encode()) for document in properties.documents) > DOCUMENTS_BYTES_MAX:
         raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
 
 
@@ -58,26 +60,31 @@ class BucketLimits:
         `buckets` and `sizes` give the existing buckets and their memory use, by bucket id.
         """
         owner = new.properties.owner
-        more = size_of(new) - size_of(old)
+        growth_bytes = size_of(new) - size_of(old)
         if new.is_entry:
             bucket = buckets.get(bucket_id_of(new) or b"")
             if bucket is None:
                 return  # An access key, or a permission for a bucket that is still deleted.
             owner = bucket.properties.owner
-        owned = [each for each, bucket in buckets.items() if bucket.properties.owner == owner]
+        owned_ids = [
+            bucket_id for bucket_id, bucket in buckets.items() if bucket.properties.owner == owner
+        ]
         if not new.is_entry and not old.exists:
-            self._require_few(len(buckets), len(owned) if owner else 0)
-        if more <= 0:
+            self._require_few(len(buckets), len(owned_ids) if owner else 0)
+        if growth_bytes <= 0:
             return
-        share = self.settings_bytes * self.key_share
-        if owner and sum(sizes[each] for each in owned) + more > share:
+        key_budget_bytes = self.settings_bytes * self.key_share
+        if (
+            owner
+            and sum(sizes[bucket_id] for bucket_id in owned_ids) + growth_bytes > key_budget_bytes
+        ):
             raise SettingsFull(f"of access key {owner!r}")
-        if sum(sizes[each] for each in buckets) + more > self.settings_bytes:
+        if sum(sizes[bucket_id] for bucket_id in buckets) + growth_bytes > self.settings_bytes:
             raise SettingsFull("of the cluster")
 
-    def _require_few(self, total: int, owned: int) -> None:
+    def _require_few(self, total: int, owned_count: int) -> None:
         """Raise `TooManyBuckets` if one more bucket would exceed a limit."""
-        if owned >= self.buckets_per_key:
+        if owned_count >= self.buckets_per_key:
             raise TooManyBuckets("This access key owns", self.buckets_per_key, "buckets_per_key")
         if total >= self.buckets:
             raise TooManyBuckets("The cluster has", self.buckets, "buckets")

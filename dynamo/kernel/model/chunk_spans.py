@@ -67,8 +67,10 @@ class ChunkSpans:
         return len(self._spans)
 
     def __getitem__(self, index: int) -> ChunkSpan:
-        (at, start, stop) = self._spans[index]
-        rest = self._rest
-        left = rest.size - at * rest.chunk_size
-        size = rest.sizes[at] if rest.sizes else min(rest.chunk_size, left)
-        return ChunkSpan(self._chunks.first + at, self._chunks.digests[at], size, start, stop)
+        (position, start, stop) = self._spans[index]
+        tail = self._rest
+        remaining_bytes = tail.size - position * tail.chunk_size
+        size = tail.sizes[position] if tail.sizes else min(tail.chunk_size, remaining_bytes)
+        return ChunkSpan(
+            self._chunks.first + position, self._chunks.digests[position], size, start, stop
+        )

@@ -29,12 +29,12 @@ class Guard:
     error: Callable[[], Exception]
     """Builds the error to raise if the check fails."""
 
-    def __call__(self, current: Version | None) -> Refusal | None:
-        return None if current is None or self.allows(current) else "differs"
+    def __call__(self, version: Version | None) -> Refusal | None:
+        return None if version is None or self.allows(version) else "differs"
 
 
 def with_guard(condition: Condition | None, guard: Guard | None) -> Condition | None:
     """Combine a client's precondition with a permission guard. Either may be None."""
     if condition is None or guard is None:
         return condition or guard
-    return lambda current: guard(current) or condition(current)
+    return lambda version: guard(version) or condition(version)

@@ -35,13 +35,13 @@ def is_dead_file(rule: DeadRule, records: Iterable[tuple[bytes, Record]]) -> boo
         name = key.partition(b"\0")[2]
         if name[:1] > VERSION_PREFIX:  # Only records of multipart uploads follow.
             break
-        live = record.siblings()
+        siblings = record.siblings()
         if rule is DeadRule.ONLY_MARKERS:
-            if not all(map(is_delete_marker, live)):
+            if not all(map(is_delete_marker, siblings)):
                 return False
         elif name:
-            is_marker = bool(live) and all(map(is_delete_marker, live))
+            is_marker = bool(siblings) and all(map(is_delete_marker, siblings))
             return is_marker and null_stamp <= stamp_of(name[1:].decode())
         else:
-            null_stamp = max([version.stamp for version in live], default=-1)
+            null_stamp = max([version.stamp for version in siblings], default=-1)
     return null_stamp < 0

@@ -39,12 +39,15 @@ def make_documents(texts: Mapping[str, str], stamp: int = 0) -> Documents:
     return tuple(Document(name, stamp, texts[name]) for name in sorted(texts))
 
 
-def join_documents(*many: Iterable[Document]) -> Documents:
+def join_documents(*document_sets: Iterable[Document]) -> Documents:
     """Merge sets of documents, keeping the newest value for each name."""
-    found: dict[str, Document] = {}
-    for documents in many:
+    by_name: dict[str, Document] = {}
+    for documents in document_sets:
         for document in documents:
-            known = found.get(document.name)
-            if known is None or (known.stamp, known.text) < (document.stamp, document.text):
-                found[document.name] = document
-    return tuple(found[name] for name in sorted(found))
+            previous = by_name.get(document.name)
+            if previous is None or (previous.stamp, previous.text) < (
+                document.stamp,
+                document.text,
+            ):
+                by_name[document.name] = document
+    return tuple(by_name[name] for name in sorted(by_name))

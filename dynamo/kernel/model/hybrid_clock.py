@@ -20,12 +20,12 @@ DRIFT_MS_MAX = 60_000
 """Maximum tolerated clock skew of a remote timestamp."""
 
 
+@attrs.define(eq=False)
 class HybridClock:
     """The clock of one node. The caller passes the wall clock time to each call."""
 
-    def __init__(self, last: int = 0) -> None:
-        self.last = last
-        """The highest timestamp issued or observed."""
+    last: int = 0
+    """The highest timestamp issued or observed."""
 
     def tick(self, wall_ms: int, after: int = 0) -> int:
         """Return a timestamp above all earlier ones and above `after`.

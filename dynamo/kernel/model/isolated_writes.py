@@ -47,40 +47,42 @@ def is_marked(record: Record) -> bool:
     return any(text_of(version.notes, NOTE) for version in record.versions)
 
 
-def needs_bucket(key: bytes, record: Record, gone: Bucket, *, now_ms: int) -> bool:
+def needs_bucket(key: bytes, record: Record, bucket: Bucket, *, now_ms: int) -> bool:
     """Return True if a write from a minority partition requires recreating the deleted bucket."""
     return (
-        gone.deleted
-        and gone.generation < GENERATIONS_MAX
+        bucket.deleted
+        and bucket.generation < GENERATIONS_MAX
         and _is_file(key)
-        and any(not is_delete_marker(v) for v in _later(record, gone, now_ms, missed=False))
+        and any(not is_delete_marker(v) for v in _later(record, bucket, now_ms, missed=False))
     )
 
 
 def move(
-    old_id: bytes, key: bytes, record: Record, present: Bucket, *, now_ms: int, missed: bool
+    old_id: bytes, key: bytes, record: Record, successor: Bucket, *, now_ms: int, missed: bool
 ) -> tuple[bytes, Record]:
-    """Return the key and record to carry over from deleted generation `old_id` into `present`.
+    """Return the key and record to carry over from deleted generation `old_id` into `successor`.
 
     `missed` is True if a hint shows that an owner missed the record. Versions timestamped far
     beyond `now_ms` are ignored. The record is empty if nothing qualifies.
     """
-    if not present.exists or not _is_file(key):
+    if not successor.exists or not _is_file(key):
         return key, EMPTY
-    moving = _later(record, present, now_ms, missed=missed)
-    if b"\0" in key and not has_versions(present.properties):
-        return key.partition(b"\0")[0], _join_history(old_id, moving)
-    staying = {v.actor for v in record.versions if v not in moving and not v.deleted}
-    context = {version.actor: version.counter for version in moving}
-    if missed and (moving or record.is_tombstone()):
+    moved_versions = _later(record, successor, now_ms, missed=missed)
+    if b"\0" in key and not has_versions(successor.properties):
+        return key.partition(b"\0")[0], _join_history(old_id, moved_versions)
+    remaining_actors = {
+        v.actor for v in record.versions if v not in moved_versions and not v.deleted
+    }
+    context = {version.actor: version.counter for version in moved_versions}
+    if missed and (moved_versions or record.is_tombstone()):
         # Keep the causal history: another node may carry over a version that was superseded.
-        known = {actor: n for actor, n in record.context.items() if actor not in staying}
-        context = join_contexts(known, context)
-    renamed = {_rename(actor, old_id): counter for actor, counter in context.items()}
-    copies = [_copy(v, _rename(v.actor, old_id), v.counter) for v in moving]
+        history = {actor: n for actor, n in record.context.items() if actor not in remaining_actors}
+        context = join_contexts(history, context)
+    new_context = {_rename(actor, old_id): counter for actor, counter in context.items()}
+    copies = [_copy(v, _rename(v.actor, old_id), v.counter) for v in moved_versions]
     copies.sort(key=lambda version: (version.actor, version.counter))
-    moved = Record(dict(sorted(renamed.items())), tuple(copies))
-    return key, moved.newest() if present.properties.conflicts == "latest" else moved
+    new_record = Record(dict(sorted(new_context.items())), tuple(copies))
+    return key, new_record.newest() if successor.properties.conflicts == "latest" else new_record
 
 
 def _is_file(key: bytes) -> bool:
@@ -111,8 +113,8 @@ def _join_history(old_id: bytes, versions: Iterable[Version]) -> Record:
     actor = f"~{old_id.hex()}"
     record = EMPTY
     for version in versions:
-        kept = () if is_delete_marker(version) else (_copy(version, actor, version.stamp),)
-        record = record.merge(Record({actor: version.stamp}, kept))
+        copies = () if is_delete_marker(version) else (_copy(version, actor, version.stamp),)
+        record = record.merge(Record({actor: version.stamp}, copies))
     return record
 
 
@@ -124,5 +126,5 @@ def _copy(version: Version, actor: str, counter: int) -> Version:
 
 def _rename(actor: str, old_id: bytes) -> str:
     """Qualify an actor with the old bucket id, so its dots cannot collide in the new generation."""
-    node, mark, rest = actor.partition("~")
-    return f"{node}~{old_id.hex()}{mark}{rest}"
+    node, separator, suffix = actor.partition("~")
+    return f"{node}~{old_id.hex()}{separator}{suffix}"

@@ -45,10 +45,10 @@ def check_prefix(prefix: str) -> str:
     return prefix and check_key(prefix)
 
 
-def decode_text(raw: bytes) -> str:
+def decode_text(encoded: bytes) -> str:
     """Return the text of UTF-8 bytes. Raise `BadRequest` if they are not valid UTF-8."""
     try:
-        return raw.decode()
+        return encoded.decode()
     except UnicodeDecodeError:
         raise _bad("A name is not valid UTF-8.") from None
 

@@ -193,7 +193,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         It has no effect if an object lock has changed since the version was read. This is for
         last-write-wins buckets; elsewhere a delete with a causal context does the same.
         """
-        seen = [
+        observed_locks = [
             Document(f"{REMOVED} {note.name}", note.stamp, note.text)
             for note in self.notes
             if note.name in LOCKS
@@ -202,7 +202,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
             write=write,
             size=0,
             etag=self.etag,
-            notes=join_documents(self.notes, (Document(REMOVED, stamp, ""),), seen),
+            notes=join_documents(self.notes, (Document(REMOVED, stamp, ""),), observed_locks),
             stamp=self.stamp,
             deleted=True,
             follows=self.follows,
@@ -215,20 +215,20 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         # A loop over hundreds of thousands of chunks would take half a second.
         if self.sizes:
             ends = [*accumulate(self.sizes)]
-            first = bisect_right(ends, start)
-            last = bisect_left(ends, stop)
-            first_start = ends[first] - self.sizes[first]
-            last_start = ends[last] - self.sizes[last]
-            highs = [*self.sizes[first : last + 1]]
+            first_index = bisect_right(ends, start)
+            last_index = bisect_left(ends, stop)
+            first_start = ends[first_index] - self.sizes[first_index]
+            last_start = ends[last_index] - self.sizes[last_index]
+            stops = [*self.sizes[first_index : last_index + 1]]
         else:
-            first = start // self.chunk_size
-            last = (stop - 1) // self.chunk_size
-            first_start = first * self.chunk_size
-            last_start = last * self.chunk_size
-            highs = [self.chunk_size] * (last - first + 1)
-        lows = [start - first_start, *([0] * (last - first))]
-        highs[-1] = stop - last_start
-        return list(zip(range(first, last + 1), lows, highs, strict=True))
+            first_index = start // self.chunk_size
+            last_index = (stop - 1) // self.chunk_size
+            first_start = first_index * self.chunk_size
+            last_start = last_index * self.chunk_size
+            stops = [self.chunk_size] * (last_index - first_index + 1)
+        starts = [start - first_start, *([0] * (last_index - first_index))]
+        stops[-1] = stop - last_start
+        return list(zip(range(first_index, last_index + 1), starts, stops, strict=True))
 
 
 def make_draft(*, write: bytes, size: int, etag: str, stamp: int = 0, **fields: Any) -> Version:
@@ -258,14 +258,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """
         if len(self.versions) == 1:  # Fast path.
             return () if self.versions[0].deleted else self.versions
-        shown: dict[bytes, Version] = {}
+        by_write: dict[bytes, Version] = {}
         for version in self.versions:
             if version.deleted:
                 continue
-            other = shown.get(version.write)
-            if other is None or other.order < version.order:
-                shown[version.write] = version
-        return tuple(sorted(shown.values(), key=lambda v: v.order, reverse=True))
+            duplicate = by_write.get(version.write)
+            if duplicate is None or duplicate.order < version.order:
+                by_write[version.write] = version
+        return tuple(sorted(by_write.values(), key=lambda v: v.order, reverse=True))
 
     def is_tombstone(self) -> bool:
         """Return True if the key has a history but no live version."""
@@ -287,8 +287,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def trimmed(self) -> Record:
         """Return the record without the context entries that no version needs."""
-        needed = {version.actor for version in self.versions}
-        context = {actor: n for actor, n in self.context.items() if actor in needed}
+        live_actors = {version.actor for version in self.versions}
+        context = {actor: n for actor, n in self.context.items() if actor in live_actors}
         return Record(context, self.versions, self.replaced)
 
     def settled(self) -> Record:
@@ -314,16 +314,20 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
         `remembered` is the number of recent writes that every node retains.
         """
-        stamps = [made for write, made in self.replaced.items() if len(write) != REFUSAL_BYTES]
-        return sum(made > stamp for made in stamps) >= remembered
+        stamps = [
+            write_stamp
+            for write, write_stamp in self.replaced.items()
+            if len(write) != REFUSAL_BYTES
+        ]
+        return sum(write_stamp > stamp for write_stamp in stamps) >= remembered
 
     def newest_repeatable(self) -> int:
         """Return the newest timestamp of any write with an idempotency key, or 0.
 
         If the record were purged, a retry of that write could resurrect or delete the file.
         """
-        stored = [v.stamp for v in self.versions if len(v.write) == IDEMPOTENT_ID_BYTES]
-        return max([*self.replaced.values(), *stored], default=0)
+        stamps = [v.stamp for v in self.versions if len(v.write) == IDEMPOTENT_ID_BYTES]
+        return max([*self.replaced.values(), *stamps], default=0)
 
     def newest_stamp(self) -> int:
         """Return the newest timestamp in the record, or 0.
@@ -348,10 +352,10 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return False
         if self.replaced != other.replaced:
             return False
-        for mine, its in zip(self.versions, other.versions, strict=True):
-            if mine.counter != its.counter or mine.actor != its.actor:
+        for version, other_version in zip(self.versions, other.versions, strict=True):
+            if version.counter != other_version.counter or version.actor != other_version.actor:
                 return False
-            if mine.notes != its.notes:
+            if version.notes != other_version.notes:
                 return False
         return True
 
@@ -383,37 +387,41 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         write = write if draft is None else draft.write
         if write and self.has_write(write):
             return self
-        seen = self.context if context is None else context
-        kept = [v for v in self.versions if v.counter > seen.get(v.actor, 0)]
-        union = join_contexts(self.context, seen)
+        client_context = self.context if context is None else context
+        survivors = [v for v in self.versions if v.counter > client_context.get(v.actor, 0)]
+        union = join_contexts(self.context, client_context)
         # A delete needs no dot, because the extended context covers what it removes.
         if draft is None and not latest:
             replaced = {write: stamp} if len(write) == IDEMPOTENT_ID_BYTES else {}
-            return _record(union, kept, self.versions, self.replaced, replaced)
+            return _record(union, survivors, self.versions, self.replaced, replaced)
         counter = counter or max(union.get(actor, 0), min_counter) + 1
         union[actor] = max(counter, union.get(actor, 0))
         if draft is None:
             meta = {AUTHOR_META: author} if author else {}
-            made = Version(actor, counter, stamp, write, 0, "", meta=meta, deleted=True)
+            new_version = Version(actor, counter, stamp, write, 0, "", meta=meta, deleted=True)
         else:
-            made = draft.named(
-                actor, counter, stamp, b"" if latest else _deduplication_tag(write, seen)
+            new_version = draft.named(
+                actor, counter, stamp, b"" if latest else _deduplication_tag(write, client_context)
             )
         if latest:
             # The caller advances its clock past all stamps held here, so the new version wins.
-            kept = [_latest_of([*self.versions, made])]
-            return _record(union, kept, [*self.versions, made], self.replaced, latest=True)
-        return _record(union, [*kept, made], self.versions, self.replaced)
+            survivors = [_latest_of([*self.versions, new_version])]
+            return _record(
+                union, survivors, [*self.versions, new_version], self.replaced, latest=True
+            )
+        return _record(union, [*survivors, new_version], self.versions, self.replaced)
 
-    def without(self, seen: Context, *, latest: bool = False) -> Record:
-        """Return the record without the versions that a write with the context `seen` replaces.
+    def without(self, context: Context, *, latest: bool = False) -> Record:
+        """Return the record without the versions that a write with `context` replaces.
 
         With `latest`, no version is left.
         """
-        kept = [v for v in self.versions if v.counter > seen.get(v.actor, 0)]
+        survivors = [v for v in self.versions if v.counter > context.get(v.actor, 0)]
         if latest:
             return _record(dict(self.context), [], self.versions, self.replaced, latest=True)
-        return _record(join_contexts(self.context, seen), kept, self.versions, self.replaced)
+        return _record(
+            join_contexts(self.context, context), survivors, self.versions, self.replaced
+        )
 
     def merge(self, other: Record, *, latest: bool = False) -> Record:
         """Return the join of two replicas' records."""
@@ -427,27 +435,33 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
             else:
                 return self
         union = join_contexts(self.context, other.context)
-        mine = {(v.actor, v.counter): v for v in self.versions}
-        theirs = {(v.actor, v.counter): v for v in other.versions}
+        own_by_dot = {(v.actor, v.counter): v for v in self.versions}
+        other_by_dot = {(v.actor, v.counter): v for v in other.versions}
         # If a side lacks a version although its context covers the dot, it has seen it replaced.
-        kept = [
-            _fuller(mine, theirs, dot)
-            for dot in {**mine, **theirs}
-            if (dot in mine or dot[1] > self.context.get(dot[0], 0))
-            and (dot in theirs or dot[1] > other.context.get(dot[0], 0))
+        survivors = [
+            _fuller(own_by_dot, other_by_dot, dot)
+            for dot in {**own_by_dot, **other_by_dot}
+            if (dot in own_by_dot or dot[1] > self.context.get(dot[0], 0))
+            and (dot in other_by_dot or dot[1] > other.context.get(dot[0], 0))
         ]
-        before = [*self.versions, *other.versions]
+        all_versions = [*self.versions, *other.versions]
         if latest:
             if self.versions and other.versions:
                 # Under LWW a context may cover newer versions. Only a tombstone from before the
                 # bucket switched to LWW deletes by its context.
-                kept = [_fuller(mine, theirs, dot) for dot in {**mine, **theirs}]
+                survivors = [
+                    _fuller(own_by_dot, other_by_dot, dot) for dot in {**own_by_dot, **other_by_dot}
+                ]
                 if DECIDED in union:
-                    kept = [v for v in kept if not (self._has_passed(v) or other._has_passed(v))]
-            if kept:
-                kept = [_with_all_notes(max(kept, key=lambda v: v.order), before)]
-            return _record(union, kept, before, self.replaced, other.replaced, latest=True)
-        return _record(union, kept, before, self.replaced, other.replaced)
+                    survivors = [
+                        v for v in survivors if not (self._has_passed(v) or other._has_passed(v))
+                    ]
+            if survivors:
+                survivors = [_with_all_notes(max(survivors, key=lambda v: v.order), all_versions)]
+            return _record(
+                union, survivors, all_versions, self.replaced, other.replaced, latest=True
+            )
+        return _record(union, survivors, all_versions, self.replaced, other.replaced)
 
     def merge_own(self, other: Record, *, may_be_latest: bool) -> Record:
         """Merge two local records when the bucket's conflict policy may be unknown.
@@ -459,15 +473,15 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         merged = self.merge(other)
         return self.merge(other, latest=True) if may_be_latest and not merged.versions else merged
 
-    def _has_passed(self, plain: Version) -> bool:
+    def _has_passed(self, version: Version) -> bool:
         """Return True if a 0.3.0 node dropped this newer version in favour of a conditional one.
 
         That release drops all attempts of a write that a conditional version follows, and would
         never converge with a replica that keeps one. In later releases superseded versions are
         always older than the surviving one, so this is False for their records.
         """
-        is_dropped = not plain.follows and self.replaced.get(plain.write, -1) >= plain.stamp
-        return is_dropped and any(v.follows and v.place < plain.place for v in self.versions)
+        is_dropped = not version.follows and self.replaced.get(version.write, -1) >= version.stamp
+        return is_dropped and any(v.follows and v.place < version.place for v in self.versions)
 
     def covers(self, other: Record, *, latest: bool = False) -> bool:
         """Return True if a merge with `other` would change nothing."""
@@ -477,8 +491,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """Return the record with only the version that wins under last-write-wins."""
         if len(self.versions) < 2:
             return self
-        best = _latest_of(self.versions)
-        return _record(dict(self.context), [best], self.versions, self.replaced, latest=True)
+        winner = _latest_of(self.versions)
+        return _record(dict(self.context), [winner], self.versions, self.replaced, latest=True)
 
     def chunk_lists(self) -> list[tuple[bytes, ...]]:
         """Return the chunk digests of each version that is neither inline nor erasure-coded."""
@@ -499,20 +513,20 @@ UNREADABLE = Record({}, (Version("", 0, 0, b"", 0, ""),))
 """The placeholder in listings for a record that too few replicas can read."""
 
 
-def join_contexts(a: Context, b: Context) -> dict[str, int]:
+def join_contexts(first: Context, second: Context) -> dict[str, int]:
     """Merge two version vectors, taking each actor's maximum counter."""
-    union = dict(a)
-    for actor, counter in b.items():
+    union = dict(first)
+    for actor, counter in second.items():
         if counter > union.get(actor, 0):
             union[actor] = counter
     return union
 
 
-def _deduplication_tag(write: bytes, seen: Context) -> bytes:
-    """Return the deduplication tag for attempts of a write with the causal context `seen`."""
+def _deduplication_tag(write: bytes, context: Context) -> bytes:
+    """Return the deduplication tag for attempts of a write with this causal context."""
     if len(write) != IDEMPOTENT_ID_BYTES:
         return b""
-    encoded = msgspec.msgpack.encode(sorted(seen.items()))
+    encoded = msgspec.msgpack.encode(sorted(context.items()))
     return b"t" + blake2b(write + encoded, digest_size=REFUSAL_BYTES - 1).digest()
 
 
@@ -523,22 +537,22 @@ def _latest_of(versions: Sequence[Version]) -> Version:
     return _with_all_notes(max(versions, key=lambda v: v.order), versions)
 
 
-def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
-    """Return `best` with the merged metadata of its revisions in `versions`.
+def _with_all_notes(winner: Version, versions: Sequence[Version]) -> Version:
+    """Return `winner` with the merged metadata of its revisions in `versions`.
 
     If any revision is a delete, so is the result, unless a newer object lock protects it.
     """
-    others = [v for v in versions if v.notes != best.notes and v.place == best.place]
-    if not others:
-        return best
-    notes = join_documents(best.notes, *(version.notes for version in others))
-    live = [version for version in (best, *others) if not version.deleted]
-    if live and not _is_removed(notes):
-        # A deleted `best` has no content, so a live revision replaces it.
-        best = max(live, key=lambda v: (v.order, not v.stripped))
-        return msgspec.structs.replace(best, notes=notes)
+    revisions = [v for v in versions if v.notes != winner.notes and v.place == winner.place]
+    if not revisions:
+        return winner
+    notes = join_documents(winner.notes, *(version.notes for version in revisions))
+    live_versions = [version for version in (winner, *revisions) if not version.deleted]
+    if live_versions and not _is_removed(notes):
+        # A deleted `winner` has no content, so a live revision replaces it.
+        winner = max(live_versions, key=lambda v: (v.order, not v.stripped))
+        return msgspec.structs.replace(winner, notes=notes)
     return msgspec.structs.replace(
-        best,
+        winner,
         size=0,
         content_type="",
         meta={},
@@ -555,81 +569,87 @@ def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
 
 def _is_removed(notes: Documents) -> bool:
     """Return True if the metadata records a delete whose sender had seen every object lock."""
-    known = {note.name: (note.stamp, note.text) for note in notes}
-    return REMOVED in known and all(
-        known.get(name, _NEVER) <= known.get(f"{REMOVED} {name}", _NEVER) for name in LOCKS
+    by_name = {note.name: (note.stamp, note.text) for note in notes}
+    return REMOVED in by_name and all(
+        by_name.get(name, _NEVER) <= by_name.get(f"{REMOVED} {name}", _NEVER) for name in LOCKS
     )
 
 
 def _fuller(
-    mine: dict[tuple[str, int], Version],
-    theirs: dict[tuple[str, int], Version],
+    own_by_dot: dict[tuple[str, int], Version],
+    other_by_dot: dict[tuple[str, int], Version],
     dot: tuple[str, int],
 ) -> Version:
     """Choose between two replicas of a version. Prefer one with content, or a purgeable
     tombstone."""
-    version = mine.get(dot)
-    if version is None or (dot in theirs and (version.stripped or theirs[dot].is_settled)):
-        return theirs[dot]
+    version = own_by_dot.get(dot)
+    if version is None or (
+        dot in other_by_dot and (version.stripped or other_by_dot[dot].is_settled)
+    ):
+        return other_by_dot[dot]
     return version
 
 
 def _record(
     context: dict[str, int],
     versions: list[Version],
-    before: Iterable[Version],
-    *replaced: Mapping[bytes, int],
+    old_versions: Iterable[Version],
+    *histories: Mapping[bytes, int],
     latest: bool = False,
 ) -> Record:
     """Build a record of `versions`, and update its history of superseded idempotent writes.
 
-    `before` and `replaced` are the versions and the history before the change. Duplicates of
+    `old_versions` and `histories` are the versions and the history before the change. Duplicates of
     superseded versions are dropped, except with `latest`, where only LWW order counts.
     """
     versions.sort(key=_dot)
     if len(context) > 1:
         context = dict(sorted(context.items()))
-    repeatable = [v for v in before if len(v.write) == IDEMPOTENT_ID_BYTES]
+    idempotent_versions = [v for v in old_versions if len(v.write) == IDEMPOTENT_ID_BYTES]
     # Fast path: few writes have an idempotency key.
-    if not repeatable and not any(replaced):
+    if not idempotent_versions and not any(histories):
         return Record(context, tuple(versions))
-    gone: dict[bytes, int] = {}
-    for known in replaced:
-        for write, stamp in known.items():
-            gone[write] = max(stamp, gone.get(write, 0))
-    _remember(gone, repeatable, versions)
+    superseded_writes: dict[bytes, int] = {}
+    for history in histories:
+        for write, stamp in history.items():
+            superseded_writes[write] = max(stamp, superseded_writes.get(write, 0))
+    _remember(superseded_writes, idempotent_versions, versions)
     if latest:
         for version in versions:
-            gone.pop(version.write, None)
-    elif any(v.twin in gone for v in versions):
-        versions = [v for v in versions if v.twin not in gone]
-        _remember(gone, repeatable, versions)
+            superseded_writes.pop(version.write, None)
+    elif any(v.twin in superseded_writes for v in versions):
+        versions = [v for v in versions if v.twin not in superseded_writes]
+        _remember(superseded_writes, idempotent_versions, versions)
     limit = REPLACED_IF_DECIDED_MAX if DECIDED in context else REPLACED_MAX
-    return Record(context, tuple(versions), _newest(gone, limit) if gone else {})
+    return Record(
+        context, tuple(versions), _newest(superseded_writes, limit) if superseded_writes else {}
+    )
 
 
-def _remember(gone: dict[bytes, int], before: list[Version], left: list[Version]) -> None:
-    """Add the write ids and deduplication tags of the dropped versions to `gone`."""
-    surviving = {_dot(version) for version in left}
-    for version in before:
-        if _dot(version) not in surviving:
-            for name in filter(None, (version.write, version.twin)):
+def _remember(
+    superseded_writes: dict[bytes, int], old_versions: list[Version], survivors: list[Version]
+) -> None:
+    """Add the write ids and deduplication tags of the dropped versions to `superseded_writes`."""
+    surviving_dots = {_dot(version) for version in survivors}
+    for version in old_versions:
+        if _dot(version) not in surviving_dots:
+            for entry_id in filter(None, (version.write, version.twin)):
                 # Attempts differ in timestamp. The maximum is independent of the merge order.
-                gone[name] = max(version.stamp, gone.get(name, 0))
+                superseded_writes[entry_id] = max(version.stamp, superseded_writes.get(entry_id, 0))
 
 
 def _newest(replaced: dict[bytes, int], limit: int) -> dict[bytes, int]:
     """Evict expired entries from the history, and keep at most `limit` stored writes."""
     # Equal stamps are ordered by id, so that all replicas forget the same writes.
-    found = sorted(replaced.items(), key=lambda item: (item[1], item[0]))
-    if len(found) > REPLACED_MAX:
+    entries = sorted(replaced.items(), key=lambda entry: (entry[1], entry[0]))
+    if len(entries) > REPLACED_MAX:
         # Deduplication tags and rejection ids must not evict writes.
-        marks = [item for item in found if len(item[0]) == REFUSAL_BYTES]
-        stored = [item for item in found if len(item[0]) != REFUSAL_BYTES]
-        forgotten = {*marks[:-REPLACED_MAX], *stored[:-limit]}
-        found = [item for item in found if item not in forgotten]
-    oldest = found[-1][1] - (RETRIED_MS << LOGICAL_BITS)
-    return dict(sorted(item for item in found if item[1] >= oldest))
+        tags = [entry for entry in entries if len(entry[0]) == REFUSAL_BYTES]
+        writes = [entry for entry in entries if len(entry[0]) != REFUSAL_BYTES]
+        evicted_entries = {*tags[:-REPLACED_MAX], *writes[:-limit]}
+        entries = [entry for entry in entries if entry not in evicted_entries]
+    cutoff = entries[-1][1] - (RETRIED_MS << LOGICAL_BITS)
+    return dict(sorted(entry for entry in entries if entry[1] >= cutoff))
 
 
 def _dot(version: Version) -> tuple[str, int]:

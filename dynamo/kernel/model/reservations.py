@@ -60,36 +60,44 @@ class Reservations:
         self,
         record_id: RecordId,
         write: bytes,
-        held: Record,
-        seen: Context | None,
+        record: Record,
+        context: Context | None,
         *,
         actor_epoch: str,
         min_counter: int = 0,
     ) -> tuple[str, int]:
         """Reserve a dot above `min_counter` for the write with id `write`; return (actor, counter).
 
-        `held` is the local record and `seen` the client's causal context. Actor ids are
+        `record` is the local replica and `context` the client's causal context. Actor ids are
         `actor_epoch` plus a slot number. A repeated request for a write without an idempotency key
         gets the same dot. Raises `Overloaded` if too many dots are open.
         """
-        self.close_known(record_id, held)
-        known = self._open.get(record_id, [])
-        for dot in known:
+        self.close_known(record_id, record)
+        open_dots = self._open.get(record_id, [])
+        for dot in open_dots:
             # A sender repeats its request if the answer was lost.
             if dot.write == write and not dot.may_repeat:
                 return dot.actor, dot.counter
         if self._count >= OPEN_MAX:
             raise Overloaded("list of reserved versions")
         # A write without a context supersedes open dots, except those of its earlier attempts.
-        taken = {dot.actor for dot in known if seen is not None or dot.write == write}
+        busy_actors = {dot.actor for dot in open_dots if context is not None or dot.write == write}
         slot = FIRST_SLOT
-        while f"{actor_epoch}~{slot}" in taken:
+        while f"{actor_epoch}~{slot}" in busy_actors:
             slot += 1
             if slot > SLOTS_MAX:
                 raise Overloaded("list of concurrent writes to this file")
         actor = f"{actor_epoch}~{slot}"
-        last = max([dot.counter for dot in known if dot.actor == actor], default=0)
-        counter = max(held.context.get(actor, 0), (seen or {}).get(actor, 0), last, min_counter) + 1
+        last_counter = max([dot.counter for dot in open_dots if dot.actor == actor], default=0)
+        counter = (
+            max(
+                record.context.get(actor, 0),
+                (context or {}).get(actor, 0),
+                last_counter,
+                min_counter,
+            )
+            + 1
+        )
         self._open.setdefault(record_id, []).append(Open(actor, counter, write))
         self._count += 1
         return actor, counter
@@ -99,37 +107,37 @@ class Reservations:
 
         Actors that issued a dot to an earlier attempt of `write` are excluded.
         """
-        known = self._open.get(record_id, ())
+        open_dots = self._open.get(record_id, ())
         dots = dict[str, int]()
-        own = {dot.actor for dot in known if dot.write == write}
-        for dot in known:
-            if dot.actor not in own:
+        own_actors = {dot.actor for dot in open_dots if dot.write == write}
+        for dot in open_dots:
+            if dot.actor not in own_actors:
                 dots[dot.actor] = max(dot.counter, dots.get(dot.actor, 0))
         return dots
 
-    def close_known(self, record_id: RecordId, held: Record) -> None:
-        """Release the reservations whose writes have arrived in the local record `held`."""
-        known = self._open.get(record_id)
-        if known is None:
+    def close_known(self, record_id: RecordId, record: Record) -> None:
+        """Release the reservations whose writes have arrived in the local record."""
+        open_dots = self._open.get(record_id)
+        if open_dots is None:
             return
-        writes = {version.write for version in held.versions}
-        left = [
+        writes = {version.write for version in record.versions}
+        remaining_dots = [
             dot
-            for dot in known
-            if dot.counter > held.context.get(dot.actor, 0)
+            for dot in open_dots
+            if dot.counter > record.context.get(dot.actor, 0)
             and (dot.may_repeat or dot.write not in writes)
         ]
-        self._keep(record_id, known, left)
+        self._keep(record_id, open_dots, remaining_dots)
 
     def forget(self, but: str) -> None:
         """Drop the reservations of past actor epochs. `but` is the current epoch."""
-        for record_id, known in list(self._open.items()):
-            left = [dot for dot in known if dot.actor.startswith(f"{but}~")]
-            self._keep(record_id, known, left)
+        for record_id, open_dots in list(self._open.items()):
+            remaining_dots = [dot for dot in open_dots if dot.actor.startswith(f"{but}~")]
+            self._keep(record_id, open_dots, remaining_dots)
 
-    def _keep(self, record_id: RecordId, known: list[Open], left: list[Open]) -> None:
-        self._count -= len(known) - len(left)
-        if left:
-            self._open[record_id] = left
+    def _keep(self, record_id: RecordId, open_dots: list[Open], remaining_dots: list[Open]) -> None:
+        self._count -= len(open_dots) - len(remaining_dots)
+        if remaining_dots:
+            self._open[record_id] = remaining_dots
         else:
             del self._open[record_id]

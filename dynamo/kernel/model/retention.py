@@ -19,24 +19,28 @@ PER_NAME_MAX = 8
 
 def delete(state: Bucket, stamp: int, until_ms: int) -> Bucket:
     """Return bucket metadata marked as deleted, with its data retained until `until_ms`."""
-    added = RetainedBucket(state.without_history(), stamp, until_ms)
-    return replace(state.delete(stamp), retained=(*state.retained, added))
+    retained = RetainedBucket(state.without_history(), stamp, until_ms)
+    return replace(state.delete(stamp), retained=(*state.retained, retained))
 
 
 def purge(state: Bucket, generations: Container[int]) -> Bucket:
     """Return bucket metadata that no longer retains these deleted generations."""
-    rest = tuple(each for each in state.retained if each.generation not in generations)
-    return replace(state, retained=rest)
+    remaining_buckets = tuple(
+        retained for retained in state.retained if retained.generation not in generations
+    )
+    return replace(state, retained=remaining_buckets)
 
 
 def undelete(state: Bucket, retained: RetainedBucket, stamp: int) -> Bucket:
     """Return metadata that restores a deleted bucket. No existing bucket may have its name."""
-    old = retained.bucket
+    old_bucket = retained.bucket
     properties = retained.bucket.properties
     if properties.document(CLOSING):
-        properties = properties.with_documents(max(stamp, old.revision + 1), {CLOSING: ""})
-    created = purge(state, [old.generation]).create(stamp, old.created_ms, properties)
-    return replace(created, data_generation=old.data_generation or old.generation)
+        properties = properties.with_documents(max(stamp, old_bucket.revision + 1), {CLOSING: ""})
+    new_bucket = purge(state, [old_bucket.generation]).create(
+        stamp, old_bucket.created_ms, properties
+    )
+    return replace(new_bucket, data_generation=old_bucket.data_generation or old_bucket.generation)
 
 
 def revives_purged_data(state: Bucket, proposal: Bucket) -> bool:
@@ -50,18 +54,18 @@ def excess_of_name(state: Bucket) -> list[RetainedBucket]:
 
     The oldest is spared: it holds the real data if a faulty client recreates the name in a loop.
     """
-    return [each for each in state.retained if each.until_ms][1 : 1 - PER_NAME_MAX]
+    return [retained for retained in state.retained if retained.until_ms][1 : 1 - PER_NAME_MAX]
 
 
 def excess_of_cluster(
-    retained: Iterable[RetainedBucket], limits: BucketLimits
+    retained_buckets: Iterable[RetainedBucket], limits: BucketLimits
 ) -> list[RetainedBucket]:
     """Return the retained buckets that exceed the limits. The oldest are spared here too, so that
     a flood of deletions cannot displace earlier ones."""
-    ordered = sorted(retained, key=lambda each: each.stamp)
+    oldest_first = sorted(retained_buckets, key=lambda retained: retained.stamp)
     size = 0
-    for count, each in enumerate(ordered):
-        size += size_of(each.bucket)
+    for count, retained in enumerate(oldest_first):
+        size += size_of(retained.bucket)
         if count >= limits.buckets or size > limits.settings_bytes:
-            return ordered[count:]
+            return oldest_first[count:]
     return []

@@ -41,12 +41,14 @@ def size_of(record: Record) -> int:
     return size
 
 
-def check_growth(before: Record, after: Record) -> None:
+def check_growth(old_record: Record, new_record: Record) -> None:
     """Raise `TooManyVersions` if a write adds a sibling beyond the count or size limit."""
-    count = len(after.versions)
+    count = len(new_record.versions)
     # A write that adds no sibling is allowed, even if the record is above a limit.
-    if count < 2 or count <= len(before.versions):
+    if count < 2 or count <= len(old_record.versions):
         return
-    apart = sum(v.size - len(v.body) for v in after.versions if v.stripped and not v.chunks)
-    if count > VERSIONS_MAX or size_of(after) + apart > RECORD_BYTES_MAX:
-        raise TooManyVersions(len(before.versions))
+    detached_bytes = sum(
+        v.size - len(v.body) for v in new_record.versions if v.stripped and not v.chunks
+    )
+    if count > VERSIONS_MAX or size_of(new_record) + detached_bytes > RECORD_BYTES_MAX:
+        raise TooManyVersions(len(old_record.versions))

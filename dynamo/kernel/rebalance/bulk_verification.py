@@ -72,5 +72,7 @@ class BulkVerifier:
             self.chunks_read += len(batch)
 
         starts = range(0, len(digests), VERIFIED_AT_ONCE)
-        await results_in_batches(verify(digests[at : at + VERIFIED_AT_ONCE]) for at in starts)
+        await results_in_batches(
+            verify(digests[start : start + VERIFIED_AT_ONCE]) for start in starts
+        )
         return unverified

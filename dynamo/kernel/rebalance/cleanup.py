@@ -124,29 +124,32 @@ class Cleanup(Task):
         self._not_before = 0.0
 
     async def step(self) -> bool:
-        began = self.clock.seconds()
-        if not self._may_delete() or began < self._not_before:
+        started_at = self.clock.seconds()
+        if not self._may_delete() or started_at < self._not_before:
             return False
         if not self.context.are_trees_current():
             return False
         if not self._work and not self._find():
             return False
-        work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
+        unowned = self._work[0]
+        self._sent = 0
+        self._verified = 0
+        dropped_before = self.dropped
         with self.context.records.in_flight.work():
             try:
-                more = await self._clean_batch(work)
+                has_more = await self._clean_batch(unowned)
             except (PeerFault, NotReady, CleanupStopped) as error:
                 self._back_off(str(error))
                 return False
-        if not more:
+        if not has_more:
             self._work.popleft()
         if not self._work and self._left:
             self._back_off(f"{self._left} records could not be copied to all of their owners.")
-        owed = max((self.dropped - before) / KEYS_PER_S, self._sent / BYTES_PER_S)
-        owed = max(owed, self._verified / VERIFIED_PER_S)
-        owed -= self.clock.seconds() - began
-        if owed > 0:
-            await deferLater(self.clock, owed)  # type: ignore[arg-type]
+        pause_s = max((self.dropped - dropped_before) / KEYS_PER_S, self._sent / BYTES_PER_S)
+        pause_s = max(pause_s, self._verified / VERIFIED_PER_S)
+        pause_s -= self.clock.seconds() - started_at
+        if pause_s > 0:
+            await deferLater(self.clock, pause_s)  # type: ignore[arg-type]
         return True
 
     def member_appeared(self, name: str) -> None:
@@ -178,13 +181,13 @@ class Cleanup(Task):
         has to keep the partition. If an owner leaves the ring, the pending owners need it too."""
         view = self.context.view
         owners = view.ring.owners(partition, copies)
-        pending = view.second_ring or view.ring
-        future = pending.owners(partition, copies)
-        live = [name for name in owners if name not in view.layout.removed]
-        if not live or view.name in (*owners, *future):
+        pending_ring = view.second_ring or view.ring
+        future_owners = pending_ring.owners(partition, copies)
+        live_owners = [name for name in owners if name not in view.layout.removed]
+        if not live_owners or view.name in (*owners, *future_owners):
             return ()
-        is_stable = all(map(pending.has_member, owners))
-        return owners if is_stable else tuple(dict.fromkeys([*live, *future]))
+        is_stable = all(map(pending_ring.has_member, owners))
+        return owners if is_stable else tuple(dict.fromkeys([*live_owners, *future_owners]))
 
     def _find(self) -> bool:
         """Look for partitions to clean up, if anything was written since the last search."""
@@ -198,42 +201,48 @@ class Cleanup(Task):
                 self._owned.add((copies, partition))
             else:
                 leaves = records.merkle_index.leaves(copies, partition)
-                filled = [leaf for leaf, total in enumerate(leaves) if total]
-                if filled:
-                    self._work.append(UnownedPartition(copies, partition, filled))
+                filled_leaves = [leaf for leaf, total in enumerate(leaves) if total]
+                if filled_leaves:
+                    self._work.append(UnownedPartition(copies, partition, filled_leaves))
         self._left = 0
         if not self._work:
             self._set_wait_reason("")
         return bool(self._work)
 
-    async def _clean_batch(self, work: UnownedPartition) -> bool:
+    async def _clean_batch(self, unowned: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""
-        leaves = work.leaves[: self._leaves]
-        mine, horizon = self.context.trees.listing(work.copies, work.partition, leaves, work.after)
-        owners = self._keepers(work.partition, work.copies)
+        leaves = unowned.leaves[: self._leaves]
+        entries, horizon = self.context.trees.listing(
+            unowned.copies, unowned.partition, leaves, unowned.after
+        )
+        owners = self._keepers(unowned.partition, unowned.copies)
         if not owners:
             raise CleanupStopped("The ring has changed.")
-        if mine:
+        if entries:
             self._require(owners)
-            self._adapt_batch_size(len(mine), len(leaves))
-            chunks = await self._first_chunks(list(mine.values())[:KEYS_AT_ONCE])
-            if len(mine) > len(chunks):
-                mine = dict(list(mine.items())[: len(chunks)])
-                horizon = next(reversed(mine))
-            listings, end = await self._ask(work, owners, leaves)
+            self._adapt_batch_size(len(entries), len(leaves))
+            chunks = await self._first_chunks(list(entries.values())[:KEYS_AT_ONCE])
+            if len(entries) > len(chunks):
+                entries = dict(list(entries.items())[: len(chunks)])
+                horizon = next(reversed(entries))
+            listings, end = await self._ask(unowned, owners, leaves)
             # An owner may have listed fewer keys than this node. Go only as far as all lists do.
             if end and (not horizon or end < horizon):
                 horizon = end
-                mine = {row: entry for row, entry in mine.items() if row <= end}
-            shown = await self._sync_owners(mine, owners, listings)
-            shown = await self._read_back(shown, owners[0])
-            shown = [each for each in shown if await self._confirm(each[:2], chunks, owners)]
-            dropped = await self._drop(shown)
-            self._left += len(mine) - dropped
-        work.after = horizon
+                entries = {row: entry for row, entry in entries.items() if row <= end}
+            confirmed_keys = await self._sync_owners(entries, owners, listings)
+            confirmed_keys = await self._read_back(confirmed_keys, owners[0])
+            confirmed_keys = [
+                candidate
+                for candidate in confirmed_keys
+                if await self._confirm(candidate[:2], chunks, owners)
+            ]
+            dropped = await self._drop(confirmed_keys)
+            self._left += len(entries) - dropped
+        unowned.after = horizon
         if not horizon:
-            del work.leaves[: len(leaves)]
-        return bool(work.leaves)
+            del unowned.leaves[: len(leaves)]
+        return bool(unowned.leaves)
 
     async def _first_chunks(
         self, entries: Sequence[IndexEntry]
@@ -242,21 +251,21 @@ class Cleanup(Task):
         records = self.context.records
         record_ids = [(e.bucket_id, e.key) for e in entries]
         await records.load(record_ids, bytes_max=BYTES_PER_S)
-        found: dict[RecordId, list[bytes] | None] = {}
+        digests: dict[RecordId, list[bytes] | None] = {}
         count = 0
         for record_id in record_ids:
             try:
-                found[record_id] = sorted(
+                digests[record_id] = sorted(
                     records.read_owned_and_held(*record_id)[0].chunk_digests()
                 )
             except Corrupt:
-                found[record_id] = None
-            count += len(found[record_id] or ())
+                digests[record_id] = None
+            count += len(digests[record_id] or ())
             if count >= VERIFIED_PER_S:
                 break
-        return found
+        return digests
 
-    async def _read_back(self, shown: Sequence[Shown], owner: str) -> list[Shown]:
+    async def _read_back(self, confirmed_keys: Sequence[Shown], owner: str) -> list[Shown]:
         """Return the records that `owner` can read from disk, which its index does not prove."""
         records = self.context.records
 
@@ -272,8 +281,10 @@ class Cleanup(Task):
                 return False
             return True
 
-        results = await all_results(self.context.slots.run(confirm, *each[:2]) for each in shown)
-        return list(compress(shown, results))
+        results = await all_results(
+            self.context.slots.run(confirm, *candidate[:2]) for candidate in confirmed_keys
+        )
+        return list(compress(confirmed_keys, results))
 
     async def _confirm(
         self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
@@ -283,14 +294,16 @@ class Cleanup(Task):
         digests = chunks[record_id]
         if digests is None:
             return False
-        for at in range(0, len(digests), VERIFIED_AT_ONCE):
+        for start in range(0, len(digests), VERIFIED_AT_ONCE):
             if view.layout != self._layout:
                 raise CleanupStopped("The ring is changing.")
-            some = digests[at : at + VERIFIED_AT_ONCE]
-            self._verified += len(some)
-            asked = (confirm_chunks(view, view.replica(name), record_id, some) for name in owners)
+            batch = digests[start : start + VERIFIED_AT_ONCE]
+            self._verified += len(batch)
+            confirmations = (
+                confirm_chunks(view, view.replica(name), record_id, batch) for name in owners
+            )
             try:
-                await all_results(asked)
+                await all_results(confirmations)
             except (StorageFault, PeerRefused) as error:
                 log.debug("Keeping a record whose replicas are unverified: {why}", why=error)
                 return False
@@ -310,27 +323,30 @@ class Cleanup(Task):
             raise NotReady(f"{', '.join(down)} must be up, to take over records stored here.")
 
     async def _ask(
-        self, work: UnownedPartition, owners: Sequence[str], leaves: Sequence[int]
+        self, unowned: UnownedPartition, owners: Sequence[str], leaves: Sequence[int]
     ) -> tuple[list[dict[bytes, int]], bytes]:
         """Return each owner's fingerprints for these leaves, by index key, and the last index key
         that all listings cover (b"" if they are complete)."""
-        op = TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
+        op = TreeKeys(unowned.copies, unowned.partition, tuple(leaves), unowned.after)
         listings = []
         ends = []
-        replies = await all_results(self.context.ask(o, op) for o in owners)
+        replies = await all_results(self.context.ask(owner, op) for owner in owners)
         for owner, reply in zip(owners, replies, strict=True):
             if reply.last:
-                if reply.last <= work.after:
+                if reply.last <= unowned.after:
                     raise PeerBroke(owner, "sent the same keys twice")
                 ends.append(reply.last)
             listings.append(
-                {index_row(bucket_id, key): value for bucket_id, key, value in reply.keys}
+                {
+                    index_row(bucket_id, key): fingerprint
+                    for bucket_id, key, fingerprint in reply.keys
+                }
             )
         return listings, min(ends, default=b"")
 
     async def _sync_owners(
         self,
-        mine: dict[bytes, IndexEntry],
+        entries: dict[bytes, IndexEntry],
         owners: Sequence[str],
         listings: Sequence[dict[bytes, int]],
     ) -> list[Shown]:
@@ -338,29 +354,31 @@ class Cleanup(Task):
 
         `listings` has each owner's fingerprints.
         """
-        shown: list[Shown] = []
+        confirmed_keys: list[Shown] = []
         calls = []
-        for row, entry in mine.items():
+        for row, entry in entries.items():
             fingerprint = entry.fingerprint
             assert fingerprint is not None
-            behind = [
-                o for o, held in zip(owners, listings, strict=True) if held.get(row) != fingerprint
+            stale_owners = [
+                owner
+                for owner, listing in zip(owners, listings, strict=True)
+                if listing.get(row) != fingerprint
             ]
-            if behind:
-                calls.append(self.context.slots.run(self._hand_over, entry, behind))
+            if stale_owners:
+                calls.append(self.context.slots.run(self._hand_over, entry, stale_owners))
             else:
-                shown.append((entry.bucket_id, entry.key, fingerprint))
+                confirmed_keys.append((entry.bucket_id, entry.key, fingerprint))
         outcomes = await all_outcomes(calls)
         for ok, result in outcomes:
             if ok:
-                shown += [] if result is None else [result]
+                confirmed_keys += [] if result is None else [result]
             elif not result.check(DynamoError):
                 log.failure("A record could not be copied to its owners", failure=result)
             else:
                 log.debug("An unowned record could not be handed over yet: {why}", why=result.value)
-        return shown
+        return confirmed_keys
 
-    async def _hand_over(self, entry: IndexEntry, behind: Sequence[str]) -> Shown | None:
+    async def _hand_over(self, entry: IndexEntry, stale_owners: Sequence[str]) -> Shown | None:
         """Send a record to owners that lack it. Return None if one of them still lacks it."""
         records = self.context.records
         view = self.context.view
@@ -374,7 +392,7 @@ class Cleanup(Task):
             record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
         except Corrupt:
             return None
-        for owner in behind:
+        for owner in stale_owners:
             if await self._holds(owner, bucket_id, key, record, latest):
                 continue
             if view.layout != self._layout:
@@ -398,28 +416,30 @@ class Cleanup(Task):
     ) -> bool:
         """Return True if the owner's record equals or supersedes `record`."""
         reply = await self.context.ask(owner, Inspect(bucket_id, key))
-        theirs = reply.owned
-        merged = theirs.merge(record.strip(), latest=latest)
-        return theirs.has_history() and merged.has_same_versions(theirs)
+        owner_record = reply.owned
+        merged = owner_record.merge(record.strip(), latest=latest)
+        return owner_record.has_history() and merged.has_same_versions(owner_record)
 
-    async def _drop(self, shown: list[Shown]) -> int:
+    async def _drop(self, confirmed_keys: list[Shown]) -> int:
         """Delete the confirmed records unless they have changed. Return the number deleted."""
-        if not shown:
+        if not confirmed_keys:
             return 0
         if self.context.view.layout != self._layout:
             raise CleanupStopped("The ring is changing.")
-        dropped = await purge.purge_unowned(self.context.records, self.node_state.actor, shown)
-        self.dropped += dropped
-        return dropped
+        count = await purge.purge_unowned(
+            self.context.records, self.node_state.actor, confirmed_keys
+        )
+        self.dropped += count
+        return count
 
-    def _back_off(self, why: str) -> None:
+    def _back_off(self, reason: str) -> None:
         """Back off for `RETRY_S` and record the reason."""
         self._not_before = self.clock.seconds() + RETRY_S
-        self._set_wait_reason(why)
+        self._set_wait_reason(reason)
 
-    def _set_wait_reason(self, why: str) -> None:
-        if why != self.waits_for:
-            self.waits_for = why
-            if why:
+    def _set_wait_reason(self, reason: str) -> None:
+        if reason != self.waits_for:
+            self.waits_for = reason
+            if reason:
                 # Debug level, because the reason changes with each member that comes up.
-                log.debug("The cleanup of unowned records is waiting: {why}", why=why)
+                log.debug("The cleanup of unowned records is waiting: {why}", why=reason)

@@ -70,10 +70,10 @@ class DiskRecovery(Task):
         if puller.state.is_done:
             await self._end()
             return False
-        more = await puller.step()
+        has_more = await puller.step()
         self._log_progress()
-        self._set_wait_reason("" if more else self._why())
-        return more
+        self._set_wait_reason("" if has_more else self._why())
+        return has_more
 
     def restart(self) -> None:
         """Discard all progress, in preparation for another recovery."""
@@ -106,7 +106,9 @@ class DiskRecovery(Task):
             self._expected = (ring.version, copy_counts)
             pairs_of = puller.context.pairs_of
             puller.state.expect(
-                p for at in range(ring.partitions) for p in pairs_of(at, copy_counts)
+                pair
+                for partition in range(ring.partitions)
+                for pair in pairs_of(partition, copy_counts)
             )
             puller.state.sample(puller.clock.seconds())
             self._log_progress()
@@ -126,31 +128,35 @@ class DiskRecovery(Task):
         """Return a message that lists the remaining sources and the remedy."""
         state = self.puller.state
         view = self.puller.context.view
-        found: dict[str, set[str]] = {DOWN: set(), REMOVED: set(), RETRYING: set()}
+        by_template: dict[str, set[str]] = {DOWN: set(), REMOVED: set(), RETRYING: set()}
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
             if is_given_up(view, pair[1]):
-                found[REMOVED].add(pair[1])
+                by_template[REMOVED].add(pair[1])
             elif not may_be_up(view, pair[1]):
-                found[DOWN].add(pair[1])
+                by_template[DOWN].add(pair[1])
             else:
-                found[RETRYING].add(pair[1])
-        self._has_the_rest = not (found[DOWN] or found[RETRYING])
+                by_template[RETRYING].add(pair[1])
+        self._has_the_rest = not (by_template[DOWN] or by_template[RETRYING])
         if not self.puller.state.has_room:
             return NO_ROOM
-        told = [why.format(names=", ".join(hosts_of(sorted(n)))) for why, n in found.items() if n]
-        sources = f"This node still has to recover data from {'; and from '.join(told)}."
+        clauses = [
+            template.format(names=", ".join(hosts_of(sorted(names))))
+            for template, names in by_template.items()
+            if names
+        ]
+        sources = f"This node still has to recover data from {'; and from '.join(clauses)}."
         return f"{sources} {self.puller.why_blocked()}".strip()
 
-    def _set_wait_reason(self, why: str) -> None:
+    def _set_wait_reason(self, reason: str) -> None:
         """Record why recovery is blocked, and log the reason if it persists."""
         state = self.puller.state
         now = self.puller.clock.seconds()
-        if why != state.waits_for:
-            state.waits_for = why
+        if reason != state.waits_for:
+            state.waits_for = reason
             self._noted_at = now + PATIENCE_S
-        if why and now >= self._noted_at:
+        if reason and now >= self._noted_at:
             self._noted_at = float("inf")
-            log.info("{why}", why=why)
+            log.info("{why}", why=reason)
 
     async def _end(self) -> None:
         """Persist that recovery is complete."""

@@ -48,7 +48,7 @@ RETRY_S = 5.0
 
 @attrs.define(eq=False)
 class Drain:
-    """One scan of the records of a member that is not in the pending ring `coming`."""
+    """One scan of the records of a member that is not in the pending ring."""
 
     context: RepairContext
     verifier: BulkVerifier
@@ -77,18 +77,22 @@ class Drain:
     def __attrs_post_init__(self) -> None:
         records = self.context.records
         self._total = records.totals()[0] + tombstone_index.count(records.engine.view())
-        gone = records.buckets.gone
-        held = filter(gone.includes, row_keys.list_bases(records.engine.view(), HELD))
-        self._plan_scan({*gone.uncleaned, *held})
+        deleted_buckets = records.buckets.gone
+        hinted_ids = filter(
+            deleted_buckets.includes, row_keys.list_bases(records.engine.view(), HELD)
+        )
+        self._plan_scan({*deleted_buckets.uncleaned, *hinted_ids})
 
     def _plan_scan(self, bucket_ids: Iterable[bytes]) -> None:
-        self._cursors = [(table, each, b"") for each in sorted(bucket_ids) for table in TABLES]
+        self._cursors = [
+            (table, bucket_id, b"") for bucket_id in sorted(bucket_ids) for table in TABLES
+        ]
 
     def why_staying(self) -> str:
         """Return why this member cannot leave yet, or "" if every record is verified."""
-        for record_id, why in self._blocked.items():
+        for record_id, reason in self._blocked.items():
             name = describe_file(self.context, record_id)
-            return f"The file {name} cannot be handed over: {why.rstrip('.')}. {BLOCKED_ADVICE}"
+            return f"The file {name} cannot be handed over: {reason.rstrip('.')}. {BLOCKED_ADVICE}"
         is_scanning = self._is_in_deleted or self._cursors or self._queue
         return "The new owners are verifying their copies." if is_scanning else ""
 
@@ -117,7 +121,7 @@ class Drain:
         if batch := list(islice(self._queue, KEYS_AT_ONCE)):
             await self.context.records.load(batch)
             slots = self.context.slots
-            await all_results(slots.run(self._attempt_handover, each) for each in batch)
+            await all_results(slots.run(self._attempt_handover, record_id) for record_id in batch)
             for _ in batch:
                 self._queue.popleft()
             self._retry_at = self.clock.seconds() + RETRY_S
@@ -130,12 +134,14 @@ class Drain:
         page, next_key = await records.preloader.call(
             lambda: _read_page(records.engine.view(), table, bucket_id, start)
         )
-        confirmed = await self._confirm_in_bulk(bucket_id, page)
+        confirmed_ids = await self._confirm_in_bulk(bucket_id, page)
         # Nothing is awaited from here on, so an interrupted step skips no record.
         self._cursors[-1:] = [] if next_key is None else [(table, bucket_id, next_key)]
-        self._confirmed = confirmed
+        self._confirmed = confirmed_ids
         is_deleted = bucket_id in records.buckets.gone or bucket_id in records.buckets.retained
-        self._queue.extend(each for each in page if is_deleted or each not in confirmed)
+        self._queue.extend(
+            record_id for record_id in page if is_deleted or record_id not in confirmed_ids
+        )
         self._verified += len(page) - len(self._queue)
 
     async def _confirm_in_bulk(
@@ -150,7 +156,10 @@ class Drain:
             if owner is not None and record.has_history():
                 by_owner.setdefault(owner, {})[record_id] = record
         latest = bucket.properties.conflicts == "latest"
-        requests = (self.verifier.confirm(*each, latest=latest) for each in by_owner.items())
+        requests = (
+            self.verifier.confirm(*owner_records, latest=latest)
+            for owner_records in by_owner.items()
+        )
         return set().union(*await all_results(requests))
 
     async def _attempt_handover(self, record_id: RecordId) -> None:
@@ -169,9 +178,9 @@ class Drain:
     async def _save_isolated(self, record_id: RecordId) -> None:
         records = self.context.records
         with records.in_flight.work():
-            missed = bool(records.hints.targets_of(records.engine.view(), *record_id))
+            has_hint = bool(records.hints.targets_of(records.engine.view(), *record_id))
             record = self._read(record_id)
-            await self.isolated.save(*record_id, record, self.verifier, missed=missed)
+            await self.isolated.save(*record_id, record, self.verifier, missed=has_hint)
 
     def _read(self, record_id: RecordId) -> Record:
         try:
@@ -189,15 +198,15 @@ class Drain:
 
     async def _find_taker(self, record_id: RecordId) -> None:
         """Hand a record to the first pending owner that accepts it, or raise `NotReady`."""
-        why = f"{', '.join(hosts_of(self._owners(record_id)))} must be up"
+        reason = f"{', '.join(hosts_of(self._owners(record_id)))} must be up"
         for owner in self._takers(record_id):
             try:
                 await self._hand_over(record_id, owner)
             except DynamoError as error:
-                why = str(error)
+                reason = str(error)
             else:
                 return
-        raise NotReady(why)
+        raise NotReady(reason)
 
     async def _hand_over(self, record_id: RecordId, owner: str) -> None:
         view = self.context.view
@@ -210,10 +219,10 @@ class Drain:
             merge = Merge(*record_id, record, bucket.properties.conflicts == "latest")
             await confirm_record(self.context, owner, merge, self.verifier)
         digests = sorted(record.chunk_digests())
-        for at in range(0, len(digests), VERIFIED_AT_ONCE):
+        for start in range(0, len(digests), VERIFIED_AT_ONCE):
             await self.verifier.throttle()
-            some = digests[at : at + VERIFIED_AT_ONCE]
-            await confirm_chunks(view, view.replica(owner), record_id, some, is_leaving=True)
+            batch = digests[start : start + VERIFIED_AT_ONCE]
+            await confirm_chunks(view, view.replica(owner), record_id, batch, is_leaving=True)
             self._chunks_verified += record_id not in self._blocked
 
 
@@ -229,8 +238,8 @@ def _read_page(
     for key, data in row_keys.walk(view, table, bucket_id, start):
         if len(page) >= RECORDS_MAX or row_bytes >= PAGE_ROW_BYTES or file_bytes >= PAGE_FILE_BYTES:
             return page, key
-        stored = record_rows.decode(table, row_keys.row(bucket_id, key), data)
-        page[bucket_id, key] = EMPTY if stored.is_corrupt else stored.record
+        row = record_rows.decode(table, row_keys.row(bucket_id, key), data)
+        page[bucket_id, key] = EMPTY if row.is_corrupt else row.record
         row_bytes += len(data)
-        file_bytes += sum(version.size for version in stored.record.versions if not version.coded)
+        file_bytes += sum(version.size for version in row.record.versions if not version.coded)
     return page, None

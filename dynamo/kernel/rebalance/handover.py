@@ -59,9 +59,11 @@ async def deliver_what_survives(
     with suppress(MissingChunks):
         await deliver_record(view, target, merge, pace)
         return
-    lost = await send_surviving_chunks(view, target, sorted(merge.record.chunk_digests()), pace)
-    if not context.records.read(merge.bucket_id, merge.key).chunk_digests().issuperset(lost):
+    lost_chunks = await send_surviving_chunks(
+        view, target, sorted(merge.record.chunk_digests()), pace
+    )
+    if not context.records.read(merge.bucket_id, merge.key).chunk_digests().issuperset(lost_chunks):
         raise NotReady("The file changed while it was being copied.")
     await target.call(
-        MergeDamaged(merge.bucket_id, merge.key, merge.record, merge.latest, tuple(lost))
+        MergeDamaged(merge.bucket_id, merge.key, merge.record, merge.latest, tuple(lost_chunks))
     )

@@ -70,43 +70,45 @@ class HintTransfer:
         """End the backoff after a failed pass."""
         self._not_before = 0.0
 
-    async def step(self, coming: Ring) -> bool:
+    async def step(self, pending_ring: Ring) -> bool:
         """Send a batch of hinted records. Return True if there is more to do now."""
         if self.clock.seconds() < self._not_before:
             return False
         if not self._recipients:
-            self._recipients = frozenset(n for n in self._lacking(coming) if self._is_healthy(n))
+            self._recipients = frozenset(
+                n for n in self._lacking(pending_ring) if self._is_healthy(n)
+            )
             self._failed = ""
             if not self._recipients:
                 return False
-        found = self._next()
-        if found:
+        batch = self._next()
+        if batch:
             with self.context.records.in_flight.work():
-                await self._pass_batch(coming, found)
+                await self._pass_batch(pending_ring, batch)
             return True
         if self._failed:
             self._not_before = self.clock.seconds() + RETRY_S
         else:
             self._completed |= self._recipients
         self._rewind()
-        return not self._failed and bool(self._lacking(coming))
+        return not self._failed and bool(self._lacking(pending_ring))
 
-    def why(self, coming: Ring) -> str:
+    def why(self, pending_ring: Ring) -> str:
         """Return why the hint transfer is incomplete, or ""."""
         if self._failed:
             return f"Hinted writes could not be sent to their future owners: {self._failed}"
-        lacking = ", ".join(hosts_of(self._lacking(coming)))
-        return f"Hinted writes must still be sent to {lacking}." if lacking else ""
+        hosts = ", ".join(hosts_of(self._lacking(pending_ring)))
+        return f"Hinted writes must still be sent to {hosts}." if hosts else ""
 
     def _rewind(self) -> None:
         self._recipients = frozenset()
         self._target = ""
         self._row = b""
 
-    def _lacking(self, coming: Ring) -> list[str]:
+    def _lacking(self, pending_ring: Ring) -> list[str]:
         """Return the pending ring's members that may be up and still need hinted records."""
         view = self.context.view
-        names = [m.name for m in coming.members if m.name not in self._completed]
+        names = [m.name for m in pending_ring.members if m.name not in self._completed]
         return [n for n in names if self._is_healthy(n) or view.is_doubtful(n)]
 
     def _is_healthy(self, name: str) -> bool:
@@ -121,18 +123,18 @@ class HintTransfer:
                 self._target = target
                 self._row = b""
             if target == self._target:
-                found = records.hints.batch(view, target, self._row, BATCH)
-                if found:
-                    return found
+                batch = records.hints.batch(view, target, self._row, BATCH)
+                if batch:
+                    return batch
         return []
 
-    async def _pass_batch(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
+    async def _pass_batch(self, pending_ring: Ring, batch: list[tuple[bytes, Hint]]) -> None:
         records = self.context.records
         calls = []
         hints = []
         size = 0
-        await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
-        for row, hint in found:
+        await records.load([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
+        for row, hint in batch:
             self._row = row
             bucket = self.context.records.buckets.by_id.get(hint.bucket_id)
             if bucket is None:
@@ -147,13 +149,13 @@ class HintTransfer:
                 continue
             latest = bucket.properties.conflicts == "latest"
             merge = peer_messages.Merge(hint.bucket_id, hint.key, record, latest)
-            calls.append(Deferred.fromCoroutine(self._send(coming, merge)))
+            calls.append(Deferred.fromCoroutine(self._send(pending_ring, merge)))
             hints.append(hint)
             size += sum(version.size for version in record.versions)
             if size > BATCH_BYTES:
                 break
         outcomes = await all_outcomes(calls)
-        keeps_hints = coming.has_member(self.context.view.name)
+        keeps_hints = pending_ring.has_member(self.context.view.name)
         for (ok, result), hint in zip(outcomes, hints, strict=True):
             if ok:
                 self.passed += 1
@@ -169,23 +171,23 @@ class HintTransfer:
                 if not result.check(DynamoError):
                     log.failure("A hint could not be sent to the future owners", failure=result)
 
-    async def _send(self, coming: Ring, merge: peer_messages.Merge) -> None:
+    async def _send(self, pending_ring: Ring, merge: peer_messages.Merge) -> None:
         """Send a record to its pending owners among the recipients of this pass."""
         view = self.context.view
         merkle_index = self.context.records.merkle_index
-        partition = coming.partition(merge.bucket_id, merge.key)
-        owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
-        goes = all(member.name != view.name for member in coming.members)
+        partition = pending_ring.partition(merge.bucket_id, merge.key)
+        owners = pending_ring.owners(partition, merkle_index.copies_of(merge.bucket_id))
+        is_leaving = all(member.name != view.name for member in pending_ring.members)
         record_id = (merge.bucket_id, merge.key)
         digests = sorted(merge.record.chunk_digests())
         for name in filter(self._recipients.__contains__, owners):
-            if goes:
+            if is_leaving:
                 await deliver_what_survives(self.context, name, merge, self.pace)
                 await confirm_chunks(view, view.replica(name), record_id, digests, is_leaving=True)
             else:
                 await deliver_record(view, view.replica(name), merge, self.pace)
         # A leaving node's hints are lost, so at least one pending owner must have received the
         # record.
-        if goes and self._recipients.union(self._completed).isdisjoint(owners):
+        if is_leaving and self._recipients.union(self._completed).isdisjoint(owners):
             hosts = ", ".join(hosts_of(owners))
             raise NotReady(f"{hosts} must be up, to take over hints stored here.")

@@ -98,10 +98,10 @@ class OutdatedRecovery:
             fallbacks,
         )
         self._review = review
-        purged = view.identity.standing.current.purged
+        purged_generation = view.identity.standing.current.purged
         generation = view.admission.generation
         await review.run()
-        if view.identity.standing.current.purged != purged:
+        if view.identity.standing.current.purged != purged_generation:
             return  # The owners that confirmed records may have missed this purge.
         self._attempts += 1
         self._retry_at = clock.seconds() + backoff(self._attempts, POLL_S, REVIEW_INTERVAL_MAX_S)
@@ -149,9 +149,9 @@ class OutdatedRecovery:
         await self._decisions.clear(*_DECISIONS)
         self._conditions = None
         self._view.readiness.outdated_detail = ""
-        saved = identity.standing.mark_current(generation)
+        standing_saved = identity.standing.mark_current(generation)
         self._view.handshakes.expect_hints_from_all()
-        await saved
+        await standing_saved
         log.warn(
             "This node has set aside {count} that no other owner has. It serves again, and copies "
             "what it has missed from the other members.",

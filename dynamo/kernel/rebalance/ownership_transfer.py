@@ -123,8 +123,8 @@ class OwnershipTransfer(Task):
     async def step(self) -> bool:
         view = self.puller.context.view
         layout = view.layout
-        coming = view.second_ring
-        if layout.stage != "coming" or coming is None:
+        pending_ring = view.second_ring
+        if layout.stage != "coming" or pending_ring is None:
             if self._layout is not NONE:
                 self._begin(NONE)
             self._has_reported = False
@@ -133,27 +133,27 @@ class OwnershipTransfer(Task):
         if layout != self._layout:
             self._begin(layout)
         # Every member's progress report wakes this task, usually without a relevant change.
-        seen = (layout.version, view.revision, self.puller.context.copy_counts())
-        if self._done == layout.version and self._seen == seen and not self._has_stale_member:
+        inputs = (layout.version, view.revision, self.puller.context.copy_counts())
+        if self._done == layout.version and self._seen == inputs and not self._has_stale_member:
             return False
         self._seen = None
-        was_late = bool(self._late)
-        why = self._restart_if_too_early()
-        if not why:
-            if was_late:
+        was_lagging = bool(self._late)
+        reason = self._restart_if_too_early()
+        if not reason:
+            if was_lagging:
                 self._set_wait_reason("")
-            if await self._transfer_batch(coming):
+            if await self._transfer_batch(pending_ring):
                 return True
             if view.layout != layout:
                 return True
-            why = self._restart_if_too_early() or self._why_incomplete(coming)
-        if not why and self._done != layout.version:
+            reason = self._restart_if_too_early() or self._why_incomplete(pending_ring)
+        if not reason and self._done != layout.version:
             if self._owes_pull:
                 self._begin(layout)
                 return True
             self._end()
-        self._set_wait_reason(why if self._done != layout.version else "")
-        self._seen = seen if not why else None
+        self._set_wait_reason(reason if self._done != layout.version else "")
+        self._seen = inputs if not reason else None
         return False
 
     def promise_pull(self, op: PullAgain) -> PullAgainReply:
@@ -203,7 +203,7 @@ class OwnershipTransfer(Task):
         """Return `TransferReport.work_done`."""
         counts = [self.puller.work_done, self.puller.state.version, self.hint_transfer.work_done]
         if self._is_leaving():
-            counts += [each.done for each in self.kept_data]
+            counts += [source.done for source in self.kept_data]
         return sum(counts) + (0 if self._drain is None else self._drain.work_done())
 
     def transfers(self, now: float) -> list[Moving]:
@@ -244,10 +244,10 @@ class OwnershipTransfer(Task):
         view = self.puller.context.view
         return name == view.name or view.is_healthy(name) or view.is_doubtful(name)
 
-    async def _transfer_batch(self, coming: Ring) -> bool:
+    async def _transfer_batch(self, pending_ring: Ring) -> bool:
         """Copy some partitions or a few hints. Return True if there is more to do now."""
         state = self.puller.state
-        self._plan_pulls(coming)
+        self._plan_pulls(pending_ring)
         if not state.is_done:
             if not self._check_counts():
                 return False
@@ -258,26 +258,26 @@ class OwnershipTransfer(Task):
                 # An owner that is down may have been pulled from before, so replan.
                 self._expected = None
                 return True
-        return await self.hint_transfer.step(coming) or await self._drain_some(coming)
+        return await self.hint_transfer.step(pending_ring) or await self._drain_some(pending_ring)
 
     def _is_leaving(self) -> bool:
         return self._layout.leaves_by_itself(self.puller.context.view.name)
 
-    def _still_copying(self, coming: Ring) -> list[str]:
+    def _still_copying(self, pending_ring: Ring) -> list[str]:
         """Return the live pending owners that have not finished pulling."""
         layouts = self.layouts
         version = self._layout.version
-        names = (member.name for member in coming.members)
+        names = (member.name for member in pending_ring.members)
         return [n for n in names if layouts.synced_layout(n) < version and layouts.is_awaited(n)]
 
-    async def _drain_some(self, coming: Ring) -> bool:
+    async def _drain_some(self, pending_ring: Ring) -> bool:
         """Run a drain step if this node is leaving. Return True if there is more to do now."""
         if self._drain is None:
-            if not self._is_leaving() or self._still_copying(coming):
+            if not self._is_leaving() or self._still_copying(pending_ring):
                 return False
             verifier = BulkVerifier(self.puller, self._layout)
             self._drain = Drain(
-                self.puller.context, verifier, self.isolated, coming, self.puller.clock
+                self.puller.context, verifier, self.isolated, pending_ring, self.puller.clock
             )
         has_more = await self._drain.step()
         if has_more and self._done != self._layout.version:
@@ -296,55 +296,56 @@ class OwnershipTransfer(Task):
         self._expected = None
         return False
 
-    def _plan_pulls(self, coming: Ring) -> None:
+    def _plan_pulls(self, pending_ring: Ring) -> None:
         """Replan the pulls if membership or replication factors have changed."""
         state = self.puller.state
         view = self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
-        present = tuple([m.name for m in view.ring.members if self._is_there(m.name)])
-        case = (copy_counts, present, len(self.puller.needs_all_owners))
-        if self._expected == case:
+        live_members = tuple([m.name for m in view.ring.members if self._is_there(m.name)])
+        inputs = (copy_counts, live_members, len(self.puller.needs_all_owners))
+        if self._expected == inputs:
             return
-        self._expected = case
+        self._expected = inputs
         self._taken = state.version
-        shrunk = shrunk_partitions(view.ring, coming, copy_counts)
+        shrinking_partitions = shrunk_partitions(view.ring, pending_ring, copy_counts)
         self._needs = pull_requirements(
             view.ring,
-            coming,
+            pending_ring,
             view.name,
             copy_counts,
             removed=view.layout.removed,
-            there=lambda name: name in present,
+            there=lambda name: name in live_members,
             taken=state.is_complete,
-            needs_all_owners=shrunk.union(self.puller.needs_all_owners),
+            needs_all_owners=shrinking_partitions.union(self.puller.needs_all_owners),
         )
         state.expect(self._needs.pairs)
         state.sample(self.puller.clock.seconds())
         self._log_progress()
 
-    def _why_incomplete(self, coming: Ring) -> str:
+    def _why_incomplete(self, pending_ring: Ring) -> str:
         """Return what an idle transfer is waiting for, or "" if it is complete."""
         state = self.puller.state
-        waiting = self._needs.waiting
+        blocked_partitions = self._needs.waiting
         if self._expected is None:
             return "This node is building its Merkle trees. No action is needed."
         if not state.is_done:
-            if waiting:
-                names = sorted({name for missed in waiting.values() for name in missed})
+            if blocked_partitions:
+                names = sorted({name for owners in blocked_partitions.values() for name in owners})
                 return (
-                    f"{len(waiting)} partitions wait for {_listed(names)}, because too few of "
-                    "their owners are up. Start them, or remove those that are permanently lost."
+                    f"{len(blocked_partitions)} partitions wait for {_listed(names)}, "
+                    "because too few of their owners are up. Start them, or remove those that are "
+                    "permanently lost."
                 )
-            unready = self.puller.members_not_ready()
-            if unready:
+            unready_members = self.puller.members_not_ready()
+            if unready_members:
                 return (
-                    f"{_listed(unready)} must first build its Merkle trees, recover lost data, or "
-                    "re-replicate a bucket. The transfer then continues."
+                    f"{_listed(unready_members)} must first build its Merkle trees, "
+                    "recover lost data, or re-replicate a bucket. The transfer then continues."
                 )
             if not self.puller.state.has_room:
                 return NO_ROOM
-            if blocked := self.puller.why_blocked():
-                return blocked
+            if blocker := self.puller.why_blocked():
+                return blocker
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
             return f"Not all data of {_listed(peers)} is copied yet. Retrying shortly."
         leavers = self.read_dependencies.missing_from_leavers()
@@ -353,10 +354,10 @@ class OwnershipTransfer(Task):
                 f"This node must first copy the data of {_listed(leavers)}, which is leaving. "
                 "If that node is down, start it, or remove it if it is permanently lost."
             )
-        if not coming.has_member(self.puller.context.view.name):
-            for why in filter(None, (each.why_staying() for each in self.kept_data)):
-                return why
-        return self.hint_transfer.why(coming) or self._why_undrained()
+        if not pending_ring.has_member(self.puller.context.view.name):
+            for reason in filter(None, (source.why_staying() for source in self.kept_data)):
+                return reason
+        return self.hint_transfer.why(pending_ring) or self._why_undrained()
 
     def _log_progress(self) -> None:
         self.puller.log_progress(BEGINNING, "copied")
@@ -365,8 +366,8 @@ class OwnershipTransfer(Task):
         self._done = self._layout.version
         self._has_reported = True
         progress = self.puller.state.progress(self.puller.clock.seconds())
-        level = log.info if self.puller.is_worth_logging() else log.debug
-        level(
+        emit = log.info if self.puller.is_worth_logging() else log.debug
+        emit(
             "This node is ready for the new ring. It copied {done} partitions ({size} bytes), and "
             "sent {passed} hinted writes to their future owners",
             done=progress.partitions_done,
@@ -375,15 +376,15 @@ class OwnershipTransfer(Task):
         )
         self.layouts.report_synced(self._done)
 
-    def _set_wait_reason(self, why: str) -> None:
+    def _set_wait_reason(self, reason: str) -> None:
         """Record why the transfer is blocked, and log the reason if it persists."""
         now = self.puller.clock.seconds()
-        if why != self._why:
-            self._why = why
+        if reason != self._why:
+            self._why = reason
             self._log_at = now + PATIENCE_S
-        if why and now >= self._log_at:
+        if reason and now >= self._log_at:
             self._log_at = NEVER
-            log.info("The ring change is waiting: {why}", why=why)
+            log.info("The ring change is waiting: {why}", why=reason)
 
 
 def _listed(members: Iterable[str]) -> str:

@@ -38,7 +38,8 @@ from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.locks import Semaphore
 from dynamo.text.phrases import format_size
 
-ROUND_MIN, ROUND_MAX = 8, 64
+ROUND_MIN = 8
+ROUND_MAX = 64
 """Partitions compared per round. Early rounds are small, to yield a time estimate quickly."""
 
 AT_ONCE = 8
@@ -61,7 +62,8 @@ RETRY_S = 5.0
 BLOCKED_RETRY_S = 15.0
 """The retry delay for a partition with records that could not be copied."""
 
-LOGGED_BYTES, LOGGED_S = 1_000_000, 5.0
+LOGGED_BYTES = 1_000_000
+LOGGED_S = 5.0
 """Progress is only logged for transfers that exceed this size or duration."""
 
 GRANT_S = 10.0
@@ -128,29 +130,29 @@ class PartitionPuller:
         """
         if not self._queue and not await self._compare():
             return False
-        keys = self.state.keys
-        size = self.state.bytes
+        keys_before = self.state.keys
+        bytes_before = self.state.bytes
         self._chunk_bytes = 0
-        slices = [self._queue.popleft() for _ in range(min(self._at_once, len(self._queue)))]
-        self._underway = slices
-        await DeferredList([Deferred.fromCoroutine(self._pull(pull)) for pull in slices])
+        pulls = [self._queue.popleft() for _ in range(min(self._at_once, len(self._queue)))]
+        self._underway = pulls
+        await DeferredList([Deferred.fromCoroutine(self._pull(pull)) for pull in pulls])
         self._underway = []
         self.state.sample(self.clock.seconds())
-        keys = self.state.keys - keys
-        size = self.state.bytes - size - self._chunk_bytes
-        full = max(keys / STEP_KEYS, size / STEP_BYTES, self._chunk_bytes / STEP_CHUNK_BYTES)
-        self._adapt_concurrency(len(slices), full)
+        keys = self.state.keys - keys_before
+        size = self.state.bytes - bytes_before - self._chunk_bytes
+        fill_ratio = max(keys / STEP_KEYS, size / STEP_BYTES, self._chunk_bytes / STEP_CHUNK_BYTES)
+        self._adapt_concurrency(len(pulls), fill_ratio)
         return True
 
-    def _adapt_concurrency(self, partitions: int, full: float) -> None:
+    def _adapt_concurrency(self, partitions: int, fill_ratio: float) -> None:
         """Adjust the number of concurrent pulls, so that steps approach their target size.
 
-        `partitions` is the number of pulls in the last step, and `full` its size divided by the
-        target.
+        `partitions` is the number of pulls in the last step, and `fill_ratio` its size divided by
+        the target.
         """
-        if full > 1.0:
-            self._at_once = max(1, int(partitions / full))
-        elif full < 0.5 and partitions == self._at_once:
+        if fill_ratio > 1.0:
+            self._at_once = max(1, int(partitions / fill_ratio))
+        elif fill_ratio < 0.5 and partitions == self._at_once:
             self._at_once = min(AT_ONCE_MAX, 2 * self._at_once)
 
     def limit_share(self, peer: str, share: float) -> None:
@@ -158,10 +160,8 @@ class PartitionPuller:
 
     def granted_share(self) -> float:
         """Return the smallest background time budget that a source has recently reported."""
-        since = self.clock.seconds() - GRANT_S
-        self._grants = {
-            peer: reported for peer, reported in self._grants.items() if reported[0] > since
-        }
+        cutoff = self.clock.seconds() - GRANT_S
+        self._grants = {peer: grant for peer, grant in self._grants.items() if grant[0] > cutoff}
         return min((share for _, share in self._grants.values()), default=1.0)
 
     def check_counts(self) -> bool:
@@ -193,31 +193,31 @@ class PartitionPuller:
         """Return True if the current transfer is large or slow enough to be logged."""
         if self._began is None:
             self._began = (self.clock.seconds(), self.state.bytes)
-        began, size = self._began
-        copied = self.state.bytes - size
-        took = self.clock.seconds() - began
-        return copied >= LOGGED_BYTES or took >= LOGGED_S
+        started_at, start_bytes = self._began
+        copied_bytes = self.state.bytes - start_bytes
+        elapsed_s = self.clock.seconds() - started_at
+        return copied_bytes >= LOGGED_BYTES or elapsed_s >= LOGGED_S
 
-    def log_progress(self, beginning: str, done: str) -> None:
+    def log_progress(self, start_message: str, done_label: str) -> None:
         """Log the start of a large transfer, and each 10% of its progress.
 
-        `beginning` is a format string with `{left}`; `done` is the adjective for finished
+        `start_message` is a format string with `{left}`; `done_label` is the adjective for finished
         partitions.
         """
         tenths = self.state.tenths()
         if tenths == self._logged_tenths or self.state.is_done or not self.is_worth_logging():
             return
-        began = self._logged_tenths < 0
+        is_first_log = self._logged_tenths < 0
         self._logged_tenths = tenths
         progress = self.state.progress(self.clock.seconds())
-        if began:
-            log.info(beginning, left=progress.partitions_left)
+        if is_first_log:
+            log.info(start_message, left=progress.partitions_left)
         else:
             log.info(
                 "{n} partitions are {done}, {left} are left. {size} were copied so far, {rate} a "
                 "second.",
                 n=progress.partitions_done,
-                done=done,
+                done=done_label,
                 left=progress.partitions_left,
                 size=format_size(progress.bytes),
                 rate=format_size(progress.bytes_per_second),
@@ -233,50 +233,56 @@ class PartitionPuller:
 
     def why_blocked(self) -> str:
         """Name a file that cannot be copied, with the reason and the remedy, or return ""."""
-        pairs = (pair for each in self.state.incomplete_pairs() for pair in each)
+        pairs = (pair for group in self.state.incomplete_pairs() for pair in group)
         blocker = next(filter(None, map(self._blockers.get, pairs)), "")
         return blocker and f"{blocker} {BLOCKED_ADVICE}"
 
     def partitions_moving(self, now: float) -> list[Moving]:
         """Return the progress of up to `MOVING_MAX` active pulls, for status output."""
         pulls = [*self._underway, *(p for p in self._queue if p not in self._underway)]
-        begun = [pull for pull in pulls if pull.began is not None]
-        return [pull.moving(now) for pull in begun[:MOVING_MAX]]
+        started_pulls = [pull for pull in pulls if pull.began is not None]
+        return [pull.moving(now) for pull in started_pulls[:MOVING_MAX]]
 
     def _assign(self) -> dict[tuple[str, int], list[int]]:
         """Choose the next round's partitions, grouped by source and replication factor."""
         now = self.clock.seconds()
         view = self.context.view
-        held = self._retry_at
+        retry_at = self._retry_at
         peers = [m.name for m in view.ring.members if view.is_healthy(m.name)]
-        asked = {p for p in peers if held.get(p, 0.0) <= now}
-        found: dict[tuple[str, int], list[int]] = {}
+        ready_peers = {p for p in peers if retry_at.get(p, 0.0) <= now}
+        assignments: dict[tuple[str, int], list[int]] = {}
         # Begin with few partitions, and take more as pairs become complete.
-        left = min(max(ROUND_MIN, self.state.version), ROUND_MAX)
+        free_slots = min(max(ROUND_MIN, self.state.version), ROUND_MAX)
         for pairs in self.state.incomplete_pairs():
-            able = [pair for pair in pairs if pair[1] in asked and held.get(pair, 0.0) <= now]
-            if able:
-                partition, peer, copies = able[0]
-                found.setdefault((peer, copies), []).append(partition)
-                left -= 1
-                if not left:
+            ready_pairs = [
+                pair for pair in pairs if pair[1] in ready_peers and retry_at.get(pair, 0.0) <= now
+            ]
+            if ready_pairs:
+                partition, peer, copies = ready_pairs[0]
+                assignments.setdefault((peer, copies), []).append(partition)
+                free_slots -= 1
+                if not free_slots:
                     break
-        return found
+        return assignments
 
     async def _compare(self) -> bool:
         """Begin a round. Return True if any member answered."""
-        wanted = self._assign()
-        for peer, error in (await self.sources.take(peer for peer, _ in wanted)).items():
+        assignments = self._assign()
+        for peer, error in (await self.sources.take(peer for peer, _ in assignments)).items():
             self._back_off(peer, error)
-        assigned = sorted(each for each in wanted.items() if each[0][0] in self.sources.copied)
+        batches = sorted(
+            assignment
+            for assignment in assignments.items()
+            if assignment[0][0] in self.sources.copied
+        )
         outcomes: list[tuple[bool, Any]] = await DeferredList(
             [
                 Deferred.fromCoroutine(self._roots(peer, copies, partitions))
-                for (peer, copies), partitions in assigned
+                for (peer, copies), partitions in batches
             ],
             consumeErrors=True,
         )
-        for ((peer, _), _), (ok, result) in zip(assigned, outcomes, strict=True):
+        for ((peer, _), _), (ok, result) in zip(batches, outcomes, strict=True):
             if not ok:
                 result.trap(DynamoError)
                 self._back_off(peer, result.value)
@@ -286,13 +292,13 @@ class PartitionPuller:
         """Compare some partitions with a member, and queue those that differ."""
         view = self.context.view
         records = self.context.records
-        mine = [records.merkle_index.root(copies, p) for p in partitions]
+        local_roots = [records.merkle_index.root(copies, p) for p in partitions]
         op = TreeRoots(
             view.name,
             view.ring.partitions,
             copies,
             tuple(partitions),
-            tuple(mine),
+            tuple(local_roots),
             not self.moves,
             takes_incomplete=self.moves,
         )
@@ -300,17 +306,17 @@ class PartitionPuller:
         if peer not in self.sources.copied:
             return  # The transfer was restarted meanwhile.
         self.needs_all_owners.update((partition, copies) for partition in reply.incomplete)
-        for partition, theirs in zip(partitions, reply.roots, strict=True):
-            here = records.merkle_index.root(copies, partition)
-            if not theirs:
+        for partition, peer_root in zip(partitions, reply.roots, strict=True):
+            local_root = records.merkle_index.root(copies, partition)
+            if not peer_root:
                 self._unready.add((partition, peer, copies))
                 self._retry_at[partition, peer, copies] = self.clock.seconds() + RETRY_S
                 continue
             self._unready.discard((partition, peer, copies))
-            if here == theirs:
+            if local_root == peer_root:
                 self.state.mark_complete((partition, peer, copies))
                 self.context.trees.note_comparison((partition, peer, copies), True, "")
-            elif here:
+            elif local_root:
                 self._queue.append(
                     PartitionPull(
                         self.context, peer, copies, partition, pace=self.pace, puller=self
@@ -321,10 +327,10 @@ class PartitionPuller:
         """Pull one batch of a partition, and requeue the partition if it is unfinished."""
         if not self.context.view.is_healthy(pull.peer):
             return
-        copied = pull.done
+        keys_before = pull.done
         with self.context.records.in_flight.work():
             try:
-                done = await pull.step(self.clock.seconds())
+                is_complete = await pull.step(self.clock.seconds())
                 self.state.has_room = self.state.has_room or pull.done > 0
             except DynamoError as error:
                 self.state.has_room = not isinstance(error, StorageFull)
@@ -340,8 +346,8 @@ class PartitionPuller:
         if pull not in self._underway:
             return  # The transfer was restarted meanwhile.
         pair = (pull.partition, pull.peer, pull.copies)
-        self.work_done += 0 if pair in self._blockers else pull.done - copied
-        if not done:
+        self.work_done += 0 if pair in self._blockers else pull.done - keys_before
+        if not is_complete:
             self._queue.append(pull)
         elif not pull.failed:
             self.state.mark_complete(pair)
@@ -349,9 +355,9 @@ class PartitionPuller:
             self._blockers[pair] = pull.blocker
             self._retry_at[pair] = self.clock.seconds() + BLOCKED_RETRY_S
 
-    def _back_off(self, peer: str, why: object) -> None:
+    def _back_off(self, peer: str, reason: object) -> None:
         """Back off from a failed source for `RETRY_S`."""
-        log.debug("Will retry {peer} later: {why}", peer=peer, why=why)
+        log.debug("Will retry {peer} later: {why}", peer=peer, why=reason)
         self._retry_at[peer] = self.clock.seconds() + RETRY_S
 
     async def fetch(self, digest: bytes, peer: str) -> int:
@@ -376,8 +382,8 @@ class PartitionPuller:
 
     async def _renew_grant(self, peer: str) -> None:
         """Refresh a source's time budget if it is stale, since one file can take hours."""
-        reported, share = self._grants.get(peer, (-inf, 1.0))
-        if self.clock.seconds() - reported < GRANT_RENEWED_S:
+        reported_at, share = self._grants.get(peer, (-inf, 1.0))
+        if self.clock.seconds() - reported_at < GRANT_RENEWED_S:
             return
         self.limit_share(peer, share)  # Prevents duplicate requests from concurrent fetches.
         with suppress(DynamoError):  # The chunks may still come from other members.

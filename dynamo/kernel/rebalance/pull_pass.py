@@ -78,8 +78,8 @@ class PartitionPull(PartitionSync):
             self.listed = self.done + len(self._keys)
         if self._keys:
             keys = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
-            taken = await self._take(keys)
-            self._keys.extendleft(reversed(keys[taken:]))
+            pulled_count = await self._take(keys)
+            self._keys.extendleft(reversed(keys[pulled_count:]))
         return not self._keys and not self._leaves
 
     def _nearly_all(self) -> list[int]:
@@ -88,19 +88,19 @@ class PartitionPull(PartitionSync):
         An almost empty node lacks nearly every key, so it need not find out which leaves differ.
         """
         leaves = self.context.records.merkle_index.leaves(self.copies, self.partition)
-        filled = sum(1 for total in leaves if total)
-        return list(range(len(leaves))) if 2 * filled < len(leaves) else []
+        filled_count = sum(1 for total in leaves if total)
+        return list(range(len(leaves))) if 2 * filled_count < len(leaves) else []
 
     def moving(self, now: float) -> Moving:
         """Return this transfer's progress for status output."""
-        seconds = max(now - (self.began or 0.0), 0.001)
-        left = None
+        elapsed_s = max(now - (self.began or 0.0), 0.001)
+        seconds_left = None
         # The number of keys is unknown until all leaves are listed.
         if self.done and not self._leaves:
-            left = round(seconds * (self.listed - self.done) / self.done, 1)
-        rate = round(self.size / seconds, 1)
-        me = self.context.view.name
-        return Moving(self.peer, me, self.partition, self.size, rate, left)
+            seconds_left = round(elapsed_s * (self.listed - self.done) / self.done, 1)
+        rate = round(self.size / elapsed_s, 1)
+        local_name = self.context.view.name
+        return Moving(self.peer, local_name, self.partition, self.size, rate, seconds_left)
 
     async def _take(self, keys: list[tuple[bytes, bytes]]) -> int:
         """Pull and merge the records of `keys`. Return how many the peer's response covered."""
@@ -108,7 +108,7 @@ class PartitionPull(PartitionSync):
         if not 0 < len(reply.records) <= len(keys):
             raise PeerBroke(self.peer, "did not answer with records")
         self.puller.limit_share(self.peer, reply.share)
-        found: list[Merging] = []
+        merges: list[Merging] = []
         for (bucket_id, key), data in zip(keys, reply.records, strict=False):
             bucket = self.context.records.buckets.by_id.get(bucket_id)
             if bucket is None or not data:
@@ -119,9 +119,9 @@ class PartitionPull(PartitionSync):
                 # The peer may still repair the record, so the partition must be pulled again.
                 self._fail((bucket_id, key), f"its record on {self.peer} is corrupt ({error})")
                 continue
-            found.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
-        await self._merge_all(found)
-        self.puller.state.keys += len(found)
+            merges.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
+        await self._merge_all(merges)
+        self.puller.state.keys += len(merges)
         self.done += len(reply.records)
         self._count(sum(len(data) for data in reply.records))
         return len(reply.records)
@@ -130,21 +130,21 @@ class PartitionPull(PartitionSync):
         self.size += size
         self.puller.state.bytes += size
 
-    async def _merge_all(self, found: list[Merging]) -> None:
+    async def _merge_all(self, merges: list[Merging]) -> None:
         """Merge records in one job. Then fetch the chunks that are not intact on this disk."""
-        if not found:
+        if not merges:
             return
         records = self.context.records
-        outcomes = await records.merge_all(found, is_pulled=True)
+        outcomes = await records.merge_all(merges, is_pulled=True)
         for outcome in outcomes:
             if isinstance(outcome, DynamoError) and not isinstance(outcome, MissingChunks):
                 raise outcome
-        with_chunks = [
+        chunked_merges = [
             (merging, outcome)
-            for merging, outcome in zip(found, outcomes, strict=True)
+            for merging, outcome in zip(merges, outcomes, strict=True)
             if not isinstance(outcome, Record) or outcome.chunk_lists()
         ]
-        await results_in_batches((self._complete(*each) for each in with_chunks), FILES_AT_ONCE)
+        await results_in_batches((self._complete(*pair) for pair in chunked_merges), FILES_AT_ONCE)
 
     async def _complete(self, merging: Merging, outcome: Record | DynamoError) -> None:
         """Fetch a record's chunks, and retry its merge if that failed with `MissingChunks`."""
@@ -153,47 +153,47 @@ class PartitionPull(PartitionSync):
         try:
             if isinstance(outcome, Record):
                 await self._fetch_chunks(outcome)
-            elif lost := await self._fetch_chunks(record):
-                await self._keep_damaged(merging, lost)
+            elif lost_chunks := await self._fetch_chunks(record):
+                await self._keep_damaged(merging, lost_chunks)
             else:
                 await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
         except (ChunkUnavailable, MissingChunks, Corrupt) as error:
             self._fail((bucket_id, key), str(error))
 
-    async def _keep_damaged(self, merging: Merging, lost: list[bytes]) -> None:
+    async def _keep_damaged(self, merging: Merging, lost_chunks: list[bytes]) -> None:
         """Store a record without the chunks that no member has, so that its file stays listed."""
         record_id = merging[:2]
         read = Read(*record_id, True, is_background=True)
-        current = await self.context.ask(self.peer, read)
-        if not current.record.chunk_digests().issuperset(lost):
+        reply = await self.context.ask(self.peer, read)
+        if not reply.record.chunk_digests().issuperset(lost_chunks):
             self.failed += 1  # It was replaced or erasure-coded meanwhile. The next pass copies it.
             return
-        await merge_damaged(self.context.records, merging, lost)
+        await merge_damaged(self.context.records, merging, lost_chunks)
         log.error(
             "The file {name} is damaged: no member has {count} of its chunks. It stays listed. "
             "Restore it from a backup, store it again or delete it.",
             name=describe_file(self.context, record_id),
-            count=len(lost),
+            count=len(lost_chunks),
         )
 
-    def _fail(self, record_id: RecordId, why: str) -> None:
+    def _fail(self, record_id: RecordId, reason: str) -> None:
         self.failed += 1
         if not self.blocker:
             name = describe_file(self.context, record_id)
-            self.blocker = f"The file {name} cannot be copied: {why.rstrip('.')}."
+            self.blocker = f"The file {name} cannot be copied: {reason.rstrip('.')}."
 
     async def _fetch_chunks(self, record: Record) -> list[bytes]:
         """Fetch a record's missing or corrupt chunks, before the source drops its replica.
 
         Return the chunks that no member has. Raises `ChunkUnavailable` if that is uncertain.
         """
-        lost: list[bytes] = []
+        lost_chunks: list[bytes] = []
 
         async def fetch(digest: bytes) -> None:
             try:
                 self._count(await self.puller.fetch(digest, self.peer))
             except MissingChunks:
-                lost.append(digest)
+                lost_chunks.append(digest)
 
         await results_in_batches(map(fetch, sorted(record.chunk_digests())))
-        return lost
+        return lost_chunks

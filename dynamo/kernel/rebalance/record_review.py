@@ -98,7 +98,9 @@ class RecordReview:
         }
 
     async def _judge(self, bucket_id: bytes, key: bytes, record: Record) -> RecordVerdict:
-        if all(self.is_new_actor(each.actor) and not each.deleted for each in record.versions):
+        if all(
+            self.is_new_actor(version.actor) and not version.deleted for version in record.versions
+        ):
             return RecordVerdict.KEEP
         verdict = await self._compare(bucket_id, key, record)
         bucket = self.records.buckets.by_id.get(bucket_id)
@@ -115,8 +117,8 @@ class RecordReview:
         replies, _ = await ask_members(view, self.clock, names, read, REPLY_S)
         latest = self.records.buckets.may_keep_latest(bucket_id)
         merge = partial(Record.merge, latest=latest)
-        current = reduce(merge, (reply.record for reply in replies.values()), EMPTY)
-        if may_keep(record, current, latest=latest):
+        owners_record = reduce(merge, (reply.record for reply in replies.values()), EMPTY)
+        if may_keep(record, owners_record, latest=latest):
             return RecordVerdict.KEEP
         if len(replies) < len(names):
             return RecordVerdict.RETRY
@@ -130,6 +132,6 @@ def _set_aside_all(
     table: str, bucket_id: bytes, keys: list[bytes], txn: Transaction, effects: CommitEffects
 ) -> None:
     for key in keys:
-        stored = record_rows.look(txn, table, bucket_id, key)
-        if stored is not record_rows.NOTHING:
-            set_aside(txn, effects, table, bucket_id, key, stored)
+        row = record_rows.look(txn, table, bucket_id, key)
+        if row is not record_rows.NOTHING:
+            set_aside(txn, effects, table, bucket_id, key, row)

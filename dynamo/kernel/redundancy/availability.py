@@ -53,13 +53,17 @@ class AvailabilityCache:
     def assess(self, reports: Mapping[str, MemberReport]) -> Availability:
         """Return which requests fail now. `reports` show which replicas are being recovered."""
         view = self.view
-        recovering = {name: each.incomplete for name, each in reports.items() if each.incomplete}
+        recovering = {
+            name: report.incomplete for name, report in reports.items() if report.incomplete
+        }
         revisions = view.revision, self.buckets.digest(), self.locator.coded.revision
         inputs = revisions, view.ring, recovering
         if inputs != self._inputs and view.ring.members:
-            down = frozenset(name for name in list_members(view) if not view.is_healthy(name))
-            stalled = frozenset(self._list_stalled(recovering, down))
-            outage = RingOutage(view.ring, view.second_ring, down, stalled)
+            down_members = frozenset(
+                name for name in list_members(view) if not view.is_healthy(name)
+            )
+            stalled = frozenset(self._list_stalled(recovering, down_members))
+            outage = RingOutage(view.ring, view.second_ring, down_members, stalled)
             buckets = self.group_buckets() or {BucketSettings(BucketProperties()): []}
             groups = (self._judge(outage, settings, names) for settings, names in buckets.items())
             self._availability = Availability(tuple(groups), outage.can_change_buckets)
@@ -71,9 +75,17 @@ class AvailabilityCache:
         schemes = self.locator.coded.schemes()
         groups: dict[BucketSettings, list[str]] = {}
         for bucket_id, bucket in self.buckets.live.items():
-            own = bucket.properties
-            properties = BucketProperties(own.n, own.r, own.w, own.conflicts, own.quorum)
-            settings = BucketSettings(properties, has_versions(own), schemes.get(bucket_id))
+            bucket_properties = bucket.properties
+            properties = BucketProperties(
+                bucket_properties.n,
+                bucket_properties.r,
+                bucket_properties.w,
+                bucket_properties.conflicts,
+                bucket_properties.quorum,
+            )
+            settings = BucketSettings(
+                properties, has_versions(bucket_properties), schemes.get(bucket_id)
+            )
             groups.setdefault(settings, []).append(bucket.name)
         return groups
 
@@ -91,44 +103,44 @@ class AvailabilityCache:
         return BucketNeeds(read, write, settings.is_versioned, settings.scheme)
 
     def _list_stalled(
-        self, recovering: Mapping[str, Mapping[int, tuple[int, ...]]], down: frozenset[str]
+        self, recovering: Mapping[str, Mapping[int, tuple[int, ...]]], down_members: frozenset[str]
     ) -> Iterator[Replica]:
-        awaited = {name for name in down if not is_given_up(self.view, name)}
-        for name in recovering.keys() - down if awaited else ():
+        awaited_members = {name for name in down_members if not is_given_up(self.view, name)}
+        for name in recovering.keys() - down_members if awaited_members else ():
             for copies, partitions in recovering[name].items():
                 for partition in partitions:
-                    if awaited.intersection(self.view.ring.owners(partition, copies)):
+                    if awaited_members.intersection(self.view.ring.owners(partition, copies)):
                         yield name, copies, partition
 
     def _judge(self, outage: RingOutage, settings: BucketSettings, names: list[str]) -> BucketGroup:
-        prospect = outage.judge(self.resolve_needs(settings))
+        outlook = outage.judge(self.resolve_needs(settings))
         return BucketGroup(
             names=tuple(sorted(names)),
-            prospect=prospect,
-            reliefs=tuple(self._list_reliefs(outage, settings, prospect)),
+            prospect=outlook,
+            reliefs=tuple(self._list_reliefs(outage, settings, outlook)),
             fails_if_strict=outage.judge(self.resolve_needs(settings, STRICT)).spare < 0,
         )
 
     def _list_reliefs(
-        self, outage: RingOutage, settings: BucketSettings, prospect: Prospect
+        self, outage: RingOutage, settings: BucketSettings, outlook: Prospect
     ) -> Iterator[QuorumRelief]:
         """Yield the largest R with which all reads and listings succeed, and the W for writes."""
         needs = self.resolve_needs(settings)
         properties = settings.properties
         r = needs.read.r
-        for count in range(r - 1, 0, -1) if prospect.unreadable or not prospect.can_list else ():
-            lowered = settings._replace(properties=replace(properties, r=count))
-            relieved = outage.judge(self.resolve_needs(lowered))
-            if relieved.can_list and not relieved.unreadable:
+        for count in range(r - 1, 0, -1) if outlook.unreadable or not outlook.can_list else ():
+            lowered_settings = settings._replace(properties=replace(properties, r=count))
+            lowered_outlook = outage.judge(self.resolve_needs(lowered_settings))
+            if lowered_outlook.can_list and not lowered_outlook.unreadable:
                 is_stale = count + needs.write.w <= needs.read.n
                 yield QuorumRelief("r", count, str(properties.r or "default"), is_stale)
-                settings = lowered
-                prospect = relieved
+                settings = lowered_settings
+                outlook = lowered_outlook
                 r = count
                 break
-        for count in range(needs.write.w - 1, 0, -1) if prospect.unwritable else ():
-            lowered = settings._replace(properties=replace(settings.properties, w=count))
-            if not outage.judge(self.resolve_needs(lowered)).unwritable:
+        for count in range(needs.write.w - 1, 0, -1) if outlook.unwritable else ():
+            lowered_settings = settings._replace(properties=replace(settings.properties, w=count))
+            if not outage.judge(self.resolve_needs(lowered_settings)).unwritable:
                 is_stale = r + count <= needs.read.n
                 yield QuorumRelief("w", count, str(properties.w or "default"), is_stale)
                 break

@@ -59,17 +59,24 @@ class PartitionCheck(PartitionSync):
     async def _find_missed(self, record_id: RecordId) -> Record | None:
         records = self.context.records
         try:
-            theirs = (await self.context.ask(self.peer, Inspect(*record_id))).owned
+            peer_record = (await self.context.ask(self.peer, Inspect(*record_id))).owned
             await records.load([record_id])
-            mine = records.read_owned_and_held(*record_id, whole=False)[0]
+            local_record = records.read_owned_and_held(*record_id, whole=False)[0]
         except Corrupt:
             return None  # The inventory reports corruption.
         bucket = records.buckets.by_id.get(record_id[0])
-        if bucket is None or not (mine.siblings() or theirs.siblings()):
+        if bucket is None or not (local_record.siblings() or peer_record.siblings()):
             return None  # Owners purge a tombstone at different moments.
-        first = self.missed or theirs
+        original_record = self.missed or peer_record
         latest = bucket.properties.conflicts == "latest"
-        return None if any(mine.covers(each, latest=latest) for each in (first, theirs)) else first
+        return (
+            None
+            if any(
+                local_record.covers(record, latest=latest)
+                for record in (original_record, peer_record)
+            )
+            else original_record
+        )
 
 
 @attrs.define(eq=False)
@@ -114,8 +121,10 @@ class ReplicaComparison:
     @property
     def uncompared(self) -> Partitions:
         """The partitions not yet compared, excluding pairs that one side is still recovering."""
-        undecided = (pair for pair, check in self._open.items() if not (check and check.missed))
-        return _group(pair for pair in undecided if not self._is_recovering(pair))
+        undecided_pairs = (
+            pair for pair, check in self._open.items() if not (check and check.missed)
+        )
+        return _group(pair for pair in undecided_pairs if not self._is_recovering(pair))
 
     async def advance(self, epoch: bytes, peers: Mapping[str, Partitions]) -> None:
         """Continue the comparison for up to `SLICE_S`. `peers` has their incomplete partitions."""
@@ -132,16 +141,19 @@ class ReplicaComparison:
             self._faults_at_start = dict.fromkeys(peers, sum(self.disk.faults.values()))
             counts = context.copy_counts()
             partitions = range(context.view.ring.partitions)
-            pairs = (pair for at in partitions for pair in context.pairs_of(at, counts))
+            pairs = (
+                pair for partition in partitions for pair in context.pairs_of(partition, counts)
+            )
             self._open = dict.fromkeys(pair for pair in pairs if pair[1] in peers)
-            self.epoch, self._working = epoch, Lock()
+            self.epoch = epoch
+            self._working = Lock()
             self._generation += 1
-        work = Poll[str, None](clock)
-        work.ask(
+        poll = Poll[str, None](clock)
+        poll.ask(
             "", Deferred.fromCoroutine(self._work(self._generation, clock.seconds() + SLICE_S))
         )
-        await work.wait(SLICE_S)
-        for error in work.errors.values():
+        await poll.wait(SLICE_S)
+        for error in poll.errors.values():
             raise error
 
     def _remember_results(self) -> None:
@@ -157,19 +169,21 @@ class ReplicaComparison:
         dependencies = self.anti_entropy.context.trees.read_dependencies
         return pair in self._incomplete or dependencies.is_pair_recovering(pair)
 
-    def _may_work(self, generation: int, until: float) -> bool:
-        return generation == self._generation and self.anti_entropy.clock.seconds() < until
+    def _may_work(self, generation: int, deadline: float) -> bool:
+        return generation == self._generation and self.anti_entropy.clock.seconds() < deadline
 
-    async def _work(self, generation: int, until: float) -> None:
+    async def _work(self, generation: int, deadline: float) -> None:
         async with self._working:
-            while self._may_work(generation, until):
+            while self._may_work(generation, deadline):
                 await results_in_batches(
-                    self._compare_roots(generation, b) for b in self._batches()
+                    self._compare_roots(generation, batch) for batch in self._batches()
                 )
                 # Run checks that are waiting for a repair last, so they cannot starve the others.
-                checks = sorted(filter(None, self._open.values()), key=lambda c: bool(c.missed))
+                checks = sorted(
+                    filter(None, self._open.values()), key=lambda check: bool(check.missed)
+                )
                 await results_in_batches(
-                    (self._check(c, generation, until) for c in checks), AT_ONCE
+                    (self._check(check, generation, deadline) for check in checks), AT_ONCE
                 )
                 if not self.uncompared:
                     return
@@ -181,7 +195,11 @@ class ReplicaComparison:
         for pair in self._open:
             if not self._is_recovering(pair):
                 groups.setdefault(pair[1:], []).append(pair)
-        return [g[at : at + BATCH] for g in groups.values() for at in range(0, len(g), BATCH)]
+        return [
+            group[start : start + BATCH]
+            for group in groups.values()
+            for start in range(0, len(group), BATCH)
+        ]
 
     async def _compare_roots(self, generation: int, pairs: list[Pair]) -> None:
         context = self.anti_entropy.context
@@ -189,27 +207,33 @@ class ReplicaComparison:
         view = context.view
         partitions = tuple(pair[0] for pair in pairs)
         # Without roots in the request, the peer does not record this as a round of anti-entropy.
-        blank = (b"",) * len(pairs)
-        op = TreeRoots(view.name, view.ring.partitions, copies, partitions, blank, refills=True)
+        blank_roots = (b"",) * len(pairs)
+        op = TreeRoots(
+            view.name, view.ring.partitions, copies, partitions, blank_roots, refills=True
+        )
         try:
             roots = (await context.ask_roots(peer, op)).roots
         except DynamoError:
             return
-        for pair, theirs in zip(pairs, roots, strict=True):
-            mine = context.records.merkle_index.root(copies, pair[0])
-            if generation != self._generation or pair not in self._open or not (mine and theirs):
+        for pair, peer_root in zip(pairs, roots, strict=True):
+            local_root = context.records.merkle_index.root(copies, pair[0])
+            if (
+                generation != self._generation
+                or pair not in self._open
+                or not (local_root and peer_root)
+            ):
                 continue
-            if mine == theirs:
+            if local_root == peer_root:
                 del self._open[pair]
             elif self._open[pair] is None:
                 pace = self.anti_entropy
                 self._open[pair] = PartitionCheck(context, peer, copies, pair[0], pace=pace)
 
-    async def _check(self, check: PartitionCheck, generation: int, until: float) -> None:
+    async def _check(self, check: PartitionCheck, generation: int, deadline: float) -> None:
         pair = (check.partition, check.peer, check.copies)
         is_complete = False
         with suppress(DynamoError):
-            while not is_complete and self._may_work(generation, until):
+            while not is_complete and self._may_work(generation, deadline):
                 is_complete = await check.step(self.anti_entropy.clock.seconds())
                 if check.missed:
                     break
@@ -220,7 +244,7 @@ class ReplicaComparison:
 
 
 def _group(pairs: Iterable[Pair]) -> Partitions:
-    found: dict[int, set[int]] = {}
+    by_copies: dict[int, set[int]] = {}
     for partition, _, copies in pairs:
-        found.setdefault(copies, set()).add(partition)
-    return {copies: tuple(sorted(partitions)) for copies, partitions in found.items()}
+        by_copies.setdefault(copies, set()).add(partition)
+    return {copies: tuple(sorted(partitions)) for copies, partitions in by_copies.items()}

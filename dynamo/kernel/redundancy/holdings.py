@@ -72,17 +72,17 @@ def _scan_records(
     view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
 ) -> _Rows:
     for key, data in row_keys.walk(view, table, bucket_id, start):
-        kept = record_rows.decode(table, row_keys.row(bucket_id, key), data)
-        if checks_bodies and not kept.is_corrupt:
-            kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
-        large = [version for version in kept.record.versions if version.chunks]
-        files = [ReferencedFile(FileRef(bucket_id, key))] if kept.is_corrupt else []
-        for version in large:
+        row = record_rows.decode(table, row_keys.row(bucket_id, key), data)
+        if checks_bodies and not row.is_corrupt:
+            row = record_rows.check_bodies(view, table, bucket_id, key, row)
+        chunked_versions = [version for version in row.record.versions if version.chunks]
+        files = [ReferencedFile(FileRef(bucket_id, key))] if row.is_corrupt else []
+        for version in chunked_versions:
             file = FileRef(bucket_id, key, content_id(version.chunks))
             files.append(
                 ReferencedFile(file, () if version.coded else version.chunks, version.coded)
             )
-        yield key, files, sum(len(version.chunks) for version in large)
+        yield key, files, sum(len(version.chunks) for version in chunked_versions)
 
 
 def _scan_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
@@ -116,9 +116,11 @@ class HoldingsReader:
         view = self.repair.records.engine.view()
         if not file.content:
             return _read_record(view, file)
-        rows = (record_rows.look(view, t, file.bucket_id, file.key) for t in record_rows.TABLES)
-        stored = (version for row in rows for version in row.record.versions)
-        versions = [v for v in stored if v.chunks and content_id(v.chunks) == file.content]
+        rows = (
+            record_rows.look(view, table, file.bucket_id, file.key) for table in record_rows.TABLES
+        )
+        all_versions = (version for row in rows for version in row.record.versions)
+        versions = [v for v in all_versions if v.chunks and content_id(v.chunks) == file.content]
         fragments = [Fragment(file.key, v.chunks, 1, 0) for v in versions if not v.coded][:1]
         prefix = fragment_rows.prefix_of(file.bucket_id, file.key, file.content)
         for row in list(fragment_rows.rows_under(view, prefix)):
@@ -126,16 +128,23 @@ class HoldingsReader:
         shards = []
         is_uncertain = False
         for fragment in fragments:
-            own = fragment.own_chunks if self.checks_chunks else ()
-            damaged = tuple(at for at, digest in enumerate(own) if not self.is_intact(digest))
-            is_uncertain |= any(self.repair.unreadable.get(own[at]) == "error" for at in damaged)
-            shards.append(Shard(fragment.k, fragment.index, len(fragment.data_chunks), damaged))
+            digests = fragment.own_chunks if self.checks_chunks else ()
+            damaged_stripes = tuple(
+                stripe for stripe, digest in enumerate(digests) if not self.is_intact(digest)
+            )
+            is_uncertain |= any(
+                self.repair.unreadable.get(digests[stripe]) == "error" for stripe in damaged_stripes
+            )
+            shards.append(
+                Shard(fragment.k, fragment.index, len(fragment.data_chunks), damaged_stripes)
+            )
         return Holding(tuple(shards), bool(versions), any(v.coded for v in versions), is_uncertain)
 
 
 def _read_record(view: View, file: FileRef) -> Holding:
     rows = [
-        record_rows.read_verified(view, t, file.bucket_id, file.key) for t in record_rows.TABLES
+        record_rows.read_verified(view, table, file.bucket_id, file.key)
+        for table in record_rows.TABLES
     ]
     rows = [row for row in rows if row.is_corrupt or row.record.has_history()]
     shards = tuple(Shard(1, 0, 1, (0,) if row.is_corrupt else ()) for row in rows)

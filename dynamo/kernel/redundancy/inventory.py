@@ -107,8 +107,10 @@ class Inventory(Task):
     _waiters: list[Deferred[None]] = attrs.field(factory=list)
 
     def __attrs_post_init__(self) -> None:
-        self._repair, self._view = self.locator.repair, self.locator.view
-        self._records, self._clock = self._repair.records, self._repair.clock
+        self._repair = self.locator.repair
+        self._view = self.locator.view
+        self._records = self._repair.records
+        self._clock = self._repair.clock
         self._verified = VerifiedPlacement.read(self._records.engine.view())
         self._records.chunks.is_complete = lambda: (
             self._is_undamaged() and self.last.unsampled == 256 and not self.why_unverified()
@@ -142,11 +144,11 @@ class Inventory(Task):
 
     async def refresh(self, is_outdated: bool) -> None:
         """Rescan if the results may have changed, and wait up to `PROMPT_S` for completion."""
-        last = self.last
+        last_scan = self.last
         now = self._clock.seconds()
-        is_rested = now >= last.began + (1 + COOLDOWN_FACTOR) * last.duration_s
-        may_repeat = last.duration_s < PROMPT_S or is_rested
-        if self._running is None and (is_outdated or (last.findings and may_repeat)):
+        is_rested = now >= last_scan.began + (1 + COOLDOWN_FACTOR) * last_scan.duration_s
+        may_repeat = last_scan.duration_s < PROMPT_S or is_rested
+        if self._running is None and (is_outdated or (last_scan.findings and may_repeat)):
             self._is_wanted = True
         if self._is_due() if self._running is None else now < self._running.began + PROMPT_S:
             self.wake()
@@ -165,22 +167,22 @@ class Inventory(Task):
                 return False
             self._running = self._begin()
             self._is_wanted = False
-        running = self._running
-        if running.folder < 256:
-            await self._compare_folder(running)
-        elif running.ranges is None or running.placement != self._placement():
-            await self._plan_scan(running)
-        elif running.ranges:
-            await self._scan_page(running, running.ranges)
+        scan = self._running
+        if scan.folder < 256:
+            await self._compare_folder(scan)
+        elif scan.ranges is None or scan.placement != self._placement():
+            await self._plan_scan(scan)
+        elif scan.ranges:
+            await self._scan_page(scan, scan.ranges)
         else:
-            running.duration_s = self._clock.seconds() - running.began
-            self.last = running
+            scan.duration_s = self._clock.seconds() - scan.began
+            self.last = scan
             self._running = None
-            self.sweep.suspects |= running.with_orphans
-            if running.unsampled < 256:
+            self.sweep.suspects |= scan.with_orphans
+            if scan.unsampled < 256:
                 self._is_wanted = True
-            if running.verifies:
-                await self._persist(running)
+            if scan.verifies:
+                await self._persist(scan)
         return True
 
     def _is_due(self) -> bool:
@@ -198,9 +200,9 @@ class Inventory(Task):
         """Return a value that changes whenever file ownership or fragment placement may change."""
         view = self._view
         coded = self.locator.coded
-        owned = view.layout.order, view.ring.version, self.node_state.has_all_data
-        spreading = tuple(self._records.buckets.spreading)
-        return owned, spreading, coded.revision, coded.schemes(), self._invalidations
+        ownership = view.layout.order, view.ring.version, self.node_state.has_all_data
+        spreading_buckets = tuple(self._records.buckets.spreading)
+        return ownership, spreading_buckets, coded.revision, coded.schemes(), self._invalidations
 
     def _digest_placement(self) -> bytes:
         """Return a digest of the layout and erasure coding schemes that is stable across
@@ -208,20 +210,27 @@ class Inventory(Task):
         view = self._view
         buckets = self._records.buckets
         schemes = sorted(
-            (bucket_id, buckets.by_id[bucket_id].revision, s.ring.version, s.k, s.width, s.copies)
-            for bucket_id, s in self.locator.coded.schemes().items()
+            (
+                bucket_id,
+                buckets.by_id[bucket_id].revision,
+                scheme.ring.version,
+                scheme.k,
+                scheme.width,
+                scheme.copies,
+            )
+            for bucket_id, scheme in self.locator.coded.schemes().items()
         )
         state = view.layout.order, self.node_state.has_all_data, sorted(buckets.spreading), schemes
         return blake2b(repr(state).encode(), digest_size=16).digest()
 
-    async def _persist(self, done: InventoryPass) -> None:
-        result = VerifiedPlacement()
-        if self.locator.coded.schemes() and not done.findings:
-            result = VerifiedPlacement(done.verifies, done.inspected)
-        if result != self._verified:
-            self._verified = result
+    async def _persist(self, scan: InventoryPass) -> None:
+        placement = VerifiedPlacement()
+        if self.locator.coded.schemes() and not scan.findings:
+            placement = VerifiedPlacement(scan.verifies, scan.inspected)
+        if placement != self._verified:
+            self._verified = placement
             with suppress(StorageFault):  # The next process scans again.
-                await self._records.submit(lambda txn, _: result.write(txn), frees_space=True)
+                await self._records.submit(lambda txn, _: placement.write(txn), frees_space=True)
 
     def _begin(self) -> InventoryPass:
         is_compared = self.last.disk == self._disk() and not self.last.has_absent
@@ -230,81 +239,89 @@ class Inventory(Task):
             folder = IN_QUARANTINE
         return InventoryPass(self._clock.seconds(), disk=self._disk(), folder=folder)
 
-    async def _compare_folder(self, running: InventoryPass) -> None:
+    async def _compare_folder(self, scan: InventoryPass) -> None:
         """Check the next referenced chunk directory, and queue missing chunks for repair."""
         records = self._records
-        found = await compare_directory(records, running.folder, self)
-        if found.orphans:
-            running.with_orphans.add(running.folder)
-        if found.absent:
-            absent = await records.preloader.call(partial(records.missing_chunks, found.absent))
-            for digest in absent:
-                running.has_absent |= self._repair.queue_chunk(digest, MissingChunks((digest,)))
-        running.compared += found.referenced
-        running.folder = await records.preloader.call(partial(self._next_folder, running.folder))
+        diff = await compare_directory(records, scan.folder, self)
+        if diff.orphans:
+            scan.with_orphans.add(scan.folder)
+        if diff.absent:
+            missing_chunks = await records.preloader.call(
+                partial(records.missing_chunks, diff.absent)
+            )
+            for digest in missing_chunks:
+                scan.has_absent |= self._repair.queue_chunk(digest, MissingChunks((digest,)))
+        scan.compared += diff.referenced
+        scan.folder = await records.preloader.call(partial(self._next_folder, scan.folder))
         is_known = self.last.disk is None and records.chunks.was_complete and self._is_undamaged()
-        if is_known and running.compared >= SAMPLE_CHUNKS:
-            running.unsampled = running.folder
-            running.folder = 256
+        if is_known and scan.compared >= SAMPLE_CHUNKS:
+            scan.unsampled = scan.folder
+            scan.folder = 256
 
     def _next_folder(self, after: int) -> int:
         """Return the next directory with a referenced chunk, or 256."""
         rows = self._records.engine.view().keys("refs", bytes([after + 1])) if after < 255 else ()
         return next((row[0] for row in rows), 256)
 
-    async def _plan_scan(self, running: InventoryPass) -> None:
-        running.placement = self._placement()
-        running.damage = self._repair.found
-        running.has_damage = running.has_absent or self._repair.has_damage
-        running.findings = {}
-        running.lost = {}
-        running.ranges = None
-        if running.has_damage:
+    async def _plan_scan(self, scan: InventoryPass) -> None:
+        scan.placement = self._placement()
+        scan.damage = self._repair.found
+        scan.has_damage = scan.has_absent or self._repair.has_damage
+        scan.findings = {}
+        scan.lost = {}
+        scan.ranges = None
+        if scan.has_damage:
             ranges = list(product(sorted(self._records.buckets.by_id), FILE_TABLES, [b""]))
         else:
             ranges = list(product(sorted(self.locator.coded.schemes()), [RECORDS], [b""]))
-        may_reuse = self._may_reuse and not (running.has_damage or running.verifies)
-        running.verifies = self._digest_placement()
+        may_reuse = self._may_reuse and not (scan.has_damage or scan.verifies)
+        scan.verifies = self._digest_placement()
         self._may_reuse = True
         names = list_members(self._view) if ranges else []
         replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()))
-        running.inspected = {name: reply.store_epoch for name, reply in sorted(replies.items())}
-        if may_reuse and self._verified.covers(running.verifies, running.inspected):
+        scan.inspected = {name: reply.store_epoch for name, reply in sorted(replies.items())}
+        if may_reuse and self._verified.covers(scan.verifies, scan.inspected):
             ranges = []
-            running.verifies = b""
-        running.ranges = ranges
+            scan.verifies = b""
+        scan.ranges = ranges
 
-    async def _scan_page(
-        self, running: InventoryPass, ranges: list[tuple[bytes, str, bytes]]
-    ) -> None:
+    async def _scan_page(self, scan: InventoryPass, ranges: list[tuple[bytes, str, bytes]]) -> None:
         bucket_id, table, start = ranges[-1]
-        read = partial(self._read_suspects, running.has_damage, table, bucket_id, start)
-        damaged, coded, following = await self._records.preloader.call(read)
-        misplaced, unresponsive = await self.locator.find_misplaced(coded)
-        for location in await self.locator.locate(list(dict.fromkeys(damaged + misplaced))):
-            unresponsive |= running.inspected.keys() - location.holdings.keys()
-            self._add_findings(running, location, table)
-        running.inspected = {
-            n: boot for n, boot in running.inspected.items() if n not in unresponsive
+        read = partial(self._read_suspects, scan.has_damage, table, bucket_id, start)
+        damaged_files, coded_files, next_start = await self._records.preloader.call(read)
+        misplaced_files, silent_members = await self.locator.find_misplaced(coded_files)
+        for location in await self.locator.locate(
+            list(dict.fromkeys(damaged_files + misplaced_files))
+        ):
+            silent_members |= scan.inspected.keys() - location.holdings.keys()
+            self._add_findings(scan, location, table)
+        scan.inspected = {
+            name: store_epoch
+            for name, store_epoch in scan.inspected.items()
+            if name not in silent_members
         }
-        ranges[-1:] = [] if following is None else [(bucket_id, table, following)]
+        ranges[-1:] = [] if next_start is None else [(bucket_id, table, next_start)]
 
     def _read_suspects(
         self, has_damage: bool, table: str, bucket_id: bytes, start: bytes
     ) -> tuple[list[FileRef], list[FileRef], bytes | None]:
         """Return the damaged and the erasure-coded files of a page, and the next position."""
         view = self._records.engine.view()
-        is_intact = HoldingsReader(self._repair).is_intact
+        check_chunk = HoldingsReader(self._repair).is_intact
         page = read_page(view, table, bucket_id, start, self._repair.has_corrupt_records)
-        files = [each for _, row in page.rows for each in row if each.file.key]
-        damaged = [
-            each.file
-            for each in files
-            if each.is_corrupt or (has_damage and not all(map(is_intact, each.chunks)))
+        references = [reference for _, row in page.rows for reference in row if reference.file.key]
+        damaged_files = [
+            reference.file
+            for reference in references
+            if reference.is_corrupt or (has_damage and not all(map(check_chunk, reference.chunks)))
         ]
-        return damaged, [each.file for each in files if each.is_coded], page.following
+        return (
+            damaged_files,
+            [reference.file for reference in references if reference.is_coded],
+            page.following,
+        )
 
-    def _add_findings(self, running: InventoryPass, location: Location, table: str) -> None:
+    def _add_findings(self, scan: InventoryPass, location: Location, table: str) -> None:
         bucket_id = location.file.bucket_id
         key = location.file.key
         ring = self._view.ring
@@ -314,15 +331,15 @@ class Inventory(Task):
         is_known = location.is_complete or any(name in location.holdings for name in owners)
         if is_known and not any(holding.is_live for holding in location.holdings.values()):
             return
-        for sets in location.spreads()[: FINDINGS_MAX - len(running.findings)]:
+        for shard_sets in location.spreads()[: FINDINGS_MAX - len(scan.findings)]:
             finding = PlacementFinding(
-                partition, bucket_id, location.is_coded, location.target, sets
+                partition, bucket_id, location.is_coded, location.target, shard_sets
             )
-            running.findings[finding] = None
+            scan.findings[finding] = None
         if location.state == "lost":
-            known = running.lost.get(bucket_id, LostFiles(bucket_id, 0, ()))
+            lost_files = scan.lost.get(bucket_id, LostFiles(bucket_id, 0, ()))
             # A file may appear in several tables, so count only one. This gives a lower bound.
-            examples = tuple(dict.fromkeys((*known.examples, key)))[:EXAMPLES_MAX]
-            running.lost[bucket_id] = LostFiles(
-                bucket_id, known.count + (table == RECORDS), examples
+            examples = tuple(dict.fromkeys((*lost_files.examples, key)))[:EXAMPLES_MAX]
+            scan.lost[bucket_id] = LostFiles(
+                bucket_id, lost_files.count + (table == RECORDS), examples
             )

@@ -65,61 +65,69 @@ class Locator:
         view = self.view
         calls = {n: view.replica(n).call(op) for n, op in requests.items() if view.is_healthy(n)}
         replies, _ = await gather_replies(self.repair.clock, calls, seconds)
-        return {n: r for n, r in replies.items() if len(r.holdings) == len(requests[n].files)}
+        return {
+            name: reply
+            for name, reply in replies.items()
+            if len(reply.holdings) == len(requests[name].files)
+        }
 
     async def find_misplaced(
-        self, files: Sequence[FileRef], seconds: float = ANSWER_S
+        self, files: Sequence[FileRef], timeout_s: float = ANSWER_S
     ) -> tuple[list[FileRef], set[str]]:
         """Return the files that lack a fragment on an assigned member, and unresponsive members."""
         schemes = self.coded.schemes()
-        asked = dict[str, list[FileRef]]()
+        files_by_member = dict[str, list[FileRef]]()
         for file in dict.fromkeys(files):
             if (scheme := schemes.get(file.bucket_id)) is not None:
                 for name in scheme.holders(scheme.ring.partition(file.bucket_id, file.key)):
-                    asked.setdefault(name, []).append(file)
-        requests = {name: InspectFiles(tuple(some), False) for name, some in asked.items()}
-        replies = await self.ask(requests, seconds)
-        misplaced = set[FileRef]()
-        seen = set[tuple[FileRef, int]]()
+                    files_by_member.setdefault(name, []).append(file)
+        requests = {
+            name: InspectFiles(tuple(batch), False) for name, batch in files_by_member.items()
+        }
+        replies = await self.ask(requests, timeout_s)
+        misplaced_files = set[FileRef]()
+        seen_shards = set[tuple[FileRef, int]]()
         for name, reply in replies.items():
-            for file, holding in zip(asked[name], reply.holdings, strict=True):
+            for file, holding in zip(files_by_member[name], reply.holdings, strict=True):
                 k = schemes[file.bucket_id].k
-                held = {(file, shard.index) for shard in holding.shards if shard.k == k}
-                if not held or (k > 1 and held & seen):
-                    misplaced.add(file)
-                seen |= held
-        return [file for file in files if file in misplaced], asked.keys() - replies.keys()
+                member_shards = {(file, shard.index) for shard in holding.shards if shard.k == k}
+                if not member_shards or (k > 1 and member_shards & seen_shards):
+                    misplaced_files.add(file)
+                seen_shards |= member_shards
+        return [
+            file for file in files if file in misplaced_files
+        ], files_by_member.keys() - replies.keys()
 
-    async def locate(self, files: Sequence[FileRef], seconds: float = ANSWER_S) -> list[Location]:
+    async def locate(self, files: Sequence[FileRef], timeout_s: float = ANSWER_S) -> list[Location]:
         """Query all members for their shards of these files."""
-        found = await self._locate(files, seconds)
+        locations = await self._locate(files, timeout_s)
         # Recheck apparent losses: a file may have moved or been deleted between replies.
-        lost = [file for file, location in found.items() if location.state == "lost"]
-        found |= await self._locate(lost, seconds)
-        return [found[file] for file in files]
+        lost_files = [file for file, location in locations.items() if location.state == "lost"]
+        locations |= await self._locate(lost_files, timeout_s)
+        return [locations[file] for file in files]
 
-    async def locate_key(self, bucket_id: bytes, key: bytes, seconds: float) -> list[Location]:
+    async def locate_key(self, bucket_id: bytes, key: bytes, timeout_s: float) -> list[Location]:
         """Locate a key's record, and each chunked body that the record references."""
-        (record,) = await self.locate([FileRef(bucket_id, key)], seconds)
-        contents = {each for holding in record.holdings.values() for each in holding.contents}
+        (record,) = await self.locate([FileRef(bucket_id, key)], timeout_s)
+        contents = {content for holding in record.holdings.values() for content in holding.contents}
         files = [FileRef(bucket_id, key, content) for content in sorted(contents)]
-        return [record, *await self.locate(files, seconds)]
+        return [record, *await self.locate(files, timeout_s)]
 
-    async def _locate(self, files: Sequence[FileRef], seconds: float) -> dict[FileRef, Location]:
+    async def _locate(self, files: Sequence[FileRef], timeout_s: float) -> dict[FileRef, Location]:
         if not files:
             return {}
         view = self.view
         names = list_members(self.view)
-        replies = await self.ask(dict.fromkeys(names, InspectFiles(tuple(files))), seconds)
+        replies = await self.ask(dict.fromkeys(names, InspectFiles(tuple(files))), timeout_s)
         is_complete = all(name in replies or is_given_up(view, name) for name in names)
         schemes = self.coded.schemes()
         buckets = self.repair.records.buckets
-        found = {}
-        for at, file in enumerate(files):
-            holdings = {name: reply.holdings[at] for name, reply in replies.items()}
+        locations = {}
+        for index, file in enumerate(files):
+            holdings = {name: reply.holdings[index] for name, reply in replies.items()}
             copies = min(buckets.copies_of(file.bucket_id, view.ring.copies), len(view.ring.hosts))
             location = Location(file, holdings, copies - 1, is_complete)
             if location.is_coded and (scheme := schemes.get(file.bucket_id)):
                 location = attrs.evolve(location, target=scheme.width - scheme.k)
-            found[file] = location
-        return found
+            locations[file] = location
+        return locations

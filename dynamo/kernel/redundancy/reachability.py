@@ -28,8 +28,13 @@ class Reachability(NamedTuple):
 
 def assess_reachability(view: ClusterView, defaults: Defaults) -> Reachability:
     names = {member.name for member in view.ring.members}
-    up = set(filter(view.is_healthy, names))
+    live_members = set(filter(view.is_healthy, names))
     quorum = resolve_options(
         RequestOptions(), BucketProperties(), defaults, len(view.ring.hosts), "read"
     )
-    return Reachability(frozenset(names - up), len(hosts_of(up)), quorum.n, max(quorum.r, quorum.w))
+    return Reachability(
+        frozenset(names - live_members),
+        len(hosts_of(live_members)),
+        quorum.n,
+        max(quorum.r, quorum.w),
+    )

@@ -45,7 +45,8 @@ class Redundancy:
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
-        self._records, self._clock = self.locator.repair.records, self.locator.repair.clock
+        self._records = self.locator.repair.records
+        self._clock = self.locator.repair.clock
         self.availability = AvailabilityCache(
             self.view, self._records.buckets, self.locator.repair.defaults, self.locator
         )
@@ -62,21 +63,28 @@ class Redundancy:
         stores = {name: report.store_epoch for name, report in reports.items()}
         reports = _expand_inspected(reports, stores)
         epoch = self._epoch(reports)
-        first = self.assess(reports)
-        due = {name for name, report in reports.items() if report.compared != epoch}
-        recovering = {name: each.incomplete for name, each in reports.items() if each.incomplete}
+        first_survey = self.assess(reports)
+        uncompared_members = {name for name, report in reports.items() if report.compared != epoch}
+        recovering = {
+            name: report.incomplete for name, report in reports.items() if report.incomplete
+        }
         peers = tuple(sorted(reports.keys() - recovering.keys()))
-        groups = ((True, first.outdated), (False, sorted(due.difference(first.outdated))))
-        for again in await all_results(
+        groups = (
+            (True, first_survey.outdated),
+            (False, sorted(uncompared_members.difference(first_survey.outdated))),
+        )
+        for new_reports in await all_results(
             self._ask(names, ReadRedundancy(is_outdated, epoch, peers, recovering))
             for is_outdated, names in groups
             if names
         ):
-            reports |= _expand_inspected(again, stores)
-        everything = dict.fromkeys(first.copy_counts, tuple(range(self.view.ring.partitions)))
+            reports |= _expand_inspected(new_reports, stores)
+        all_partitions = dict.fromkeys(
+            first_survey.copy_counts, tuple(range(self.view.ring.partitions))
+        )
         for name, report in reports.items():
             if report.compared != epoch:
-                reports[name] = replace(report, behind={}, uncompared=everything)
+                reports[name] = replace(report, behind={}, uncompared=all_partitions)
         return self.assess(reports)
 
     def _epoch(self, reports: dict[str, MemberReport]) -> bytes:
@@ -92,29 +100,35 @@ class Redundancy:
         view = self.view
         buckets = self._records.buckets
         names = list_members(self.view)
-        up = set(filter(view.is_healthy, names))
-        mute = up - reports.keys()
-        older = {n for n in mute - {view.name} if view.protocol.version_of(n) < REDUNDANCY_REPORTS}
-        used = {bucket.properties.n or view.ring.copies for bucket in buckets.by_id.values()}
+        live_members = set(filter(view.is_healthy, names))
+        silent_members = live_members - reports.keys()
+        older_members = {
+            n
+            for n in silent_members - {view.name}
+            if view.protocol.version_of(n) < REDUNDANCY_REPORTS
+        }
+        copy_counts = {bucket.properties.n or view.ring.copies for bucket in buckets.by_id.values()}
         return Survey(
             ring=view.ring,
-            copy_counts=sorted({view.ring.copies, *used}),
-            is_default_unused=bool(used) and view.ring.copies not in used,
-            reports={name: report for name, report in reports.items() if name in up},
+            copy_counts=sorted({view.ring.copies, *copy_counts}),
+            is_default_unused=bool(copy_counts) and view.ring.copies not in copy_counts,
+            reports={name: report for name, report in reports.items() if name in live_members},
             schemes=self.locator.coded.schemes(),
-            deleted_buckets={i: each.generation for i, each in buckets.retained.items()},
+            deleted_buckets={
+                bucket_id: retained.generation for bucket_id, retained in buckets.retained.items()
+            },
             bucket_names={bucket_id: bucket.name for bucket_id, bucket in buckets.by_id.items()},
-            down=frozenset(names) - up,
-            silent=frozenset(mute - older),
-            older={m.name: not m.refill for m in view.members() if m.name in older}
-            if older
+            down=frozenset(names) - live_members,
+            silent=frozenset(silent_members - older_members),
+            older={m.name: not m.refill for m in view.members() if m.name in older_members}
+            if older_members
             else {},
             availability=self.availability.assess(reports),
         )
 
     async def _ask(self, names: Iterable[str], op: ReadRedundancy) -> dict[str, MemberReport]:
-        up = filter(self.view.is_healthy, names)
-        return (await ask_members(self.view, self._clock, up, op, ANSWER_S))[0]
+        live_members = filter(self.view.is_healthy, names)
+        return (await ask_members(self.view, self._clock, live_members, op, ANSWER_S))[0]
 
     async def _report(self, op: ReadRedundancy) -> MemberReport:
         view = self.view
@@ -128,23 +142,23 @@ class Redundancy:
         await inventory.refresh(op.is_outdated)
         targets = dict.fromkeys(filter(view.is_healthy, sorted(records.hints.counts)))
         hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
-        last = inventory.last
-        unverified = inventory.why_unverified()
-        if is_cut_short := len(last.findings) >= FINDINGS_MAX:
-            unverified = "has too many degraded or moving files to report them all"
-        inspected = last.inspected if inventory.covers_placement and not is_cut_short else {}
+        last_scan = inventory.last
+        unverified_reason = inventory.why_unverified()
+        if is_cut_short := len(last_scan.findings) >= FINDINGS_MAX:
+            unverified_reason = "has too many degraded or moving files to report them all"
+        inspected = last_scan.inspected if inventory.covers_placement and not is_cut_short else {}
         return MemberReport(
             boot=self.locator.boot,
             ring=view.ring.version,
-            unverified=unverified,
+            unverified=unverified_reason,
             is_failing=bool(self.disk.failing),
             incomplete=self._list_incomplete(),
             hints=hints,
             awaits=tuple(filter(self._may_have_missed_writes, list_members(view))),
             inspected=inspected if op.is_outdated else {},
             inspected_digest=_digest(inspected),
-            findings=tuple(last.findings),
-            lost=tuple(last.lost.values()),
+            findings=tuple(last_scan.findings),
+            lost=tuple(last_scan.lost.values()),
             unstored_hints=records.hints.unstored,
             compared=comparison.epoch if op.epoch else comparison.finished_epoch,
             behind=comparison.behind,
@@ -156,12 +170,12 @@ class Redundancy:
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:
         records = self._records
         ring = self.view.ring
-        found = {}
+        by_target = {}
         for target in targets:
             if rows := records.hints.batch(records.engine.view(), target, b"", HINTS_READ):
                 partitions = {ring.partition(hint.bucket_id, hint.key) for _, hint in rows}
-                found[target] = tuple(sorted(partitions)) if len(rows) < HINTS_READ else ()
-        return found
+                by_target[target] = tuple(sorted(partitions)) if len(rows) < HINTS_READ else ()
+        return by_target
 
     def _may_have_missed_writes(self, name: str) -> bool:
         """Return True for a member that is down, and may have writes that this one lacks."""
@@ -183,19 +197,23 @@ class Redundancy:
         buckets = self._records.buckets
         if self.dependencies.node_state.has_all_data and not buckets.spreading:
             return {}
-        found = {
-            copies: tuple(at for at in range(ring.partitions) if self._is_filling(at, copies))
+        by_copies = {
+            copies: tuple(
+                partition
+                for partition in range(ring.partitions)
+                if self._is_filling(partition, copies)
+            )
             for copies in sorted(buckets.copy_counts(ring.copies))
         }
-        return {copies: partitions for copies, partitions in found.items() if partitions}
+        return {copies: partitions for copies, partitions in by_copies.items() if partitions}
 
     def _is_filling(self, partition: int, copies: int) -> bool:
-        known = self.dependencies
+        dependencies = self.dependencies
         owners = self.view.ring.owners(partition, copies)
-        if any(missing for _, missing in known.new_owners.sources(partition, copies)):
+        if any(missing for _, missing in dependencies.new_owners.sources(partition, copies)):
             return True
-        sources = known.state.owners_with_missed_writes(partition, copies, owners)
-        return bool(sources) and not known.node_state.has_all_data
+        sources = dependencies.state.owners_with_missed_writes(partition, copies, owners)
+        return bool(sources) and not dependencies.node_state.has_all_data
 
 
 def _expand_inspected(
@@ -208,5 +226,5 @@ def _expand_inspected(
     }
 
 
-def _digest(value: object) -> bytes:
-    return blake2b(json.dumps(value, sort_keys=True).encode(), digest_size=16).digest()
+def _digest(state: object) -> bytes:
+    return blake2b(json.dumps(state, sort_keys=True).encode(), digest_size=16).digest()

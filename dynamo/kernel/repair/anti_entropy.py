@@ -121,19 +121,19 @@ class AntiEntropy(Task):
     async def _take_state(self) -> bool:
         """Copy the `MovedState` of all members that are up. Return False if one has failed."""
         view = self.context.view
-        others = [m.name for m in view.ring.members if m.name != view.name]
-        return not await self.sources.take(filter(view.is_healthy, others))
+        peers = [m.name for m in view.ring.members if m.name != view.name]
+        return not await self.sources.take(filter(view.is_healthy, peers))
 
     async def _repair_or_compare(self) -> bool:
         now = self.clock.seconds()
         self._update_peers(now)
         if not self.context.records.merkle_index.is_complete:
             return False
-        ready = [d for d in self._found if d.ready_at <= now][:AT_ONCE]
-        if ready:
-            repaired = self.counters.repaired
-            await all_results(self._repair_partition(each, now) for each in ready)
-            if self.counters.repaired > repaired:
+        ready_syncs = [sync for sync in self._found if sync.ready_at <= now][:AT_ONCE]
+        if ready_syncs:
+            repaired_before = self.counters.repaired
+            await all_results(self._repair_partition(sync, now) for sync in ready_syncs)
+            if self.counters.repaired > repaired_before:
                 self._failures.clear()
             return True
         peer = self._next(now)
@@ -144,10 +144,10 @@ class AntiEntropy(Task):
 
     def member_appeared(self, peer: str) -> None:
         """Schedule an immediate round with a peer that has come up."""
-        known = self._rounds.get(peer)
-        if known is not None:
-            known.due = min(known.due, self.clock.seconds())
-            known.held_until = 0.0
+        schedule = self._rounds.get(peer)
+        if schedule is not None:
+            schedule.due = min(schedule.due, self.clock.seconds())
+            schedule.held_until = 0.0
 
     def hurry(self) -> None:
         for peer in self._rounds:
@@ -159,7 +159,7 @@ class AntiEntropy(Task):
         view = self.context.view
         if any(map(view.is_healthy, view.hint_holders())) or len(self._found) >= DIVERGENCES_MAX:
             return False
-        if all((each.partition, each.peer, each.copies) != pair for each in self._found):
+        if all((sync.partition, sync.peer, sync.copies) != pair for sync in self._found):
             self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
             self.wake()
         return True
@@ -185,62 +185,66 @@ class AntiEntropy(Task):
         peers = {peer for copies in copy_counts for peer in self.shared_partitions(copies)}
         for name in sorted(peers - {*self._rounds}):
             self._rounds[name] = PeerSchedule(now)
-        self._found = deque(d for d in self._found if d.peer in self._rounds)
+        self._found = deque(sync for sync in self._found if sync.peer in self._rounds)
 
     def _next(self, now: float) -> str | None:
         """Return the peer to compare with now, or None. Begin a round if one is due."""
-        writes = self.context.records.committer.commits
-        quiet = writes == self._written
-        self._written = writes
+        commits = self.context.records.committer.commits
+        is_idle = commits == self._written
+        self._written = commits
         if len(self._found) >= DIVERGENCES_MAX:
             return None
-        for peer, known in self._rounds.items():
-            if known.held_until > now or not self.context.view.is_healthy(peer):
+        for peer, schedule in self._rounds.items():
+            if schedule.held_until > now or not self.context.view.is_healthy(peer):
                 continue
-            if known.left:
+            if schedule.left:
                 return peer
-            early = self.interval / 2 if quiet else 0.0
-            if now >= known.due - early and not self._awaits_hints(peer, known, now):
-                self._begin(peer, known, now)
-                if known.left:
+            lead_s = self.interval / 2 if is_idle else 0.0
+            if now >= schedule.due - lead_s and not self._awaits_hints(peer, schedule, now):
+                self._begin(peer, schedule, now)
+                if schedule.left:
                     return peer
         return None
 
-    def _awaits_hints(self, peer: str, known: PeerSchedule, now: float) -> bool:
+    def _awaits_hints(self, peer: str, schedule: PeerSchedule, now: float) -> bool:
         """Return True if the round with `peer` should wait for hinted handoff."""
-        hinted = self.context.records.hints.counts.get(peer)
-        if not hinted and peer not in self.context.view.hint_holders():
+        hint_count = self.context.records.hints.counts.get(peer)
+        if not hint_count and peer not in self.context.view.hint_holders():
             return False
-        return now < known.due + self.interval and not self.is_hurried()
+        return now < schedule.due + self.interval and not self.is_hurried()
 
-    def _begin(self, peer: str, known: PeerSchedule, now: float) -> None:
+    def _begin(self, peer: str, schedule: PeerSchedule, now: float) -> None:
         """Start a round by listing the partitions to compare with `peer`."""
-        known.again = False
-        known.due = now + self.interval * (1 - JITTER * self.rng.random())
+        schedule.again = False
+        schedule.due = now + self.interval * (1 - JITTER * self.rng.random())
         if not self.context.are_trees_current():
-            known.due = now
+            schedule.due = now
             return
-        waiting = {(d.copies, d.partition) for d in self._found if d.peer == peer}
+        queued_partitions = {
+            (sync.copies, sync.partition) for sync in self._found if sync.peer == peer
+        }
         for copies in self.context.copy_counts():
-            shared = [
-                p
-                for p in self.shared_partitions(copies).get(peer, ())
-                if self._initiates(peer, p)
-                and (copies, p) not in waiting
-                and not self.context.trees.read_dependencies.is_pair_recovering((p, peer, copies))
+            partitions = [
+                partition
+                for partition in self.shared_partitions(copies).get(peer, ())
+                if self._initiates(peer, partition)
+                and (copies, partition) not in queued_partitions
+                and not self.context.trees.read_dependencies.is_pair_recovering(
+                    (partition, peer, copies)
+                )
             ]
-            batches = [shared[i : i + BATCH] for i in range(0, len(shared), BATCH)]
-            known.left.extend((copies, batch) for batch in batches)
+            batches = [partitions[i : i + BATCH] for i in range(0, len(partitions), BATCH)]
+            schedule.left.extend((copies, batch) for batch in batches)
 
     def shared_partitions(self, copies: int) -> dict[str, list[int]]:
         """Return, for each peer, the partitions that this node owns together with it."""
-        found = self._shared.get(copies)
-        if found is None:
-            found = self._shared[copies] = {}
+        by_peer = self._shared.get(copies)
+        if by_peer is None:
+            by_peer = self._shared[copies] = {}
             for partition in range(self.context.view.ring.partitions):
                 for _, peer, _ in self.context.pairs_of(partition, [copies]):
-                    found.setdefault(peer, []).append(partition)
-        return found
+                    by_peer.setdefault(peer, []).append(partition)
+        return by_peer
 
     def _initiates(self, peer: str, partition: int) -> bool:
         """Return True if this node, rather than the peer, initiates the partition's comparison."""
@@ -248,27 +252,27 @@ class AntiEntropy(Task):
 
     async def _compare(self, peer: str, now: float) -> None:
         """Compare the next batch of roots with those of a peer."""
-        known = self._rounds[peer]
-        copies, partitions = known.left.popleft()
+        schedule = self._rounds[peer]
+        copies, partitions = schedule.left.popleft()
         try:
-            equal = await self._roots(peer, copies, partitions)
+            matches = await self._roots(peer, copies, partitions)
         except DynamoError as error:
             log.debug("Partitions could not be compared with {peer}: {why}", peer=peer, why=error)
-            known.left.appendleft((copies, partitions))
-            known.held_until = now + RETRY_S
+            schedule.left.appendleft((copies, partitions))
+            schedule.held_until = now + RETRY_S
             self._failures[peer, None] = f"Replicas cannot be compared with {peer}: {error}"
             return
         self._failures.pop((peer, None), None)
-        for partition, same in equal.items():
-            if same:
+        for partition, is_equal in matches.items():
+            if is_equal:
                 self._failures.pop((peer, partition), None)
-            if same is None:
-                known.again = True
-            elif not same:
+            if is_equal is None:
+                schedule.again = True
+            elif not is_equal:
                 self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
-        if known.again and not known.left:
-            known.due = now
-            known.held_until = now + RETRY_S
+        if schedule.again and not schedule.left:
+            schedule.due = now
+            schedule.held_until = now + RETRY_S
 
     async def _roots(
         self, peer: str, copies: int, partitions: list[int], unrepaired: int = 0
@@ -291,62 +295,64 @@ class AntiEntropy(Task):
             unrepaired=unrepaired,
         )
         roots = (await self.context.ask_roots(peer, op)).roots
-        outcome: dict[int, bool | None] = {}
-        for partition, theirs in zip(partitions, roots, strict=True):
+        matches: dict[int, bool | None] = {}
+        for partition, peer_root in zip(partitions, roots, strict=True):
             # Writes may have changed the root while the request was in flight.
-            mine = merkle_index.root(copies, partition)
-            if not theirs or not mine:
-                outcome[partition] = None
+            local_root = merkle_index.root(copies, partition)
+            if not peer_root or not local_root:
+                matches[partition] = None
                 continue
-            outcome[partition] = mine == theirs
+            matches[partition] = local_root == peer_root
             self.context.counters.compared += 1
-            self.context.trees.note_comparison((partition, peer, copies), mine == theirs, basis)
-        return outcome
+            self.context.trees.note_comparison(
+                (partition, peer, copies), local_root == peer_root, basis
+            )
+        return matches
 
-    async def _repair_partition(self, found: PartitionSync, now: float) -> None:
+    async def _repair_partition(self, sync: PartitionSync, now: float) -> None:
         """Run one step of a partition's repair, and compare it again after the last step."""
         try:
-            if found.peer not in self._rounds or not self.context.view.is_healthy(found.peer):
-                self._abort_repair(found, now)
-            elif await found.step(now):
-                self._forget(found)
-                await self._check(found)
-                self._failures.pop((found.peer, found.partition), None)
+            if sync.peer not in self._rounds or not self.context.view.is_healthy(sync.peer):
+                self._abort_repair(sync, now)
+            elif await sync.step(now):
+                self._forget(sync)
+                await self._check(sync)
+                self._failures.pop((sync.peer, sync.partition), None)
         except DynamoError as error:
             log.debug(
-                "A partition could not be repaired with {peer}: {why}", peer=found.peer, why=error
+                "A partition could not be repaired with {peer}: {why}", peer=sync.peer, why=error
             )
-            self._fail_repair(found, now, error)
+            self._fail_repair(sync, now, error)
         except Exception as error:
-            self._fail_repair(found, now, error)
+            self._fail_repair(sync, now, error)
             raise
 
-    def _fail_repair(self, found: PartitionSync, now: float, error: Exception) -> None:
-        self._abort_repair(found, now)
-        if self._initiates(found.peer, found.partition):  # Otherwise the peer retries it.
-            why = f"A partition cannot be repaired with {found.peer}: {error}"
-            self._failures[found.peer, found.partition] = why
+    def _fail_repair(self, sync: PartitionSync, now: float, error: Exception) -> None:
+        self._abort_repair(sync, now)
+        if self._initiates(sync.peer, sync.partition):  # Otherwise the peer retries it.
+            reason = f"A partition cannot be repaired with {sync.peer}: {error}"
+            self._failures[sync.peer, sync.partition] = reason
 
-    async def _check(self, found: PartitionSync) -> None:
+    async def _check(self, sync: PartitionSync) -> None:
         """Compare a repaired partition again, and record the keys that could not be repaired."""
-        lost = 0 if found.may_succeed else found.failed
-        equal = await self._roots(found.peer, found.copies, [found.partition], lost)
-        if equal[found.partition] is False and found.failed:
-            pair = (found.partition, found.peer, found.copies)
+        lost_count = 0 if sync.may_succeed else sync.failed
+        matches = await self._roots(sync.peer, sync.copies, [sync.partition], lost_count)
+        if matches[sync.partition] is False and sync.failed:
+            pair = (sync.partition, sync.peer, sync.copies)
             history = self.context.trees.exchanges
-            history.record_unrepaired(pair, found.failed, may_succeed=found.may_succeed)
+            history.record_unrepaired(pair, sync.failed, may_succeed=sync.may_succeed)
 
-    def _abort_repair(self, found: PartitionSync, now: float) -> None:
+    def _abort_repair(self, sync: PartitionSync, now: float) -> None:
         """Abort a partition's repair and schedule an early round with its peer."""
-        self._forget(found)
-        known = self._rounds.get(found.peer)
-        if known is not None:
-            known.due = min(known.due, now)
-            known.held_until = now + RETRY_S
+        self._forget(sync)
+        schedule = self._rounds.get(sync.peer)
+        if schedule is not None:
+            schedule.due = min(schedule.due, now)
+            schedule.held_until = now + RETRY_S
 
-    def _forget(self, found: PartitionSync) -> None:
-        if found in self._found:
-            self._found.remove(found)
+    def _forget(self, sync: PartitionSync) -> None:
+        if sync in self._found:
+            self._found.remove(sync)
 
     def iter_reports(self) -> Iterator[dict[str, Any]]:
         """Yield the entry of `GET /v1/repair` for each owned partition.

@@ -69,11 +69,11 @@ class BucketCleanup(Task):
     """By bucket id, where and why a search failed, until a later one has passed that key."""
 
     def why_failing(self) -> str:
-        return next((why for _, why in self._failures.values()), self.expiry.why_failed)
+        return next((reason for _, reason in self._failures.values()), self.expiry.why_failed)
 
     def progress(self) -> tuple[int, int]:
         """Return the numbers of freed and remaining bucket generations."""
-        return self.freed, sum(each.is_purged for each in self._waiting)
+        return self.freed, sum(bucket.is_purged for bucket in self._waiting)
 
     async def step(self) -> bool:
         return await self._clean() or await self.expiry.step()
@@ -83,23 +83,23 @@ class BucketCleanup(Task):
             self._find_deleted()
         if not self._waiting or not self.records.in_flight.has_passed(self._waiting[0].moment):
             return False
-        gone = self._waiting[0]
+        bucket = self._waiting[0]
         if self._searched is not None:
-            return await self._search(gone)
-        if not gone.is_purged or gone.bucket_id not in self.records.buckets.gone:
+            return await self._search(bucket)
+        if not bucket.is_purged or bucket.bucket_id not in self.records.buckets.gone:
             self._advance()
             return True
         view = self.isolated.view
-        emptied_ms = self.records.buckets.get(gone.name).emptied_ms
-        others = [member.name for member in view.ring.members if member.name != view.name]
-        since = (emptied_ms + CLOCKS_MS) << LOGICAL_BITS
-        if await forget_bucket(self.records, gone.bucket_id, since=since, others=others):
+        emptied_ms = self.records.buckets.get(bucket.name).emptied_ms
+        peers = [member.name for member in view.ring.members if member.name != view.name]
+        since_stamp = (emptied_ms + CLOCKS_MS) << LOGICAL_BITS
+        if await forget_bucket(self.records, bucket.bucket_id, since=since_stamp, others=peers):
             self.expiry.shortage.reset()
         else:
-            row = SCANNED + gone.bucket_id
+            row = SCANNED + bucket.bucket_id
             if self.records.engine.view().get("meta", row) is not None:
                 await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)
-            await self.records.buckets.end_cleanup(gone.bucket_id)
+            await self.records.buckets.end_cleanup(bucket.bucket_id)
             self._advance()
             self.freed += 1
         return True
@@ -109,32 +109,33 @@ class BucketCleanup(Task):
         self._searched = b""
         self._put_off = 0
 
-    async def _search(self, gone: DeletedBucket) -> bool:
+    async def _search(self, bucket: DeletedBucket) -> bool:
         """Move a batch of isolated files to the current bucket. Return True if work remains."""
         with self.records.in_flight.work():
             try:
-                after = self._searched or b""
-                self._searched = await self.isolated.save_some(gone.bucket_id, after, self)
-                failed_at, _ = self._failures.get(gone.bucket_id, (b"", ""))
+                cursor = self._searched or b""
+                self._searched = await self.isolated.save_some(bucket.bucket_id, cursor, self)
+                failed_at, _ = self._failures.get(bucket.bucket_id, (b"", ""))
                 if self._searched is None or self._searched > failed_at:
-                    self._failures.pop(gone.bucket_id, None)
-                if after and self._searched is None and not gone.is_purged:
-                    fact = SCANNED + gone.bucket_id, b"%d" % gone.generation
+                    self._failures.pop(bucket.bucket_id, None)
+                if cursor and self._searched is None and not bucket.is_purged:
+                    fact = SCANNED + bucket.bucket_id, b"%d" % bucket.generation
                     await self.records.submit(
                         lambda txn, _: write_fact(txn, *fact), frees_space=True
                     )
                 return True
             except DynamoError as error:
-                why = f"Files of the deleted bucket {gone.name!r} cannot be moved: {error}"
-                self._failures[gone.bucket_id] = after, why
+                reason = f"Files of the deleted bucket {bucket.name!r} cannot be moved: {error}"
+                self._failures[bucket.bucket_id] = cursor, reason
                 log.debug(
                     "The deleted bucket {name} is kept for now, because it has files that belong "
                     "to the new one: {why}",
-                    name=gone.name,
+                    name=bucket.name,
                     why=error,
                 )
         self._waiting.rotate(-1)
-        self._searched, self._put_off = b"", self._put_off + 1
+        self._searched = b""
+        self._put_off += 1
         if self._put_off < len(self._waiting):
             return True
         self._put_off = 0
@@ -143,19 +144,24 @@ class BucketCleanup(Task):
 
     def _find_deleted(self) -> None:
         table = self.records.buckets
-        moment = 0
+        barrier = 0
         self._seen = {
             bucket_id: generation
             for bucket_id, generation in self._seen.items()
             if bucket_id in table.gone.uncleaned or bucket_id in table.retained
         }
-        found = [(bucket_id, name, 0) for bucket_id, name in table.gone.uncleaned.items()]
-        found += [(i, each.bucket.name, each.generation) for i, each in table.retained.items()]
-        for bucket_id, name, generation in found:
+        candidates = [(bucket_id, name, 0) for bucket_id, name in table.gone.uncleaned.items()]
+        candidates += [
+            (bucket_id, retained.bucket.name, retained.generation)
+            for bucket_id, retained in table.retained.items()
+        ]
+        for bucket_id, name, generation in candidates:
             if self._seen.get(bucket_id) != generation:
                 self._seen[bucket_id] = generation
-                scanned = read_optional_fact(self.records.engine.view(), SCANNED + bucket_id)
-                if scanned == b"%d" % generation:
+                scanned_generation = read_optional_fact(
+                    self.records.engine.view(), SCANNED + bucket_id
+                )
+                if scanned_generation == b"%d" % generation:
                     continue
-                moment = moment or self.records.in_flight.advance_epoch()
-                self._waiting.append(DeletedBucket(name, bucket_id, moment, generation))
+                barrier = barrier or self.records.in_flight.advance_epoch()
+                self._waiting.append(DeletedBucket(name, bucket_id, barrier, generation))

@@ -59,40 +59,42 @@ class BucketExpiry:
         table = self.buckets.table
         now = self.buckets.clock.seconds()
         excess = retention.excess_of_cluster(table.retained.values(), self.buckets.limits)
-        unwanted = {each.bucket.bucket_id for each in excess}
+        excess_ids = {retained.bucket.bucket_id for retained in excess}
         now_ms = self.buckets.stamps.wall_ms()
-        due: dict[str, tuple[list[RetainedBucket], str]] = {}
+        purges: dict[str, tuple[list[RetainedBucket], str]] = {}
         for state in map(table.get, sorted(table.retaining)):
-            if expired := [each for each in state.retained if each.until_ms <= now_ms]:
-                due[state.name] = expired, "its grace period has ended"
-            elif surplus := retention.excess_of_name(state) or [
-                each for each in state.retained if each.bucket.bucket_id in unwanted
+            if expired_buckets := [
+                retained for retained in state.retained if retained.until_ms <= now_ms
             ]:
-                due[state.name] = surplus, "too many deleted buckets are retained"
+                purges[state.name] = expired_buckets, "its grace period has ended"
+            elif surplus := retention.excess_of_name(state) or [
+                retained for retained in state.retained if retained.bucket.bucket_id in excess_ids
+            ]:
+                purges[state.name] = surplus, "too many deleted buckets are retained"
             elif state.vote.proposal is not None:
-                due[state.name] = [], ""  # An empty purge completes an abandoned proposal.
-        self._due_since = {name: self._due_since.get(name, now) for name in due}
+                purges[state.name] = [], ""  # An empty purge completes an abandoned proposal.
+        self._due_since = {name: self._due_since.get(name, now) for name in purges}
         names = [name for name, since in self._due_since.items() if now > since + self._delay(name)]
         for name in names[:BATCH]:
             del self._due_since[name]
-            await self._purge(name, *due[name])
+            await self._purge(name, *purges[name])
         return bool(names)
 
     def _delay(self, name: str) -> float:
         view = self.buckets.view
-        order = list(filter(view.is_healthy, self.buckets.register.ranking(name)))
-        return TURN_S * [*order, view.name].index(view.name)
+        ranking = list(filter(view.is_healthy, self.buckets.register.ranking(name)))
+        return TURN_S * [*ranking, view.name].index(view.name)
 
     async def _relieve_shortage(self) -> bool:
-        chosen = await self.shortage.select_buckets()
-        why = f"{host_of(self.buckets.view.name)} is low on disk space"
-        for each in chosen:
-            await self._purge(each.bucket.name, [each], why)
-        return bool(chosen)
+        victims = await self.shortage.select_buckets()
+        reason = f"{host_of(self.buckets.view.name)} is low on disk space"
+        for retained in victims:
+            await self._purge(retained.bucket.name, [retained], reason)
+        return bool(victims)
 
-    async def _purge(self, name: str, chosen: list[RetainedBucket], why: str) -> None:
+    async def _purge(self, name: str, victims: list[RetainedBucket], reason: str) -> None:
         buckets = self.buckets
-        until = buckets.clock.seconds() + buckets.defaults.timeout
-        for each in await buckets.purge(await buckets.latest(name), chosen, until):
-            is_early = each.until_ms > buckets.stamps.wall_ms()
-            buckets.tell(bucket_purged(name, buckets.view.name, why, is_forced=is_early))
+        deadline = buckets.clock.seconds() + buckets.defaults.timeout
+        for retained in await buckets.purge(await buckets.latest(name), victims, deadline):
+            is_early = retained.until_ms > buckets.stamps.wall_ms()
+            buckets.tell(bucket_purged(name, buckets.view.name, reason, is_forced=is_early))

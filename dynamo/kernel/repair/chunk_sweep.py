@@ -43,28 +43,28 @@ class Comparison(NamedTuple):
     orphans: list[bytes]
 
 
-async def compare_directory(records: RecordStore, first: int, task: Task) -> Comparison:
+async def compare_directory(records: RecordStore, folder: int, task: Task) -> Comparison:
     """Compare a directory with the references. Quarantined chunks are verified again."""
-    found = set[bytes]()
+    on_disk = set[bytes]()
     with suppress(StorageFault):  # Repair reads each chunk, and distinguishes errors from absence.
-        found.update(await records.chunks.names(first))
-    if first == IN_QUARANTINE:
-        wanted = found.difference(await records.unreferenced(list(found)))
-        for digest in sorted(wanted):
+        on_disk.update(await records.chunks.names(folder))
+    if folder == IN_QUARANTINE:
+        referenced_chunks = on_disk.difference(await records.unreferenced(list(on_disk)))
+        for digest in sorted(referenced_chunks):
             await task.throttle()
             try:
                 await records.chunks.read(digest)
             except StorageFault as error:
                 records.request_chunk_repair(digest, error)
     else:
-        span = bytes([first]), after_prefix(bytes([first]))
-        wanted = await records.preloader.call(
+        span = bytes([folder]), after_prefix(bytes([folder]))
+        referenced_chunks = await records.preloader.call(
             lambda: {digest for digest, _ in records.engine.view().scan("refs", *span)}
         )
-    orphans = [digest for digest in found - wanted if not records.uses.is_used(digest)]
+    orphans = [digest for digest in on_disk - referenced_chunks if not records.uses.is_used(digest)]
     if orphans and set_aside.has_rows(records.engine.view()):
         orphans = await records.preloader.call(partial(_without_set_aside, records, orphans))
-    return Comparison(len(wanted), sorted(wanted - found), sorted(orphans))
+    return Comparison(len(referenced_chunks), sorted(referenced_chunks - on_disk), sorted(orphans))
 
 
 def _without_set_aside(records: RecordStore, digests: list[bytes]) -> list[bytes]:
@@ -138,15 +138,15 @@ class ChunkSweep(Task):
             await self.repair.fetch_now(self._absent[-BATCH:])
             del self._absent[-BATCH:]
         elif self.suspects:
-            await self._visit(first := min(self.suspects))
-            self.suspects.discard(first)
+            await self._visit(folder := min(self.suspects))
+            self.suspects.discard(folder)
         else:
             return await self._continue_pass()
         return True
 
     def _begin_pass(self) -> None:
         chunks = self.records.chunks
-        self._left = [((chunks.next_count() or 0) + at) % 256 for at in range(256)]
+        self._left = [((chunks.next_count() or 0) + offset) % 256 for offset in range(256)]
         self.suspects.add(IN_QUARANTINE)
         self._is_audit = chunks.is_doubted
         self._resumes_at = None
@@ -175,13 +175,15 @@ class ChunkSweep(Task):
     async def _is_urgent(self) -> bool:
         if self._is_audit or self.is_hurried() or self.records.chunks.next_count() is None:
             return True
-        free = await self.records.preloader.call(self.records.chunks.free_bytes)
-        return free is not None and free < FILE_BYTES
+        free_bytes = await self.records.preloader.call(self.records.chunks.free_bytes)
+        return free_bytes is not None and free_bytes < FILE_BYTES
 
-    async def _visit(self, first: int) -> int:
-        referenced, absent, self._orphans = await compare_directory(self.records, first, self)
-        self._absent = absent if self._is_audit else []
-        return referenced
+    async def _visit(self, folder: int) -> int:
+        referenced_count, missing_chunks, self._orphans = await compare_directory(
+            self.records, folder, self
+        )
+        self._absent = missing_chunks if self._is_audit else []
+        return referenced_count
 
     async def _remove_orphans(self) -> None:
         orphans = await self.records.unreferenced(self._orphans)

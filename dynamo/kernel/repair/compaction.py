@@ -62,34 +62,34 @@ class Packing(Task):
         if self._at is None:
             if not (preloader.is_disk_read or self.is_hurried()):
                 return False
-            before = int.from_bytes(read_optional_fact(engine.view(), PACKED))
+            previous_pages = int.from_bytes(read_optional_fact(engine.view(), PACKED))
             if engine.pages(RECORDS) < max(
-                0 if self.is_hurried() else GROWTH * before, self.pages_least
+                0 if self.is_hurried() else GROWTH * previous_pages, self.pages_least
             ):
                 return False
             self._at = b""
         # Read the pages in another thread, so that the commit finds them cached.
-        loose, stop = await preloader.call(partial(self._find_sparse_runs, self._at))
-        if loose:
-            await committer.submit(lambda txn: _reinsert(txn, loose))
-            self.packed += PAGES_AT_ONCE * len(loose)
+        sparse_runs, stop = await preloader.call(partial(self._find_sparse_runs, self._at))
+        if sparse_runs:
+            await committer.submit(lambda txn: _reinsert(txn, sparse_runs))
+            self.packed += PAGES_AT_ONCE * len(sparse_runs)
         self._at = stop or None
         if self._at is None:
             pages = engine.pages(RECORDS).to_bytes(8)
             await committer.submit(frees_space(lambda txn: write_fact(txn, PACKED, pages)))
         return self._at is not None
 
-    def _find_sparse_runs(self, at: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        """Return the key ranges of sparse page runs from `at`, and the next cursor. Thread-safe."""
-        loose = []
+    def _find_sparse_runs(self, cursor: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        """Return the key ranges of the next sparse page runs, and the new cursor. Thread-safe."""
+        sparse_runs = []
         for _ in range(RUNS_EXAMINED):
-            run = self.records.engine.next_pages(RECORDS, at, PAGES_AT_ONCE)
+            run = self.records.engine.next_pages(RECORDS, cursor, PAGES_AT_ONCE)
             if run.fill < LOOSE:
-                loose.append((at, run.stop))
-            at = run.stop
-            if not at or len(loose) == RUNS_PACKED:
+                sparse_runs.append((cursor, run.stop))
+            cursor = run.stop
+            if not cursor or len(sparse_runs) == RUNS_PACKED:
                 break
-        return loose, at
+        return sparse_runs, cursor
 
 
 def _reinsert(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:

@@ -123,8 +123,8 @@ class CorruptionRepair(Task):
         self._rows = RowRepair(self.records)
         self.records.damage_watchers.append(self)
         self._stored = KnownDamage.read(self.records.engine.view())
-        judged = islice(verdicts.list_corrupt(self.records.engine.view()), WAITING_MAX)
-        self._bad_records = dict.fromkeys((*self._stored.records, *judged))
+        corrupt_ids = islice(verdicts.list_corrupt(self.records.engine.view()), WAITING_MAX)
+        self._bad_records = dict.fromkeys((*self._stored.records, *corrupt_ids))
         self.unreadable = dict(self._stored.chunks)
         self._bad_chunks = dict.fromkeys(self.unreadable)
         self.found = int(self.has_damage)
@@ -191,15 +191,16 @@ class CorruptionRepair(Task):
 
     async def fetch_now(self, digests: Sequence[bytes]) -> None:
         """Fetch missing chunks immediately, and queue the failures."""
-        fetched = await all_results([self._repair_chunk(digest) for digest in digests])
-        for digest, is_done in zip(digests, fetched, strict=True):
+        chunk_results = await all_results([self._repair_chunk(digest) for digest in digests])
+        for digest, is_done in zip(digests, chunk_results, strict=True):
             if not is_done:
                 self.chunk_corrupt(digest, MissingChunks((digest,)))
 
     def _begin(self) -> None:
         self._untried = max(len(self._bad_records), len(self._bad_chunks))
         if self._busy_since is None:
-            self._busy_since, self._repaired_before = self.clock.seconds(), self.repaired
+            self._busy_since = self.clock.seconds()
+            self._repaired_before = self.repaired
         self.wake()
 
     def _end(self) -> None:
@@ -207,10 +208,10 @@ class CorruptionRepair(Task):
         if self._busy_since is None or self._bad_records or self._bad_chunks:
             return
         count = self.repaired - self._repaired_before
-        since = self._busy_since
+        started_at = self._busy_since
         self._busy_since = None
         if count:
-            self.tell(copies_repaired(self.view.name, count, self.clock.seconds() - since))
+            self.tell(copies_repaired(self.view.name, count, self.clock.seconds() - started_at))
 
     def progress(self) -> tuple[int, int]:
         """Return the numbers of completed and queued repairs."""
@@ -229,16 +230,16 @@ class CorruptionRepair(Task):
         keys = list(self._bad_records)[:BATCH]
         digests = list(self._bad_chunks)[:BATCH]
         self._untried = max(self._untried - BATCH, 0)
-        healed = await all_results([self._repair_record(*key) for key in keys])
-        settled = _settle(self._bad_records, keys, healed)
+        record_results = await all_results([self._repair_record(*key) for key in keys])
+        has_progress = _settle(self._bad_records, keys, record_results)
         self._failed_again.clear()
-        fetched = await all_results([self._repair_chunk(digest) for digest in digests])
-        settled = _settle(self._bad_chunks, digests, fetched) or settled
+        chunk_results = await all_results([self._repair_chunk(digest) for digest in digests])
+        has_progress = _settle(self._bad_chunks, digests, chunk_results) or has_progress
         for digest in sorted(self._failed_again.difference(self._bad_chunks)):
             self.queue_chunk(digest, MissingChunks((digest,)))
         self._end()
         await self._store_damage()
-        return settled or self._untried > 0
+        return has_progress or self._untried > 0
 
     async def _store_damage(self) -> None:
         damage = KnownDamage.sample({*self._bad_records, *self._unrecoverable}, self.unreadable)
@@ -262,28 +263,30 @@ class CorruptionRepair(Task):
             return True
         ranking = self.view.ring.ranking(self.view.ring.partition(bucket_id, key))
         owners = ranking[: bucket.properties.n or self.defaults.n]
-        asked = [name for name in owners if name != self.view.name]
-        if len(asked) == len(owners):
+        peers = [name for name in owners if name != self.view.name]
+        if len(peers) == len(owners):
             # This node is a fallback. The owners that it has hints for have missed its writes.
-            missed = self.records.hints.targets_of(self.records.engine.view(), bucket_id, key)
-            asked = [name for name in asked if name not in missed] or asked
+            hint_targets = self.records.hints.targets_of(self.records.engine.view(), bucket_id, key)
+            peers = [name for name in peers if name not in hint_targets] or peers
         w = bucket.properties.w or self.defaults.w
-        needed = majority(len(owners)) if w == "quorum" else min(w, len(owners))
-        # At least `needed - 1` other owners have each write. The quorum must include one of them.
-        tally = ReadTally(min(len(asked), len(asked) - needed + 2))
-        lost = await self._ask(tally, asked, bucket_id, key)
-        silent = [name for name in asked if name in tally.faults and name not in lost]
-        lost += [name for name in silent if is_given_up(self.view, name)]
-        mutual = [name for name in asked if self.view.name in tally.awaiting.get(name, ())]
-        if self._has_lasted((bucket_id, key), bool(mutual)):
-            lost += mutual
-        if len(lost) == len(asked):
+        write_quorum = majority(len(owners)) if w == "quorum" else min(w, len(owners))
+        # At least `write_quorum - 1` other owners have each write. The read must reach one of them.
+        tally = ReadTally(min(len(peers), len(peers) - write_quorum + 2))
+        lost_peers = await self._ask(tally, peers, bucket_id, key)
+        silent_peers = [name for name in peers if name in tally.faults and name not in lost_peers]
+        lost_peers += [name for name in silent_peers if is_given_up(self.view, name)]
+        waiting_peers = [name for name in peers if self.view.name in tally.awaiting.get(name, ())]
+        if self._has_lasted((bucket_id, key), bool(waiting_peers)):
+            lost_peers += waiting_peers
+        if len(lost_peers) == len(peers):
             await self._rows.judge(bucket_id, key, verdicts.UNRECOVERABLE)
             self._unrecoverable[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
             return True
-        heard = len(tally.counted())
+        reply_count = len(tally.counted())
         try:
-            if heard < tally.needed and not (heard and heard + len(lost) == len(asked)):
+            if reply_count < tally.needed and not (
+                reply_count and reply_count + len(lost_peers) == len(peers)
+            ):
                 raise NotReady(tally.fault_summary())
             await self._store(bucket_id, key, tally, bucket.properties.conflicts == "latest")
         except DynamoError as error:
@@ -305,8 +308,8 @@ class CorruptionRepair(Task):
         self, tally: ReadTally, names: Sequence[str], bucket_id: bytes, key: bytes
     ) -> list[str]:
         """Read a record from `names` and their hint holders. Return those whose copy is corrupt."""
-        lost = []
-        me = self.view.name
+        corrupt_peers = []
+        local_name = self.view.name
         hints = self.records.hints.counts
         read = peer_messages.Read(bucket_id, key, True, is_background=True)
         for _ in range(2):
@@ -315,18 +318,26 @@ class CorruptionRepair(Task):
                 if (reply := replies.get(name)) is not None:
                     # Ignore a dependency on this node's hints, which refer to the corrupt record.
                     # Without such hints, the dependency means that the member lacks data.
-                    awaited = [
-                        other for other in reply.awaiting if other != me or name not in hints
+                    awaited_members = [
+                        member
+                        for member in reply.awaiting
+                        if member != local_name or name not in hints
                     ]
-                    tally.add_answer(name, reply.record, awaited)
+                    tally.add_answer(name, reply.record, awaited_members)
                 else:
                     tally.add_fault(name, str(errors.get(name, "no response")))
                     if isinstance(errors.get(name), Corrupt) and name not in tally.hint_holders:
-                        lost.append(name)
-            awaited = sorted({a for known in tally.awaiting.values() for a in known})
-            names = [a for a in awaited if a not in tally.records and a not in tally.faults]
+                        corrupt_peers.append(name)
+            dependencies = sorted(
+                {member for members in tally.awaiting.values() for member in members}
+            )
+            names = [
+                member
+                for member in dependencies
+                if member not in tally.records and member not in tally.faults
+            ]
             tally.hint_holders.update(names)
-        return lost
+        return corrupt_peers
 
     async def _store(self, bucket_id: bytes, key: bytes, tally: ReadTally, latest: bool) -> None:
         """Restore a record from the merged replies, fetching any missing chunks."""
@@ -334,12 +345,12 @@ class CorruptionRepair(Task):
         try:
             await self._rows.mend(bucket_id, key, record, latest=latest)
         except MissingChunks as error:
-            here = self.view.replica(self.view.name)
-            lost = await send_surviving_chunks(self.view, here, error.digests, self)
-            if lost and not await self._is_current(bucket_id, key, tally):
+            local_replica = self.view.replica(self.view.name)
+            lost_chunks = await send_surviving_chunks(self.view, local_replica, error.digests, self)
+            if lost_chunks and not await self._is_current(bucket_id, key, tally):
                 raise
-            await self._rows.mend(bucket_id, key, record, latest=latest, lost=set(lost))
-            for digest in lost:
+            await self._rows.mend(bucket_id, key, record, latest=latest, lost=set(lost_chunks))
+            for digest in lost_chunks:
                 self.queue_chunk(digest, MissingChunks((digest,)))
 
     async def _is_current(self, bucket_id: bytes, key: bytes, tally: ReadTally) -> bool:
@@ -383,10 +394,10 @@ class CorruptionRepair(Task):
         return True
 
 
-def _settle(waiting: dict[Any, None], tried: Sequence[Any], settled: Sequence[bool]) -> bool:
+def _settle(queue: dict[Any, None], attempts: Sequence[Any], results: Sequence[bool]) -> bool:
     """Dequeue finished repairs and requeue the others. Return True if any finished."""
-    for record_id, done in zip(tried, settled, strict=True):
-        waiting.pop(record_id, None)
-        if not done:
-            waiting[record_id] = None
-    return any(settled)
+    for repair_id, is_done in zip(attempts, results, strict=True):
+        queue.pop(repair_id, None)
+        if not is_done:
+            queue[repair_id] = None
+    return any(results)

@@ -152,30 +152,30 @@ class HintedHandoff(Task):
     async def _deliver(self, target: str) -> bool:
         """Deliver one batch to `target`. Return True if there may be more to do now."""
         records = self.records
-        after = self._cursor.pop(target, b"")
-        found = records.hints.batch(records.engine.view(), target, after, BATCH)
-        has_wrapped = not found
-        if not found and after:
+        cursor = self._cursor.pop(target, b"")
+        batch = records.hints.batch(records.engine.view(), target, cursor, BATCH)
+        has_wrapped = not batch
+        if not batch and cursor:
             # Start over with the hints that failed or changed. This does not count as progress, or
             # the task would never become idle.
-            found = records.hints.batch(records.engine.view(), target, b"", BATCH)
-        if not found:
+            batch = records.hints.batch(records.engine.view(), target, b"", BATCH)
+        if not batch:
             return False
-        await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
-        gone = self._is_removed(target)
-        began = self.clock.seconds()
-        stuck = self._stuck.setdefault(target, {})
+        await records.load([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
+        is_removed = self._is_removed(target)
+        started_at = self.clock.seconds()
+        stuck_rows = self._stuck.setdefault(target, {})
         calls = []
         rows = []
         hints = []
         size = 0
-        for row, hint in found:
+        for row, hint in batch:
             self._cursor[target] = row
             try:
                 record = self.records.read(hint.bucket_id, hint.key)
             except Corrupt:
                 continue  # When the record is repaired, a later round delivers it.
-            if stuck.get(row) == record.context:
+            if stuck_rows.get(row) == record.context:
                 continue
             calls.append(Deferred.fromCoroutine(self._send(target, self._merge(hint, record), row)))
             rows.append(row)
@@ -184,61 +184,71 @@ class HintedHandoff(Task):
             if size > BATCH_BYTES:
                 break
         outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
-        taken = [hint for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]
+        delivered_hints = [hint for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]
         is_partial = any(not ok and result.check(_SentInPart) for ok, result in outcomes)
         for row, hint, (ok, result) in zip(rows, hints, outcomes, strict=True):
             if ok:
-                stuck.pop(row, None)
+                stuck_rows.pop(row, None)
                 self._lacking.pop(row, None)
             elif result.check(PeerRefused, MissingChunks, ChunkUnavailable, Corrupt):
                 self._note_stuck(target, row, hint, result.value)
-        if taken:
-            await self.records.drop_hints(target, self.node_state.actor, taken)
-            self.delivered += len(taken)
-            self._report_delivered(target, len(taken), began, gone)
+        if delivered_hints:
+            await self.records.drop_hints(target, self.node_state.actor, delivered_hints)
+            self.delivered += len(delivered_hints)
+            self._report_delivered(target, len(delivered_hints), started_at, is_removed)
         # If every hint of a full batch was skipped, there may be others after them.
-        return bool(taken) or is_partial or (not calls and len(found) == BATCH and not has_wrapped)
+        return (
+            bool(delivered_hints)
+            or is_partial
+            or (not calls and len(batch) == BATCH and not has_wrapped)
+        )
 
-    def _report_delivered(self, target: str, count: int, began: float, gone: bool) -> None:
+    def _report_delivered(
+        self, target: str, count: int, started_at: float, is_removed: bool
+    ) -> None:
         """Count delivered hints, and publish an event when the target has received all."""
         self.delivered_at[target] = self.clock.seconds()
-        since, before = self._delivering.pop(target, (began, 0))
-        count += before
+        first_started_at, earlier_count = self._delivering.pop(target, (started_at, 0))
+        count += earlier_count
         if self.records.hints.counts.get(target, 0):
-            self._delivering[target] = (since, count)
-        elif gone:
+            self._delivering[target] = (first_started_at, count)
+        elif is_removed:
             log.info("All hints for {target}, which left the ring, were forwarded", target=target)
         elif target in self._returned or count >= REPORTED_MIN:
             self._returned.discard(target)
-            self.tell(hints_delivered(target, self.view.name, count, self.clock.seconds() - since))
+            self.tell(
+                hints_delivered(
+                    target, self.view.name, count, self.clock.seconds() - first_started_at
+                )
+            )
 
     def _note_stuck(self, target: str, row: bytes, hint: Hint, error: DynamoError) -> None:
         """Record an undeliverable hint and log it once.
 
         Missing chunks count only after a while, since an overwrite or a restart can cause them.
         """
-        stuck = self._stuck.setdefault(target, {})
-        why = str(error)
+        stuck_rows = self._stuck.setdefault(target, {})
+        reason = str(error)
         if isinstance(error, MissingChunks):
-            present = self.records.read(hint.bucket_id, hint.key)
-            if present.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
+            record = self.records.read(hint.bucket_id, hint.key)
+            if record.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
                 return
-            why = "No node has all its chunks. Restore it from a backup, or delete it."
+            reason = "No node has all its chunks. Restore it from a backup, or delete it."
         elif isinstance(error, ChunkUnavailable | Corrupt):
             if not self._has_lacked_long(row):
                 return
-            why = f"A chunk cannot be read ({why}). Start that node, or repair its disk."
-        if row not in stuck:
+            reason = f"A chunk cannot be read ({reason}). Start that node, or repair its disk."
+        if row not in stuck_rows:
             log.error(
                 "{target} missed the file {key!r}, and it cannot be delivered. {why}",
                 key=hint.key[:80].decode("utf-8", "replace"),
                 target=target,
-                why=why,
+                why=reason,
             )
-        if isinstance(error, PeerRefused) and len(stuck) < STUCK_MAX:
-            stuck[row] = self.records.read(hint.bucket_id, hint.key, whole=False).context
+        if isinstance(error, PeerRefused) and len(stuck_rows) < STUCK_MAX:
+            stuck_rows[row] = self.records.read(hint.bucket_id, hint.key, whole=False).context
         else:
-            stuck[row] = None
+            stuck_rows[row] = None
 
     def _has_lacked_long(self, row: bytes) -> bool:
         """Track missing chunks of a hint. Return True once they have been so for `LACKING_S`."""
@@ -268,20 +278,20 @@ class HintedHandoff(Task):
         if sum(version.size for version in record.versions if version.chunks) <= BATCH_BYTES:
             return  # The few chunks are sent together with the record.
         # Sorting hundreds of thousands of digests for each piece would take most of the time.
-        chunks = [digest for each in record.chunk_lists() for digest in each]
-        context, done = self._sent.pop(row, (record.context, 0))
-        done = done if context == record.context else 0
+        chunks = [digest for digests in record.chunk_lists() for digest in digests]
+        context, sent_count = self._sent.pop(row, (record.context, 0))
+        sent_count = sent_count if context == record.context else 0
         holders = [self.view.replica(self.view.name), *other_members(self.view, replica.name)]
-        done += await send_missing_chunks(
+        sent_count += await send_missing_chunks(
             replica,
-            chunks[done:],
+            chunks[sent_count:],
             lambda digest: fetch_chunk(digest, holders),
             memory=self.view.transfers,
             bytes_max=BATCH_BYTES,
             pace=self,
         )
-        if done < len(chunks):
-            self._sent[row] = record.context, done
+        if sent_count < len(chunks):
+            self._sent[row] = record.context, sent_count
             raise _SentInPart
 
     async def _confirm_piece(
@@ -290,14 +300,19 @@ class HintedHandoff(Task):
         """Have the target verify the next chunks of a hint. Raise `_SentInPart` if more remain."""
         record_id = (merge.bucket_id, merge.key)
         record = merge.record
-        context, done = self._confirmed.pop(row, (record.context, 0))
-        chunks = [digest for each in record.chunk_lists() for digest in each]
+        context, confirmed_count = self._confirmed.pop(row, (record.context, 0))
+        chunks = [digest for digests in record.chunk_lists() for digest in digests]
         if not chunks or not self.records.read_owned_and_held(*record_id, whole=False)[1].versions:
             return  # An owner keeps its own copy.
-        done = done if context == record.context else 0
-        await confirm_chunks(self.view, replica, record_id, chunks[done : done + CONFIRMED_AT_ONCE])
-        if done + CONFIRMED_AT_ONCE < len(chunks):
-            self._confirmed[row] = record.context, done + CONFIRMED_AT_ONCE
+        confirmed_count = confirmed_count if context == record.context else 0
+        await confirm_chunks(
+            self.view,
+            replica,
+            record_id,
+            chunks[confirmed_count : confirmed_count + CONFIRMED_AT_ONCE],
+        )
+        if confirmed_count + CONFIRMED_AT_ONCE < len(chunks):
+            self._confirmed[row] = record.context, confirmed_count + CONFIRMED_AT_ONCE
             raise _SentInPart
 
     async def _send_to_target(
@@ -310,27 +325,29 @@ class HintedHandoff(Task):
         """
         view = self.view
         layout = self.view.layout
-        coming = view.second_ring if layout.stage == "coming" else view.ring
+        pending_ring = view.second_ring if layout.stage == "coming" else view.ring
         if row not in self._confirmed:
             await self._send_piece(replica, row, merge.record)
-        known = await deliver_record(view, replica, merge, self)
+        peer_context = await deliver_record(view, replica, merge, self)
         is_retained = merge.bucket_id in self.records.buckets.retained
-        if merge.record.context and not known and not is_retained:
+        if merge.record.context and not peer_context and not is_retained:
             raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
         await self._confirm_piece(replica, row, merge)
         if view.layout != layout:
             raise NotReady("The ring has changed.")
-        if layout.stage == "steady" or coming is None:
+        if layout.stage == "steady" or pending_ring is None:
             return
-        copies = self.records.buckets.copies_of(merge.bucket_id, coming.copies)
-        down = []
-        for owner in coming.owners(coming.partition(merge.bucket_id, merge.key), copies):
+        copies = self.records.buckets.copies_of(merge.bucket_id, pending_ring.copies)
+        down_owners = []
+        for owner in pending_ring.owners(
+            pending_ring.partition(merge.bucket_id, merge.key), copies
+        ):
             if owner == view.name or view.is_healthy(owner):
                 await hand_over_record(view, view.replica(owner), merge, self)
             else:
-                down.append(owner)
-        if down:
-            raise NotReady(f"{', '.join(down)} must be up, as a future owner of the key.")
+                down_owners.append(owner)
+        if down_owners:
+            raise NotReady(f"{', '.join(down_owners)} must be up, as a future owner of the key.")
 
     def _can_deliver_to(self, target: str) -> bool:
         """Return True if the target is up, or was removed so that its hints go to other owners."""

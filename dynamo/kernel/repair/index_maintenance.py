@@ -45,8 +45,8 @@ class IndexMaintenance(Task):
             if await merkle_index.count(records.engine, records.preloader.run):
                 await merkle_index.store(records.committer)
             return not merkle_index.is_stored
-        quiet = records.committer.commits == self._commits
+        is_idle = records.committer.commits == self._commits
         self._commits = records.committer.commits
         index = records.key_index
-        self._flushing = index.logged >= PENDING or (quiet and index.is_behind)
+        self._flushing = index.logged >= PENDING or (is_idle and index.is_behind)
         return self._flushing or (records.counter is not None and await records.counter.step())

@@ -89,24 +89,24 @@ class IndexRetention(Task):
             self._is_loaded = self._is_loaded or self.touched >= self.loaded_max
             return True
         if self._due <= 0:
-            before, self._counted = self._counted, self.moved()
-            self._due += TOUCHES * (self._counted - before)
+            previous_pages, self._counted = self._counted, self.moved()
+            self._due += TOUCHES * (self._counted - previous_pages)
             self._ends = 0
         if self._due > 0:
             # On a slow disk, cache misses here would delay client reads.
-            most = LOADED_AT_ONCE if preloader.is_needed else TOUCHED_AT_ONCE
-            found = self._touch(min(self._due, most))
-            self._due -= found.pages + TOUCHES * MISSING_COST * found.missing
-            self._ends += not found.stop
+            page_limit = LOADED_AT_ONCE if preloader.is_needed else TOUCHED_AT_ONCE
+            batch = self._touch(min(self._due, page_limit))
+            self._due -= batch.pages + TOUCHES * MISSING_COST * batch.missing
+            self._ends += not batch.stop
             if self._ends > len(self._tables):
                 self._due = min(self._due, 0)  # Every page has been touched.
         return self._due > 0
 
     def _touch(self, count: int) -> TouchedPages:
-        found = self.records.engine.touch_index(self._tables[0], self._at, count)
-        self.touched += found.pages
-        self._at = found.stop
-        if not found.stop:
+        batch = self.records.engine.touch_index(self._tables[0], self._at, count)
+        self.touched += batch.pages
+        self._at = batch.stop
+        if not batch.stop:
             self._is_loaded = self._is_loaded or self._tables[0] == BODIES
             self._tables = self._tables[::-1]
-        return found
+        return batch

@@ -56,22 +56,22 @@ class IsolatedFiles:
         `missed` is True if the record has a hint. Raises `DynamoError` if a live owner rejects it,
         or if there is no quorum to recreate the bucket.
         """
-        present = self._present(bucket_id)
+        bucket = self._present(bucket_id)
         now_ms = self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
-        if is_needed(present) and not await self._is_deleted_on_owners(bucket_id, key, record):
-            present = await self.bucket_changes.restore(present.name, is_needed)
+        if is_needed(bucket) and not await self._is_deleted_on_owners(bucket_id, key, record):
+            bucket = await self.bucket_changes.restore(bucket.name, is_needed)
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
-        if present.exists and present.bucket_id == bucket_id:
+        if bucket.exists and bucket.bucket_id == bucket_id:
             return  # The bucket was undeleted, so the file need not move.
-        new_key, moved = isolated_writes.move(
-            bucket_id, key, record, present, now_ms=now_ms, missed=missed
+        new_key, new_record = isolated_writes.move(
+            bucket_id, key, record, bucket, now_ms=now_ms, missed=missed
         )
-        if not moved.has_history():
+        if not new_record.has_history():
             return
-        latest = present.properties.conflicts == "latest"
-        copies = self.records.buckets.copies_of(present.bucket_id, self.view.ring.copies)
-        merge = Merge(present.bucket_id, new_key, moved, latest)
+        latest = bucket.properties.conflicts == "latest"
+        copies = self.records.buckets.copies_of(bucket.bucket_id, self.view.ring.copies)
+        merge = Merge(bucket.bucket_id, new_key, new_record, latest)
         source = None
         if self.fragments is not None and any(version.coded for version in record.versions):
             source = self.fragments.source_of((bucket_id, key))
@@ -84,17 +84,17 @@ class IsolatedFiles:
                 "{key} was stored in bucket {name} after the bucket had been deleted. It cannot be "
                 "moved to the new bucket of that name, and is lost: {why}",
                 key=repr(new_key[:80]),
-                name=repr(present.name),
+                name=repr(bucket.name),
                 why=error,
             )
             return
-        if all(is_delete_marker(version) for version in moved.siblings()):
+        if all(is_delete_marker(version) for version in new_record.siblings()):
             return  # The file was deleted there.
         log.info(
             "{key} was stored in bucket {name} by a node that could not know that the bucket had "
             "been deleted. It is in the new bucket of that name now.",
             key=repr(new_key[:80]),
-            name=repr(present.name),
+            name=repr(bucket.name),
         )
 
     async def save_some(self, bucket_id: bytes, after: bytes, pace: Pace) -> bytes | None:
@@ -104,32 +104,32 @@ class IsolatedFiles:
         """
         if bucket_id in self.records.buckets.live:
             return None
-        was_there = self._present(bucket_id).exists
+        had_successor = self._present(bucket_id).exists
         await self.records.load_range(bucket_id, after, KEYS)
         view = self.records.engine.view()
         hints = self.records.hints
-        found: list[tuple[bytes, bool]] = []
-        last = None
+        candidates: list[tuple[bytes, bool]] = []
+        last_key = None
         start = after + b"\0" if after else b""
         for count, (key, data) in enumerate(row_keys.walk(view, RECORDS, bucket_id, start), 1):
-            kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
-            missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
-            missed = missed or self._is_late_delete(bucket_id, kept.record)
-            if (missed and was_there) or isolated_writes.is_marked(kept.record):
-                found.append((key, missed))
+            row = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+            is_missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
+            is_missed = is_missed or self._is_late_delete(bucket_id, row.record)
+            if (is_missed and had_successor) or isolated_writes.is_marked(row.record):
+                candidates.append((key, is_missed))
             if count == KEYS:
-                last = key
+                last_key = key
                 break
-        for key, missed in found:
+        for key, is_missed in candidates:
             await self.records.load([(bucket_id, key)])
             try:
                 record = self.records.read(bucket_id, key)
             except Corrupt:
                 continue  # Deleted buckets are not repaired. Other replicas move the file.
-            await self.save(bucket_id, key, record, pace, missed=missed)
-        if not was_there and self._present(bucket_id).exists:
+            await self.save(bucket_id, key, record, pace, missed=is_missed)
+        if not had_successor and self._present(bucket_id).exists:
             return b""
-        return last
+        return last_key
 
     def _is_late_delete(self, bucket_id: bytes, record: Record) -> bool:
         """Return True if a file was deleted after its retained bucket. Its tombstone must move too,

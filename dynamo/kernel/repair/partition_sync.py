@@ -83,13 +83,13 @@ class RepairContext:
     def pairs_of(self, partition: int, copy_counts: Iterable[int]) -> list[Pair]:
         """Return (partition, peer, replication factor) for each co-owner of an owned partition."""
         ring = self.view.ring
-        me = self.view.name
+        local_name = self.view.name
         return [
             (partition, peer, copies)
             for copies in copy_counts
-            if me in (owners := ring.owners(partition, copies))
+            if local_name in (owners := ring.owners(partition, copies))
             for peer in owners
-            if peer != me
+            if peer != local_name
         ]
 
     async def ask(self, peer: str, op: PeerRequest[Reply]) -> Reply:
@@ -141,8 +141,8 @@ class PartitionSync:
         if self._leaves is None:
             self._leaves = await self._descend()
         elif self._keys:
-            some = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
-            await self._repair_keys(some)
+            batch = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
+            await self._repair_keys(batch)
         if self._keys:
             return False
         if not self._leaves:
@@ -175,39 +175,43 @@ class PartitionSync:
         op = TreeKeys(self.copies, self.partition, tuple(leaves), self._after)
         reply = await self.context.ask(self.peer, op)
         records = self.context.records
-        mine, my_last = self.context.trees.listing(self.copies, self.partition, leaves, self._after)
-        theirs = {
+        local_entries, local_last_row = self.context.trees.listing(
+            self.copies, self.partition, leaves, self._after
+        )
+        peer_entries = {
             key_index.index_row(bucket_id, key): (bucket_id, key, fingerprint)
             for bucket_id, key, fingerprint in reply.keys
         }
-        self.context.counters.listed += len(mine) + len(theirs)
+        self.context.counters.listed += len(local_entries) + len(peer_entries)
         # Listings are paginated, so compare only the range that both cover.
-        horizon = min(filter(None, (my_last, reply.last)), default=b"")
+        horizon = min(filter(None, (local_last_row, reply.last)), default=b"")
         if horizon and horizon <= self._after:
             raise PeerBroke(self.peer, "sent the same keys twice")
         if not horizon:
             del self._leaves[: self.leaves_at_once]
         self._after = horizon
-        differing = []
-        for row in sorted({*mine, *theirs}):
+        differing_keys = []
+        for row in sorted({*local_entries, *peer_entries}):
             if horizon and row > horizon:
                 break
-            ours = mine.get(row)
-            other = theirs.get(row)
+            local_entry = local_entries.get(row)
+            peer_entry = peer_entries.get(row)
             # Only the peer has this key. If its bucket is deleted here, there is nothing to repair.
-            if ours is None and other is not None:
-                if other[0] in records.buckets.by_id:
-                    differing.append((other[0], other[1]))
-            elif ours is not None and (other is None or other[2] != ours.fingerprint):
-                differing.append((ours.bucket_id, ours.key))
-        return differing
+            if local_entry is None and peer_entry is not None:
+                if peer_entry[0] in records.buckets.by_id:
+                    differing_keys.append((peer_entry[0], peer_entry[1]))
+            elif local_entry is not None and (
+                peer_entry is None or peer_entry[2] != local_entry.fingerprint
+            ):
+                differing_keys.append((local_entry.bucket_id, local_entry.key))
+        return differing_keys
 
     async def _repair_keys(self, keys: list[RecordId]) -> None:
         """Repair keys concurrently. Raises `PeerFault` if the peer fails."""
         slots = self.context.slots
         calls = [slots.run(self._repair_in_flight, key) for key in keys]
         outcomes = await all_outcomes(calls)
-        lost: PeerFault | None = None
+        peer_fault: PeerFault | None = None
         for (ok, result), (_, key) in zip(outcomes, keys, strict=True):
             if ok:
                 continue
@@ -215,7 +219,7 @@ class PartitionSync:
             self.failed += 1
             self.may_succeed |= not isinstance(error, MissingChunks | PeerRefused)
             if isinstance(error, PeerFault) and not isinstance(error, PeerRefused):
-                lost = error
+                peer_fault = error
             elif isinstance(error, DynamoError):
                 log.warn(
                     "{key} could not be repaired and is tried again in the next round: {why}",
@@ -228,8 +232,8 @@ class PartitionSync:
                     failure=result,
                     key=repr(key[:80]),
                 )
-        if lost is not None:
-            raise lost
+        if peer_fault is not None:
+            raise peer_fault
 
     async def _repair_in_flight(self, key: RecordId) -> None:
         with self.context.records.in_flight.work():
@@ -245,21 +249,23 @@ class PartitionSync:
         latest = bucket.properties.conflicts == "latest"
         self.context.counters.read += 1
         reply = await self.context.ask(self.peer, Inspect(bucket_id, key))
-        mine = records.read_owned_and_held(bucket_id, key, whole=False)[0]
-        theirs = reply.owned
-        if mine.has_same_versions(theirs):
+        local_record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+        peer_record = reply.owned
+        if local_record.has_same_versions(peer_record):
             return
         # Metadata suffices to tell whether the peer has anything new.
-        if not mine.merge(theirs, latest=latest).has_same_versions(mine):
-            full = await self.context.ask(self.peer, Read(bucket_id, key, True, is_background=True))
-            if any(version.stripped for version in full.record.versions):
+        if not local_record.merge(peer_record, latest=latest).has_same_versions(local_record):
+            full_reply = await self.context.ask(
+                self.peer, Read(bucket_id, key, True, is_background=True)
+            )
+            if any(version.stripped for version in full_reply.record.versions):
                 raise PeerBroke(self.peer, "did not answer with a whole record")
-            pulled = Merge(bucket_id, key, full.record, latest)
-            await deliver_record(view, view.replica(view.name), pulled, self.pace)
-            mine = records.read_owned_and_held(bucket_id, key, whole=False)[0]
-        if not mine.has_same_versions(theirs):
+            pull = Merge(bucket_id, key, full_reply.record, latest)
+            await deliver_record(view, view.replica(view.name), pull, self.pace)
+            local_record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+        if not local_record.has_same_versions(peer_record):
             await records.load([(bucket_id, key)])
-            mine = records.read_owned_and_held(bucket_id, key)[0]
-            pushed = Merge(bucket_id, key, mine, latest)
-            await deliver_record(view, view.replica(self.peer), pushed, self.pace)
+            local_record = records.read_owned_and_held(bucket_id, key)[0]
+            push = Merge(bucket_id, key, local_record, latest)
+            await deliver_record(view, view.replica(self.peer), push, self.pace)
         self.context.counters.repaired += 1

@@ -75,21 +75,26 @@ class PurgeRounds:
         view = self.view
         rings = filter(None, (view.ring, view.second_ring))
         names = {member.name for ring in rings for member in ring.members}
-        running = [m for m in view.members() if m.liveness in ("alive", "suspect")]
-        skipped = filter(view.layout.is_evicted, list_faulty({m.name: m.disks for m in running}))
-        names |= {m.name for m in running if m.role == "joining"}.difference(skipped)
+        live_members = [m for m in view.members() if m.liveness in ("alive", "suspect")]
+        evicted_names = filter(
+            view.layout.is_evicted, list_faulty({m.name: m.disks for m in live_members})
+        )
+        names |= {m.name for m in live_members if m.role == "joining"}.difference(evicted_names)
         return sorted(name for name in names if not is_given_up(view, name))
 
     def why_waiting(self, names: Sequence[str], *, needs_steady_ring: bool = True) -> str:
         """Return why a round among these members cannot succeed now, as a clause, or ""."""
         if needs_steady_ring and self.view.layout.stage != "steady":
             return "the ring is changing"
-        down = [name for name in names if not self.view.is_healthy(name)]
-        if not down:
+        down_members = [name for name in names if not self.view.is_healthy(name)]
+        if not down_members:
             return ""
-        partly = hosts_of(name for name in names if name not in down)
-        who = ", ".join(f"each process of {h}" if h in partly else h for h in hosts_of(down))
-        return f"{who} must be up, because all members have to agree"
+        live_hosts = hosts_of(name for name in names if name not in down_members)
+        subject = ", ".join(
+            f"each process of {host}" if host in live_hosts else host
+            for host in hosts_of(down_members)
+        )
+        return f"{subject} must be up, because all members have to agree"
 
     async def run(
         self,
@@ -105,25 +110,31 @@ class PurgeRounds:
         async with self._turn:
             if not set(names).issuperset(self.names()):
                 raise NotReady("The list of members has changed.")
-            me = self.view.name
+            local_name = self.view.name
             ring = ring_of(self.view)
-            number = self.rng.randrange(ROUNDS)
-            request = check(me, ring, number, tuple(batch))
+            round_id = self.rng.randrange(ROUNDS)
+            request = check(local_name, ring, round_id, tuple(batch))
             replies = await self.collect_replies(names, request)
-            agreed = _agreed(range(len(batch)), [reply.yes for reply in replies])
-            if not agreed:
+            approved_indexes = _agreed(range(len(batch)), [reply.yes for reply in replies])
+            if not approved_indexes:
                 return None
             generation = self._choose_generation(request, replies)
             fences = await all_results(self._drain_member(name, ring, generation) for name in names)
-            keys = tuple([batch[at][:2] for at in agreed])
-            fence = TombstoneFence(me, ring, number, keys, tuple(fences), generation)
-            agreed = _agreed(agreed, await self._ask_all(names, fence))
-            if not agreed:
+            keys = tuple([batch[index][:2] for index in approved_indexes])
+            fence = TombstoneFence(local_name, ring, round_id, keys, tuple(fences), generation)
+            approved_indexes = _agreed(approved_indexes, await self._ask_all(names, fence))
+            if not approved_indexes:
                 return Purged([], [])
             # Purge locally last, so that the candidates are retried if another member fails.
-            last = purge(me, number, tuple([batch[at] for at in agreed]))
-            answers = await self._ask_all([name for name in names if name != me], last)
-            return Purged(agreed, answers + await self._ask_all([me], last))
+            purge_request = purge(
+                local_name, round_id, tuple([batch[index] for index in approved_indexes])
+            )
+            votes = await self._ask_all(
+                [name for name in names if name != local_name], purge_request
+            )
+            return Purged(
+                approved_indexes, votes + await self._ask_all([local_name], purge_request)
+            )
 
     def _choose_generation(self, check: object, replies: Sequence[TombstoneCheckReply]) -> int:
         """Return a generation that no member has stored yet, or 0 if the round needs none.
@@ -143,15 +154,15 @@ class PurgeRounds:
         reply = await self.view.replica(name).call(TombstoneDrain(ring, 0, generation))
         for _ in range(2):
             fence = reply.fence
-            moment = reply.mark
+            barrier = reply.mark
             polls = 0
-            reply = await self.view.replica(name).call(TombstoneDrain(ring, moment))
+            reply = await self.view.replica(name).call(TombstoneDrain(ring, barrier))
             while not reply.ended:
                 polls += 1
                 if polls > POLLS_MAX:
                     raise NotReady(f"{name} did not finish its in-flight requests in time.")
                 await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
-                reply = await self.view.replica(name).call(TombstoneDrain(ring, moment))
+                reply = await self.view.replica(name).call(TombstoneDrain(ring, barrier))
         return fence
 
     async def _ask_all(
@@ -168,8 +179,10 @@ class PurgeRounds:
         return [replies[name] for name in names]
 
 
-def _agreed(indexes: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:
+def _agreed(indexes: Sequence[int], votes: list[tuple[bool, ...]]) -> list[int]:
     """Return the batch indexes that every member approved."""
-    if any(len(yes) != len(indexes) for yes in answers):
+    if any(len(ballot) != len(indexes) for ballot in votes):
         return []
-    return [at for i, at in enumerate(indexes) if all(yes[i] for yes in answers)]
+    return [
+        index for position, index in enumerate(indexes) if all(ballot[position] for ballot in votes)
+    ]

@@ -136,18 +136,20 @@ class Scrubber(Task):
         if rate == inf:
             self._credit = STEP_BYTES
         else:
-            most = min(max(self.schedule.rate_max or inf, READ_BYTES_MIN), STEP_BYTES)
-            self._credit = min(self._credit + rate * (now - self._credited), most)
+            credit_max = min(max(self.schedule.rate_max or inf, READ_BYTES_MIN), STEP_BYTES)
+            self._credit = min(self._credit + rate * (now - self._credited), credit_max)
         self._credited = now
         # Rows cost much more CPU than chunks, so they have a lower limit per step.
-        held_up = 0
-        while self._credit > 0 and held_up < ROWS_BYTES:
-            in_rows = self._position.part != CHUNKS
-            began = self.clock.seconds()
-            used = await self._verify_next()
-            held_up += used if in_rows else 0
-            self._credit -= max(used, self._cost_of(self.clock.seconds() - began, rate))
-            self.bytes_read += used
+        row_bytes = 0
+        while self._credit > 0 and row_bytes < ROWS_BYTES:
+            is_row_phase = self._position.part != CHUNKS
+            started_at = self.clock.seconds()
+            charged_bytes = await self._verify_next()
+            row_bytes += charged_bytes if is_row_phase else 0
+            self._credit -= max(
+                charged_bytes, self._cost_of(self.clock.seconds() - started_at, rate)
+            )
+            self.bytes_read += charged_bytes
             if self._position == START:
                 await self._finish()
                 return self._restarts
@@ -185,24 +187,26 @@ class Scrubber(Task):
 
     async def _verify_next(self) -> int:
         """Verify the next item or page and advance the cursor. Return the bytes to charge."""
-        part = self._position.part
-        if part in (RECORDS, HELD):
-            return await self._rows(TABLES[part - RECORDS])
-        if part == TREES:
+        phase = self._position.part
+        if phase in (RECORDS, HELD):
+            return await self._rows(TABLES[phase - RECORDS])
+        if phase == TREES:
             return await self._trees()
-        if part == BODIES:
+        if phase == BODIES:
             return await self._bodies()
-        return await (self._table(TABLE_OF[part]) if part in TABLE_OF else self._chunk())
+        return await (self._table(TABLE_OF[phase]) if phase in TABLE_OF else self._chunk())
 
     def _advance(self, key: bytes | None, bucket_id: bytes = b"") -> None:
         """Move the cursor within its phase, or to the next phase if `key` is None."""
-        part = self._position.part + (key is None)
-        self._position = ScrubPosition(part, bucket_id, key or b"") if part <= TREES else START
+        phase = self._position.part + (key is None)
+        self._position = ScrubPosition(phase, bucket_id, key or b"") if phase <= TREES else START
 
     async def _rows(self, table: str) -> int:
         # Rows of deleted buckets are left to `BucketCleanup`.
-        known = sorted(self.records.buckets.by_id)
-        bucket_id = next((i for i in known if i >= self._position.bucket_id), None)
+        bucket_ids = sorted(self.records.buckets.by_id)
+        bucket_id = next(
+            (candidate for candidate in bucket_ids if candidate >= self._position.bucket_id), None
+        )
         if bucket_id is None:
             self._advance(None)
             if table == TABLES[-1]:  # No record has matched the remaining hints.
@@ -229,21 +233,23 @@ class Scrubber(Task):
 
     async def _repair_hints(self, keys: dict[bytes, bytes | None]) -> None:
         """Repair the corrupt hints with these tails. Those whose key is None are deleted."""
-        if found := {row: keys[tail] for tail in keys for row in self._bad_hints.pop(tail, [])}:
-            await self.records.submit(partial(hints.repair_hints, found), frees_space=True)
+        if keys_by_row := {
+            row: keys[tail] for tail in keys for row in self._bad_hints.pop(tail, [])
+        }:
+            await self.records.submit(partial(hints.repair_hints, keys_by_row), frees_space=True)
 
     async def _bodies(self) -> int:
         """Delete a page of orphaned bodies, which corrupt records can leave behind."""
         records = self.records
         after = self._position.key
-        body_rows, unnamed = await records.preloader.call(
+        body_rows, orphans = await records.preloader.call(
             partial(_find_orphaned_bodies, records, after)
         )
         self._advance(body_rows[-1] if len(body_rows) == ROWS_MAX else None)
         # A misread key makes a body look orphaned, and its record corrupt.
-        if unnamed and not self.corruption_repair.has_corrupt_records:
-            log.info("Deleting {n} small bodies that no record refers to", n=len(unnamed))
-            await self._repair.delete_orphaned_bodies(unnamed)
+        if orphans and not self.corruption_repair.has_corrupt_records:
+            log.info("Deleting {n} small bodies that no record refers to", n=len(orphans))
+            await self._repair.delete_orphaned_bodies(orphans)
         return ROWS_MAX * ROW_BYTES
 
     async def _table(self, table: str) -> int:
@@ -298,23 +304,31 @@ def _verify(
     records: RecordStore, table: str, bucket_id: bytes, after: bytes, view: View
 ) -> _Verified:
     """Verify the next records of a bucket, including their bodies. Thread-safe."""
-    cached = records.engine.view()
+    cached_view = records.engine.view()
     page = _Verified()
     for key, data in row_keys.walk(view, table, bucket_id, after + b"\x00" if after else b""):
         row = row_keys.row(bucket_id, key)
-        kept = record_rows.decode(table, row, data)
-        before = pages_read()
-        kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
-        if pages_read() > before:
-            _evict_bodies(records, [p for p, _ in bodies.stored_apart(table, row, kept.record)])
+        stored_row = record_rows.decode(table, row, data)
+        pages_before = pages_read()
+        stored_row = record_rows.check_bodies(view, table, bucket_id, key, stored_row)
+        if pages_read() > pages_before:
+            _evict_bodies(
+                records,
+                [body_row for body_row, _ in bodies.stored_apart(table, row, stored_row.record)],
+            )
         page.keys.append(key)
-        if kept.is_corrupt:
+        if stored_row.is_corrupt:
             page.corrupt.append(key)
-        elif not all(chunk_references.references(cached, d) for d in kept.record.chunk_digests()):
+        elif not all(
+            chunk_references.references(cached_view, digest)
+            for digest in stored_row.record.chunk_digests()
+        ):
             page.uncounted.append(key)
-        elif needs_row_summary(kept.record) and not RECORD_ROWS[table].outline(row, data):
+        elif needs_row_summary(stored_row.record) and not RECORD_ROWS[table].outline(row, data):
             page.without_outline.append(key)
-        page.size += len(key) + len(data) + sum(v.size for v in kept.record.versions if v.stripped)
+        page.size += (
+            len(key) + len(data) + sum(v.size for v in stored_row.record.versions if v.stripped)
+        )
         if page.is_full:
             break
     return page
@@ -323,9 +337,9 @@ def _verify(
 def _find_orphaned_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:
     """Return the next body row keys, and the orphans among them. Thread-safe."""
     view = records.engine.view()
-    before = pages_read()
+    pages_before = pages_read()
     body_rows = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
-    if pages_read() > before:
+    if pages_read() > pages_before:
         _evict_bodies(records, body_rows)
     return body_rows, [body_row for body_row in body_rows if not bodies.is_named(view, body_row)]
 

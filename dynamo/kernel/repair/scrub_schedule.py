@@ -13,7 +13,8 @@ from math import inf
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-PERIOD_MIN_S, PERIOD_MAX_S = 86400.0, 30 * 86400.0
+PERIOD_MIN_S = 86400.0
+PERIOD_MAX_S = 30 * 86400.0
 """The bounds of the automatic period, which grows with the data on the disk."""
 
 BASE_RATE = 8 * 1024 * 1024
@@ -75,30 +76,34 @@ class ScrubSchedule:
 
     def is_late(self) -> bool:
         """Return True if a pass exceeds both `interval` and the time that its rate needs."""
-        needed = min(self.work / (self.rate_max or BASE_RATE) / SPREAD, PERIOD_MAX_S)
-        allowed = max(self.interval or PERIOD_MAX_S, needed) + GRACE_S
-        is_slow = self.is_running and self._elapsed() > allowed
-        return is_slow or self.age() > self.period + allowed
+        needed_s = min(self.work / (self.rate_max or BASE_RATE) / SPREAD, PERIOD_MAX_S)
+        allowed_s = max(self.interval or PERIOD_MAX_S, needed_s) + GRACE_S
+        is_slow = self.is_running and self._elapsed() > allowed_s
+        return is_slow or self.age() > self.period + allowed_s
 
     def begin(self) -> None:
-        self.is_running, self._began = True, self.clock.seconds()
+        self._began = self.clock.seconds()
+        self.is_running = True
         if self._completed == -inf:
             self._completed = self._began
 
     def finish(self) -> None:
-        self.is_running, self._completed = False, self.clock.seconds()
+        self._completed = self.clock.seconds()
+        self.is_running = False
 
     def encode(self) -> bytes:
         offset = self.wall_clock() - self.clock.seconds()
         return _STORED.pack(self._began + offset, self._completed + offset, self.is_running)
 
-    def restore(self, stored: bytes) -> None:
+    def restore(self, encoded: bytes) -> None:
         """Continue a stored schedule, if any. Times in the future count as now."""
-        if len(stored) == _STORED.size:
-            *times, self.is_running = _STORED.unpack(stored)
+        if len(encoded) == _STORED.size:
+            *times, self.is_running = _STORED.unpack(encoded)
             now = self.clock.seconds()
-            wall = self.wall_clock()
-            self._began, self._completed = (now - max(wall - each, 0.0) for each in times)
+            wall_now = self.wall_clock()
+            self._began, self._completed = (
+                now - max(wall_now - wall_time, 0.0) for wall_time in times
+            )
 
     def _elapsed(self) -> float:
         return self.clock.seconds() - self._began

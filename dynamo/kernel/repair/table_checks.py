@@ -83,14 +83,14 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Che
 def _read(table: str, start: bytes, view: View) -> CheckedRows:
     count = 0
     size = 0
-    corrupt = list[bytes]()
+    corrupt_rows = list[bytes]()
     for row, data in islice(view.scan(table, start), PAGE_ROWS + 1):
         if count == PAGE_ROWS or size >= PAGE_BYTES:
-            return CheckedRows(count, size, corrupt, row)
+            return CheckedRows(count, size, corrupt_rows, row)
         count = count + 1
         size = size + len(row) + len(data)
         try:
             CHECKS[table](row, data)
         except Corrupt:
-            corrupt.append(row)
-    return CheckedRows(count, size, corrupt, None)
+            corrupt_rows.append(row)
+    return CheckedRows(count, size, corrupt_rows, None)

@@ -45,7 +45,8 @@ BATCH = 128
 SMALL_CLUSTER = 5
 """With at most this many members, rounds are cheap and start without delay."""
 
-DELAY_PER_MEMBER_S, DELAY_MAX_S = 4.0, 600.0
+DELAY_PER_MEMBER_S = 4.0
+DELAY_MAX_S = 600.0
 """The delay of a partial purge batch per member above `SMALL_CLUSTER`, and its upper limit."""
 
 ROWS = 1024
@@ -101,14 +102,14 @@ class TombstoneCollector(Task):
             self._set_wait_reason("")
             return False
         names = self.rounds.names()
-        if why := self.rounds.why_waiting(names):
-            self._set_wait_reason(why)
+        if reason := self.rounds.why_waiting(names):
+            self._set_wait_reason(reason)
             return False
         if self.records.preloader.is_needed:
             await self.records.load([row[1:] for row in self._next_rows()], whole=False)
         if not self._queued:
             self._queued_at = self.rounds.clock.seconds()
-        self._queued.update(dict.fromkeys(each[:2] for each in self._next_batch()))
+        self._queued.update(dict.fromkeys(candidate[:2] for candidate in self._next_batch()))
         try:
             return await self._purge_if_due(names) > 0
         except DynamoError as error:
@@ -125,14 +126,14 @@ class TombstoneCollector(Task):
         self._queued_at = self.rounds.clock.seconds()
         if op.sender != self.view.name:
             self._failure = ""
-        queued = Deferred.fromCoroutine(self._check_queue())
-        return queued.addCallback(lambda batch: TombstoneCandidatesReply(tuple(batch)))
+        queue_check = Deferred.fromCoroutine(self._check_queue())
+        return queue_check.addCallback(lambda batch: TombstoneCandidatesReply(tuple(batch)))
 
     async def _purge_if_due(self, names: Sequence[str]) -> int:
         """Run rounds if the queue is full or has waited long enough. Return the number purged."""
-        delay = min(DELAY_PER_MEMBER_S * (len(names) - SMALL_CLUSTER), DELAY_MAX_S)
-        is_prompt = delay <= 0 or self.is_hurried()
-        is_due = is_prompt or self.rounds.clock.seconds() >= self._queued_at + delay
+        delay_s = min(DELAY_PER_MEMBER_S * (len(names) - SMALL_CLUSTER), DELAY_MAX_S)
+        is_prompt = delay_s <= 0 or self.is_hurried()
+        is_due = is_prompt or self.rounds.clock.seconds() >= self._queued_at + delay_s
         batch = await self._check_queue() if is_due or len(self._queued) >= BATCH else []
         is_full = len(batch) >= BATCH
         if not self._queued and not is_prompt:
@@ -142,22 +143,28 @@ class TombstoneCollector(Task):
         if not (is_prompt or is_full) and self.view.protocol.all_support(TombstoneCandidates.since):
             return await self._purge_for_all(names)
         self._queued.clear()  # A later scan finds the keys that fail.
-        gone = await self._purge_everywhere(names, batch)
+        purged_count = await self._purge_everywhere(names, batch)
         # The tombstones that the first round has changed need a second round.
-        settled = [new for old in batch if (new := self._candidate(*old[:2])) and new != old]
-        return gone + (await self._purge_everywhere(names, settled) if settled else 0)
+        settled_candidates = [
+            new for old in batch if (new := self._candidate(*old[:2])) and new != old
+        ]
+        return purged_count + (
+            await self._purge_everywhere(names, settled_candidates) if settled_candidates else 0
+        )
 
     async def _purge_for_all(self, names: Sequence[str]) -> int:
         """Purge the queues of all members in shared rounds. Return the number purged here."""
         self._is_leading = True
         try:
-            first = await self._collect_candidates(names)
-            gone = await self._purge_batches(names, first)
-            before = {each[:2]: each for each in first}
-            settled = [
-                c for c in await self._collect_candidates(names) if before.get(c[:2], c) != c
+            candidates = await self._collect_candidates(names)
+            purged_count = await self._purge_batches(names, candidates)
+            by_key = {candidate[:2]: candidate for candidate in candidates}
+            settled_candidates = [
+                candidate
+                for candidate in await self._collect_candidates(names)
+                if by_key.get(candidate[:2], candidate) != candidate
             ]
-            return gone + await self._purge_batches(names, settled)
+            return purged_count + await self._purge_batches(names, settled_candidates)
         finally:
             self._is_leading = False
 
@@ -166,19 +173,23 @@ class TombstoneCollector(Task):
         return [candidate for reply in replies for candidate in reply.candidates]
 
     async def _purge_batches(self, names: Sequence[str], candidates: list[PurgeCandidate]) -> int:
-        gone = 0
-        for at in range(0, len(candidates), BATCH):
+        purged_count = 0
+        for start in range(0, len(candidates), BATCH):
             await self.throttle()
-            gone += await self._purge_everywhere(names, candidates[at : at + BATCH])
-        return gone
+            purged_count += await self._purge_everywhere(names, candidates[start : start + BATCH])
+        return purged_count
 
     async def _check_queue(self) -> list[PurgeCandidate]:
         """Drop the queued keys that are no longer purgeable, and return the others."""
         if self._queued and self.records.preloader.is_needed:
             await self.records.load(list(self._queued), whole=False)
-        found = [self._candidate(*each) for each in self._queued if self._is_primary(*each)]
-        batch = list(filter(None, found))
-        self._queued = dict.fromkeys(each[:2] for each in batch)
+        candidates = [
+            self._candidate(*record_id)
+            for record_id in self._queued
+            if self._is_primary(*record_id)
+        ]
+        batch = list(filter(None, candidates))
+        self._queued = dict.fromkeys(candidate[:2] for candidate in batch)
         return batch
 
     def _is_primary(self, bucket_id: bytes, key: bytes) -> bool:
@@ -202,17 +213,17 @@ class TombstoneCollector(Task):
 
     def _next_batch(self) -> list[PurgeCandidate]:
         """Scan for unqueued tombstones whose primary owner is this node."""
-        found = []
+        batch = []
         rows = self._next_rows()
         self._after = b""
-        for seen, (where, bucket_id, key) in enumerate(rows, start=1):
+        for row_count, (position, bucket_id, key) in enumerate(rows, start=1):
             is_new = (bucket_id, key) not in self._queued and self._is_primary(bucket_id, key)
             if is_new and (candidate := self._candidate(bucket_id, key)):
-                found.append(candidate)
-            if len(found) + len(self._queued) >= BATCH or seen >= ROWS:
-                self._after = where
+                batch.append(candidate)
+            if len(batch) + len(self._queued) >= BATCH or row_count >= ROWS:
+                self._after = position
                 break
-        return found
+        return batch
 
     def _candidate(self, bucket_id: bytes, key: bytes) -> PurgeCandidate | None:
         """Return the key's purge candidate, or None if it cannot be purged now."""
@@ -233,24 +244,26 @@ class TombstoneCollector(Task):
         now_ms = self.agreed_clock.wall_ms()
         if tombstone.newest_repeatable() > (now_ms - RETRIED_MS) << LOGICAL_BITS:
             return True
-        return any(each.needs_tombstone(bucket_id, key, tombstone, now_ms) for each in self.keepers)
+        return any(
+            keeper.needs_tombstone(bucket_id, key, tombstone, now_ms) for keeper in self.keepers
+        )
 
     async def _purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
         """Run one purge round. Return the number of tombstones deleted locally."""
-        purged = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
-        if purged is None:
+        result = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
+        if result is None:
             self._failure = "replicas still differ, or hints are pending"
-        if purged is None or not purged.agreed:
+        if result is None or not result.agreed:
             return 0
-        gone = len(purged.answers[-1])
+        purged_count = len(result.answers[-1])
         self._failure = ""
-        self.purged += gone
-        log.debug("{n} tombstones were deleted on all members", n=gone)
-        return gone
+        self.purged += purged_count
+        log.debug("{n} tombstones were deleted on all members", n=purged_count)
+        return purged_count
 
-    def _set_wait_reason(self, why: str) -> None:
+    def _set_wait_reason(self, reason: str) -> None:
         """Record why purging is blocked. A lasting reason is reported in `/v1/problems`."""
-        if why != self.waits_for:
-            self.waits_for = why
-            if why:
-                log.debug("Tombstones of deleted files are kept for now: {why}", why=why)
+        if reason != self.waits_for:
+            self.waits_for = reason
+            if reason:
+                log.debug("Tombstones of deleted files are kept for now: {why}", why=reason)

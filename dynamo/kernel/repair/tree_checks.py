@@ -30,12 +30,14 @@ class CheckedLeaves(NamedTuple):
     """The first leaf of the next page, counted across partitions, or 0 at the end."""
 
 
-async def check_leaves(records: RecordStore, first: int) -> CheckedLeaves:
+async def check_leaves(records: RecordStore, first_leaf: int) -> CheckedLeaves:
     """Verify a page of leaves. On a mismatch, reindex its keys and have the trees rebuilt."""
     trees = records.merkle_index
     if not trees.is_stored:
         return CheckedLeaves([], True, 0)
-    page = await records.preloader.call(lambda: _compare(records.engine.view(), trees.shape, first))
+    page = await records.preloader.call(
+        lambda: _compare(records.engine.view(), trees.shape, first_leaf)
+    )
     if not page.is_intact:
         log.warn("The stored Merkle trees do not match the key index and will be rebuilt.")
         await records.submit(partial(_reindex, page.entries), frees_space=True)
@@ -43,20 +45,20 @@ async def check_leaves(records: RecordStore, first: int) -> CheckedLeaves:
     return page
 
 
-def _compare(view: View, shape: TreeShape, first: int) -> CheckedLeaves:
+def _compare(view: View, shape: TreeShape, first_leaf: int) -> CheckedLeaves:
     rows: list[tuple[bytes, IndexEntry]] = []
     end = shape.partitions * shape.leaves
-    first = last = first % end
+    first_leaf = last_leaf = first_leaf % end
     stop = end
-    for where, entry in key_index.walk_rows(view, shape.bounds(0, first)[0]):
-        leaf = int.from_bytes(where[:8]) >> shape.shift
-        if len(rows) >= PAGE_ROWS and leaf > last:
+    for position, entry in key_index.walk_rows(view, shape.bounds(0, first_leaf)[0]):
+        leaf = int.from_bytes(position[:8]) >> shape.shift
+        if len(rows) >= PAGE_ROWS and leaf > last_leaf:
             stop = leaf
             break
-        rows.append((where, entry))
-        last = leaf
+        rows.append((position, entry))
+        last_leaf = leaf
     try:
-        is_intact = _has_equal_sums(view, shape, range(first, stop), rows)
+        is_intact = _has_equal_sums(view, shape, range(first_leaf, stop), rows)
     except Corrupt:
         is_intact = False
     return CheckedLeaves([entry for _, entry in rows], is_intact, stop % end)
@@ -66,14 +68,14 @@ def _has_equal_sums(
     view: View, shape: TreeShape, leaves: range, rows: list[tuple[bytes, IndexEntry]]
 ) -> bool:
     partitions = range(leaves[0] // shape.leaves, leaves[-1] // shape.leaves + 1)
-    rest = stored_trees.TreeSums(shape, dict(stored_trees.read_trees(view, partitions)))
+    residue = stored_trees.TreeSums(shape, dict(stored_trees.read_trees(view, partitions)))
     for bucket_id in {entry.bucket_id for _, entry in rows}:
-        rest.buckets[bucket_id] = stored_trees.read_bucket(view, bucket_id) or (0, 0)
-    for where, entry in rows:
-        rest.add((where, entry.bucket_id, entry.fingerprint, None), 0)
+        residue.buckets[bucket_id] = stored_trees.read_bucket(view, bucket_id) or (0, 0)
+    for position, entry in rows:
+        residue.add((position, entry.bucket_id, entry.fingerprint, None), 0)
     return stored_trees.read_header(view) is not None and not any(
         partition * shape.leaves + leaf in leaves
-        for (_, partition), tree in rest.leaves.items()
+        for (_, partition), tree in residue.leaves.items()
         for leaf in tree
     )
 
@@ -81,6 +83,6 @@ def _has_equal_sums(
 def _reindex(entries: list[IndexEntry], txn: Transaction, effects: CommitEffects) -> None:
     stored_trees.invalidate(txn)
     for entry in entries:
-        stored = record_rows.look(txn, record_rows.RECORDS, entry.bucket_id, entry.key)
-        if not stored.is_corrupt:
-            key_index.update_index(effects, entry.bucket_id, entry.key, None, stored.record)
+        row = record_rows.look(txn, record_rows.RECORDS, entry.bucket_id, entry.key)
+        if not row.is_corrupt:
+            key_index.update_index(effects, entry.bucket_id, entry.key, None, row.record)

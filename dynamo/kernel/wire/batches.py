@@ -47,32 +47,36 @@ class BatchDecoder(Generic[M]):
 
     def __init__(self, *groups: Sequence[type[M]]) -> None:
         self._decoders: dict[bytes, list[Decoder[Any]]] = {FORMAT: [], ENVELOPE: []}
-        for kinds in filter(None, groups):
-            _require_unique_tags(kinds)
-            batch = GenericAlias(list, reduce(or_, kinds))
-            fields = [("origin", MessageOrigin), ("batch", batch)]
-            self._decoders[FORMAT].append(Decoder(batch))
+        for message_types in filter(None, groups):
+            _require_unique_tags(message_types)
+            batch_type = GenericAlias(list, reduce(or_, message_types))
+            fields = [("origin", MessageOrigin), ("batch", batch_type)]
+            self._decoders[FORMAT].append(Decoder(batch_type))
             self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
 
     def open(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
         """Return the sender and the messages in a body. Raises `PeerBroke` if it is not valid."""
-        form = data[:1]
-        why = ""
-        if form not in self._decoders:
+        format_byte = data[:1]
+        first_error = ""
+        if format_byte not in self._decoders:
             raise PeerBroke("peer", "sent a batch of unknown format")
-        for decoder in self._decoders[form]:
+        for decoder in self._decoders[format_byte]:
             try:
-                found = decoder.decode(memoryview(data)[1:])
+                content = decoder.decode(memoryview(data)[1:])
             except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-                why = why or str(error)
+                first_error = first_error or str(error)
             else:
-                return (found.origin, found.batch) if form == ENVELOPE else (None, found)
-        raise PeerBroke("peer", f"sent a batch that does not decode: {why}")
+                return (
+                    (content.origin, content.batch) if format_byte == ENVELOPE else (None, content)
+                )
+        raise PeerBroke("peer", f"sent a batch that does not decode: {first_error}")
 
 
-def _require_unique_tags(kinds: Sequence[type[PeerMessage]]) -> None:
+def _require_unique_tags(message_types: Sequence[type[PeerMessage]]) -> None:
     by_tag: dict[object, type[PeerMessage]] = {}
-    for kind in kinds:
-        tag = kind.__struct_config__.tag
-        if (other := by_tag.setdefault(tag, kind)) is not kind:
-            raise TypeError(f"{other.__name__} and {kind.__name__} both have the tag {tag}.")
+    for message_type in message_types:
+        tag = message_type.__struct_config__.tag
+        if (first_type := by_tag.setdefault(tag, message_type)) is not message_type:
+            raise TypeError(
+                f"{first_type.__name__} and {message_type.__name__} both have the tag {tag}."
+            )

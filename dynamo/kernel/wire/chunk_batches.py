@@ -59,10 +59,10 @@ def encode_statuses(statuses: Sequence[int]) -> bytes:
     return msgspec.msgpack.encode(statuses)
 
 
-def decode_statuses(peer: str, answer: bytes, count: int) -> list[int]:
+def decode_statuses(peer: str, body: bytes, count: int) -> list[int]:
     """Decode the response to a batch of `count` chunks. Raise `PeerBroke` if it is malformed."""
     try:
-        statuses = _STATUSES.decode(answer)
+        statuses = _STATUSES.decode(body)
     except msgspec.DecodeError:
         statuses = []
     if len(statuses) != count:

@@ -61,12 +61,12 @@ class CommitWatermarks:
 
     def record_message(self, origin: MessageOrigin) -> None:
         boots = self.by_name.setdefault(origin.name, {})
-        seen = boots.get(origin.boot)
-        if seen is None:
+        watermark = boots.get(origin.boot)
+        if watermark is None:
             boots[origin.boot] = self.news[origin.name] = origin
             if len(boots) > BOOTS_MAX:
                 del boots[next(iter(boots))]
-        elif origin.commit > seen.commit:
+        elif origin.commit > watermark.commit:
             boots[origin.boot] = self.news[origin.name] = origin
 
     def seen_of(self, name: str) -> tuple[MessageOrigin, ...]:
@@ -74,39 +74,46 @@ class CommitWatermarks:
         return tuple(self.by_name.get(name, {}).values())
 
 
-def started_before(mine: MessageOrigin, seen: Iterable[MessageOrigin]) -> list[MessageOrigin]:
+def started_before(
+    own_origin: MessageOrigin, watermarks: Iterable[MessageOrigin]
+) -> list[MessageOrigin]:
     """Return those of one peer's watermarks whose process it met before this one.
 
     The others come from a copy of the directory that was started while this process ran.
     """
-    return list(takewhile(lambda other: other.boot != mine.boot, seen))
+    return list(takewhile(lambda watermark: watermark.boot != own_origin.boot, watermarks))
 
 
-def was_rolled_back(mine: MessageOrigin, seen: Iterable[MessageOrigin]) -> bool:
+def was_rolled_back(own_origin: MessageOrigin, watermarks: Iterable[MessageOrigin]) -> bool:
     """Return True if peers saw another process of the node in a later state.
 
-    `mine` has the commit and the incarnation with which this process opened the directory.
+    `own_origin` has the commit and the incarnation with which this process opened the directory.
     """
-    return any(other.boot != mine.boot and _is_later(other, mine) for other in seen)
+    return any(
+        watermark.boot != own_origin.boot and _is_later(watermark, own_origin)
+        for watermark in watermarks
+    )
 
 
-def find_lost_state(mine: MessageOrigin, seen: Iterable[MessageOrigin]) -> MessageOrigin | None:
+def find_lost_state(
+    own_origin: MessageOrigin, watermarks: Iterable[MessageOrigin]
+) -> MessageOrigin | None:
     """Return the latest state of this directory that peers saw and that it lacks, or None.
 
     A state with a lower incarnation was lost in an earlier rollback, which the node has handled.
     """
     states = [
-        other
-        for other in seen
-        if other.directory == mine.directory
-        and other.incarnation >= mine.incarnation
-        and was_rolled_back(mine, [other])
+        watermark
+        for watermark in watermarks
+        if watermark.directory == own_origin.directory
+        and watermark.incarnation >= own_origin.incarnation
+        and was_rolled_back(own_origin, [watermark])
     ]
     return max(states, key=lambda state: state.commit, default=None)
 
 
-def _is_later(other: MessageOrigin, mine: MessageOrigin) -> bool:
-    if other.directory == mine.directory:
-        return other.commit > mine.commit
+def _is_later(watermark: MessageOrigin, own_origin: MessageOrigin) -> bool:
+    if watermark.directory == own_origin.directory:
+        return watermark.commit > own_origin.commit
     # A new directory starts at incarnation 0, then claims one above its predecessor's.
-    return other.incarnation > mine.incarnation > 0
+    return watermark.incarnation > own_origin.incarnation > 0

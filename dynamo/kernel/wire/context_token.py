@@ -47,11 +47,11 @@ class Seal(NamedTuple):
     secret: bytes
     size: int = _SIGNATURE_BYTES
 
-    def head(self, packed: bytes, bucket_id: bytes, key: str) -> bytes:
+    def head(self, payload: bytes, bucket_id: bytes, key: str) -> bytes:
         """Return the format byte and MAC that precede the encoded context in a token."""
         # The length separates the bucket id from the key, so two files never give the same bytes.
-        signed = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0" + packed
-        mac = hashlib.blake2b(signed, key=self.secret, digest_size=self.size, person=b"context")
+        message = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0" + payload
+        mac = hashlib.blake2b(message, key=self.secret, digest_size=self.size, person=b"context")
         return bytes((self.form,)) + mac.digest()
 
 
@@ -92,22 +92,24 @@ class ContextTokens:
 
     def encode(self, context: Context, bucket_id: bytes, key: str) -> str:
         """Return a token for `context` that is valid only for this bucket and key."""
-        packed = _encoder.encode(dict(context))
-        raw = self.own_seal().head(packed, bucket_id, key) + packed
-        return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
+        payload = _encoder.encode(dict(context))
+        token_bytes = self.own_seal().head(payload, bucket_id, key) + payload
+        return base64.urlsafe_b64encode(token_bytes).rstrip(b"=").decode()
 
     def decode(self, token: str, bucket_id: bytes, key: str) -> dict[str, int]:
         """Return a token's context. Raises `BadRequest` if the token is invalid for this file."""
         if len(token) > TOKEN_CHARS_MAX:
             raise _bad("The context is too long. This cluster did not issue it.")
         try:
-            raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
+            token_bytes = base64.b64decode(
+                token + "=" * (-len(token) % 4), altchars=b"-_", validate=True
+            )
         except (binascii.Error, ValueError):
             raise _bad("The context is not valid. This cluster did not issue it.") from None
-        for seal in self.accepted_seals():
-            head = raw[: 1 + seal.size]
-            packed = raw[1 + seal.size :]
-            if hmac.compare_digest(head, seal.head(packed, bucket_id, key)):
+        for scheme in self.accepted_seals():
+            header = token_bytes[: 1 + scheme.size]
+            payload = token_bytes[1 + scheme.size :]
+            if hmac.compare_digest(header, scheme.head(payload, bucket_id, key)):
                 break
         else:
             raise _bad(
@@ -115,7 +117,7 @@ class ContextTokens:
                 "the file again and send the context of that response."
             )
         try:
-            context = _decoder.decode(packed)
+            context = _decoder.decode(payload)
         except (msgspec.MsgspecError, RecursionError):
             raise _bad("The context is not valid. This cluster did not issue it.") from None
         if len(context) > ACTORS_MAX or not all(

@@ -49,10 +49,10 @@ def decode_error(peer: str, reply: ErrorReply) -> DynamoError:
         return Overloaded(f"{peer}'s {reply.texts[0]}")
     if reply.code == PeerRefused.code:
         return PeerRefused(peer, reply.detail)
-    for answer in (BucketExists, NoSuchBucket):
-        if reply.code == answer.code and reply.texts:
-            return answer(reply.texts[0])
-    for kind in (StorageFull, Corrupt, NotReady, StorageFault):
-        if reply.code == kind.code:
-            return kind(f"{peer}: {reply.detail}")
+    for bucket_error in (BucketExists, NoSuchBucket):
+        if reply.code == bucket_error.code and reply.texts:
+            return bucket_error(reply.texts[0])
+    for error_type in (StorageFull, Corrupt, NotReady, StorageFault):
+        if reply.code == error_type.code:
+            return error_type(f"{peer}: {reply.detail}")
     return PeerBroke(peer, reply.detail)

@@ -32,10 +32,10 @@ def authority(secret: str, cluster: str) -> bytes:
     """Return the CA's certificate in PEM. It is the same on all members."""
     key = _authority_key(secret, cluster)
     name = _authority_name(key)
-    made = _builder(name, name, key, serial=1).add_extension(
+    builder = _builder(name, name, key, serial=1).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True
     )
-    return made.sign(key, None).public_bytes(Encoding.PEM)
+    return builder.sign(key, None).public_bytes(Encoding.PEM)
 
 
 def certify(secret: str, cluster: str, member: str, serial: int) -> CertificateWithKey:
@@ -44,9 +44,9 @@ def certify(secret: str, cluster: str, member: str, serial: int) -> CertificateW
     authority_key = _authority_key(secret, cluster)
     subject = _name(certified_name(member))
     issuer = _authority_name(authority_key)
-    signed = _builder(subject, issuer, key, serial).sign(authority_key, None)
-    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return CertificateWithKey(signed.public_bytes(Encoding.PEM), private)
+    certificate = _builder(subject, issuer, key, serial).sign(authority_key, None)
+    private_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return CertificateWithKey(certificate.public_bytes(Encoding.PEM), private_pem)
 
 
 def _builder(
@@ -64,8 +64,8 @@ def _builder(
 
 
 def _authority_key(secret: str, cluster: str) -> Ed25519PrivateKey:
-    derive = HKDF(hashes.SHA256(), 32, salt=cluster.encode(), info=b"dynamo cluster authority")
-    return Ed25519PrivateKey.from_private_bytes(derive.derive(secret.encode()))
+    kdf = HKDF(hashes.SHA256(), 32, salt=cluster.encode(), info=b"dynamo cluster authority")
+    return Ed25519PrivateKey.from_private_bytes(kdf.derive(secret.encode()))
 
 
 def _authority_name(key: Ed25519PrivateKey) -> x509.Name:
@@ -75,5 +75,5 @@ def _authority_name(key: Ed25519PrivateKey) -> x509.Name:
     return _name(digest.hexdigest())
 
 
-def _name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])

@@ -93,5 +93,5 @@ def encode_version(newest: int) -> bytes:
 def decode_version(meta: bytes) -> int:
     """Extract a member's newest protocol version from gossip; `UNKNOWN` for releases before
     0.2.0."""
-    found = _PUBLISHED.search(meta)
-    return int(found[1]) if found else UNKNOWN
+    match = _PUBLISHED.search(meta)
+    return int(match[1]) if match else UNKNOWN

@@ -77,10 +77,10 @@ class Signer:
             return True
         stamp, _, mac = header.partition(b":")
         try:
-            fresh = abs(now - float(stamp)) <= FRESH_S
+            is_fresh = abs(now - float(stamp)) <= FRESH_S
         except ValueError:
             return False
-        return fresh and any(
+        return is_fresh and any(
             hmac.compare_digest(mac, _mac(key, stamp, method, path, body)) for key in self._keys
         )
 

@@ -45,11 +45,13 @@ class Testimony(msgspec.Struct, frozen=True, array_like=True):
     def with_message(self, boot: str, standing: Standing) -> Testimony:
         if standing.prepared <= self.prepared and (boot in self.boots) != standing.is_outdated:
             return self
-        boots = [other for other in self.boots if other != boot][-BOOTS_MAX:]
+        boots = [known_boot for known_boot in self.boots if known_boot != boot][-BOOTS_MAX:]
         if not standing.is_outdated:
             boots.append(boot)
         return Testimony(max(self.prepared, standing.prepared), tuple(boots))
 
     def has_later_state(self, boot: str, standing: Standing) -> bool:
         """Return True if the witness already ran before this outdated process was restored."""
-        return self.prepared > standing.prepared or any(other != boot for other in self.boots)
+        return self.prepared > standing.prepared or any(
+            known_boot != boot for known_boot in self.boots
+        )

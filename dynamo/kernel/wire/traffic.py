@@ -58,38 +58,38 @@ class TrafficMeter:
 
         self._traffic = TrafficReport(0.0, None, 0)
 
-    def read(self, now: float, count: Callable[[], RequestCounts]) -> TrafficReport:
-        """Return the traffic up to monotonic time `now`, sampling `count()` at most once a second.
+    def read(self, now: float, read_counts: Callable[[], RequestCounts]) -> TrafficReport:
+        """Return the traffic up to monotonic time `now`, sampling at most once a second.
 
         Call this every few seconds, because it compares with earlier samples.
         """
-        recent = self._recent
-        minutes = self._minutes
-        if recent and now - recent[-1][0] < EVERY_S:
+        samples = self._recent
+        failure_samples = self._minutes
+        if samples and now - samples[-1][0] < EVERY_S:
             return self._traffic
-        counts = count()
-        recent.append((now, counts))
-        while len(recent) > 1 and recent[1][0] <= now - WINDOW_S:
-            recent.popleft()
-        if not minutes or now - minutes[-1][0] >= MINUTE_S:
-            minutes.append((now, counts.failed))
-        while len(minutes) > 1 and minutes[1][0] <= now - HOUR_S:
-            minutes.popleft()
-        began, before = recent[0]
+        counts = read_counts()
+        samples.append((now, counts))
+        while len(samples) > 1 and samples[1][0] <= now - WINDOW_S:
+            samples.popleft()
+        if not failure_samples or now - failure_samples[-1][0] >= MINUTE_S:
+            failure_samples.append((now, counts.failed))
+        while len(failure_samples) > 1 and failure_samples[1][0] <= now - HOUR_S:
+            failure_samples.popleft()
+        oldest_time, oldest_counts = samples[0]
         self._traffic = TrafficReport(
-            round((counts.requests - before.requests) / max(now - began, EVERY_S), 2),
-            self._p99([n - m for n, m in zip(counts.spread, before.spread, strict=True)]),
-            counts.failed - minutes[0][1],
+            round((counts.requests - oldest_counts.requests) / max(now - oldest_time, EVERY_S), 2),
+            self._p99([n - m for n, m in zip(counts.spread, oldest_counts.spread, strict=True)]),
+            counts.failed - failure_samples[0][1],
         )
         return self._traffic
 
-    def _p99(self, spread: Sequence[int]) -> float | None:
+    def _p99(self, histogram: Sequence[int]) -> float | None:
         """Estimate a histogram's p99 by linear interpolation, capped at the highest bound."""
-        rank = 0.99 * sum(spread)
+        rank = 0.99 * sum(histogram)
         if not rank:
             return None
         low = 0.0
-        for high, count in zip(self._bounds, spread, strict=False):
+        for high, count in zip(self._bounds, histogram, strict=False):
             if count >= rank:
                 return round(low + (high - low) * rank / count, 5)
             rank -= count

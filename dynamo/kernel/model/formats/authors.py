@@ -61,5 +61,5 @@ def with_author(draft: Version, author: str) -> Version:
     return msgspec.structs.replace(draft, meta={**draft.meta, AUTHOR_META: author})
 
 
-def _escape(found: re.Match[str]) -> str:
-    return "".join(f"-{byte:02X}" for byte in found[0].encode(errors="replace"))
+def _escape(match: re.Match[str]) -> str:
+    return "".join(f"-{byte:02X}" for byte in match[0].encode(errors="replace"))

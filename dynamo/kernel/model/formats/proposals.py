@@ -40,11 +40,14 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True):
         Each must reach a majority before the next is sent. The last one marks the ballot as
         decided.
         """
-        closing = Record({DECIDED: self.ballot})
+        decision_record = Record({DECIDED: self.ballot})
         if self.record_key == self.key:
-            return [(self.key, self.record.merge(closing, latest=True))]
-        stored = {version.write: version.stamp for version in self.record.versions}
-        return [(self.record_key, self.record), (self.key, Record(closing.context, (), stored))]
+            return [(self.key, self.record.merge(decision_record, latest=True))]
+        write_stamps = {version.write: version.stamp for version in self.record.versions}
+        return [
+            (self.record_key, self.record),
+            (self.key, Record(decision_record.context, (), write_stamps)),
+        ]
 
 
 def decided_ballot(record: Record) -> int:

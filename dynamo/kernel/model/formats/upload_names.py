@@ -8,9 +8,9 @@ MARKERS = "\0upload/"
 _TIME_DIGITS = 12
 
 
-def make_upload_id(wall_ms: int, unique: str) -> str:
+def make_upload_id(wall_ms: int, suffix: str) -> str:
     """Return a new upload id. Ids sort by start time."""
-    return f"{wall_ms:0{_TIME_DIGITS}x}{unique}"
+    return f"{wall_ms:0{_TIME_DIGITS}x}{suffix}"
 
 
 def marker(key: str, upload_id: str) -> str:
@@ -18,9 +18,9 @@ def marker(key: str, upload_id: str) -> str:
     return f"{MARKERS}{key}\0{upload_id}"
 
 
-def split_marker(stored: str) -> tuple[str, str]:
+def split_marker(internal_key: str) -> tuple[str, str]:
     """Parse a marker record's key into the object key and the upload id."""
-    key, _, upload_id = stored.removeprefix(MARKERS).partition("\0")
+    key, _, upload_id = internal_key.removeprefix(MARKERS).partition("\0")
     return key, upload_id
 
 
@@ -43,13 +43,13 @@ def claims_prefix(key: str, upload_id: str) -> str:
     return f"{list_key(key, upload_id)}/"
 
 
-def upload_of(stored: str) -> tuple[str, str, int] | None:
+def upload_of(internal_key: str) -> tuple[str, str, int] | None:
     """Parse a multipart upload's internal key into (object key, upload id, start in ms), or
     None."""
-    if stored.startswith(MARKERS):
-        key, upload_id = split_marker(stored)
+    if internal_key.startswith(MARKERS):
+        key, upload_id = split_marker(internal_key)
     else:
-        key, _, rest = stored.partition("\0")
+        key, _, rest = internal_key.partition("\0")
         kind, _, upload_id = rest.partition("/")
         if kind not in ("part", "list"):
             return None

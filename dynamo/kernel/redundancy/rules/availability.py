@@ -134,12 +134,16 @@ class RingOutage:
         if needs.is_versioned:  # A write first looks for the newest version.
             writes += ((count.spare_for_responses(read), group) for count, group in groups.items())
         # A strict listing cannot use any partition of a member that has a stalled one.
-        stalled = {name for name, copies, _ in self.stalled if copies == read.copies}
-        listed = self._group(self.ring, read.copies, self.down | stalled) if read.strict else groups
+        stalled_members = {name for name, copies, _ in self.stalled if copies == read.copies}
+        listing_groups = (
+            self._group(self.ring, read.copies, self.down | stalled_members)
+            if read.strict
+            else groups
+        )
         spares = [spare for spare, _ in (*reads, *writes)]
-        spares += [count.spare_for_read(read) for count in listed]
-        is_covered = all(count.is_covered(read) for count in listed)
-        has_all_files = all(count.complete for count in listed)
+        spares += [count.spare_for_read(read) for count in listing_groups]
+        is_covered = all(count.is_covered(read) for count in listing_groups)
+        has_all_files = all(count.complete for count in listing_groups)
         return Prospect(
             unreadable=_list_failing(reads),
             unwritable=_list_failing(writes),
@@ -186,12 +190,12 @@ class RingOutage:
         intact_hosts = len(set(ring.hosts).difference(hosts_of(down)))
         groups: dict[OwnerCount, list[int]] = {}
         for partition in range(ring.partitions):
-            up = [name for name in ring.owners(partition, n) if name not in down]
-            stalled = sum((name, copies, partition) in self.stalled for name in up)
+            live_owners = [name for name in ring.owners(partition, n) if name not in down]
+            stalled_count = sum((name, copies, partition) in self.stalled for name in live_owners)
             fallbacks = n
             if intact_hosts < 2 * n:  # Otherwise the ranking, which is costly, is not needed.
                 fallbacks = sum(name not in down for name in ring.ranking(partition)[n:])
-            count = OwnerCount(n, n - len(up), stalled, min(fallbacks, n))
+            count = OwnerCount(n, n - len(live_owners), stalled_count, min(fallbacks, n))
             groups.setdefault(count, []).append(partition)
         return groups
 
@@ -246,6 +250,8 @@ class Availability:
     def failing_buckets(self) -> dict[RequestKind, list[str]]:
         """The sorted names of the buckets in which some requests of each kind fail."""
         return {
-            kind: sorted(n for each in self.groups if each.prospect.fails(kind) for n in each.names)
+            kind: sorted(
+                name for group in self.groups if group.prospect.fails(kind) for name in group.names
+            )
             for kind in REQUEST_KINDS
         }

@@ -80,13 +80,13 @@ class Location:
             for shard in holding.shards:
                 by_k.setdefault(shard.k, []).append((name, shard, frozenset(shard.damaged)))
         chunks = _distinct_chunks(s for holding in self.holdings.values() for s in holding.shards)
-        found = (tuple(_sources(by_k[k], chunk) for k in sorted(by_k)) for chunk in chunks)
-        return list(dict.fromkeys(found))
+        combinations = (tuple(_sources(by_k[k], chunk) for k in sorted(by_k)) for chunk in chunks)
+        return list(dict.fromkeys(combinations))
 
 
-def count_spare(sets: Iterable[ShardSet], usable: Container[str]) -> int:
-    """Return how many hosts of the `usable` members may fail. Negative if too few are left."""
-    return max((_spare_of(each, usable) for each in sets), default=-1)
+def count_spare(sets: Iterable[ShardSet], members: Container[str]) -> int:
+    """Return how many hosts of `members` may fail. Negative if too few are left."""
+    return max((_spare_of(shard_set, members) for shard_set in sets), default=-1)
 
 
 def group_shards(shards: Iterable[tuple[str, int, int]]) -> list[ShardSet]:
@@ -97,20 +97,20 @@ def group_shards(shards: Iterable[tuple[str, int, int]]) -> list[ShardSet]:
     return [ShardSet(k, tuple(holders)) for k, holders in by_k.items()]
 
 
-def _spare_of(shards: ShardSet, usable: Container[str]) -> int:
-    held = [(index, host_of(name)) for index, name in shards.holders if name in usable]
+def _spare_of(shards: ShardSet, members: Container[str]) -> int:
+    placements = [(index, host_of(name)) for index, name in shards.holders if name in members]
     if shards.needed == 1:
-        return len({host for _, host in held}) - 1
+        return len({host for _, host in placements}) - 1
     # During rebalancing a host may have several fragments. Count each on its least loaded host.
     hosts: dict[int, list[str]] = {}
-    for index, host in held:
+    for index, host in placements:
         hosts.setdefault(index, []).append(host)
     load = Counter[str]()
     for candidates in sorted(hosts.values(), key=len):
         load[min(candidates, key=load.__getitem__)] += 1
     surplus = len(hosts) - shards.needed
-    lost = accumulate(sorted(load.values(), reverse=True))
-    return surplus if surplus < 0 else sum(count <= surplus for count in lost)
+    losses = accumulate(sorted(load.values(), reverse=True))
+    return surplus if surplus < 0 else sum(count <= surplus for count in losses)
 
 
 def _distinct_chunks(shards: Iterable[Shard]) -> Iterator[int]:
@@ -129,5 +129,5 @@ def _sources(shards: list[tuple[str, Shard, frozenset[int]]], chunk: int) -> Sha
     count = shards[0][1].data_chunks
     stripe = min(chunk, count - 1) // k
     needed = min(count - stripe * k, k)  # The last stripe may be short.
-    intact = ((shard.index, name) for name, shard, damaged in shards if stripe not in damaged)
-    return ShardSet(needed, tuple(each for each in intact if not needed <= each[0] < k))
+    holders = ((shard.index, name) for name, shard, damaged in shards if stripe not in damaged)
+    return ShardSet(needed, tuple(holder for holder in holders if not needed <= holder[0] < k))

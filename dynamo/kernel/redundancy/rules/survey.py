@@ -48,7 +48,12 @@ def _grade(lower: int, upper: int, target: int) -> Grade:
 
 def _flatten(gaps: Mapping[str, Mapping[int, Iterable[int]]]) -> set[tuple[str, int, int]]:
     """Flatten nested mappings into (member, replication factor, partition) tuples."""
-    return {(n, copies, at) for n in gaps for copies, some in gaps[n].items() for at in some}
+    return {
+        (name, copies, partition)
+        for name in gaps
+        for copies, partitions in gaps[name].items()
+        for partition in partitions
+    }
 
 
 @attrs.frozen(slots=False, kw_only=True)
@@ -84,7 +89,9 @@ class Survey:
             return [Grade("unknown", -1)] * self.ring.partitions
         if self._is_uniform:
             return [worst(self._grade_planned(0))] * self.ring.partitions
-        grades = [worst(self._grade_planned(at)) for at in range(self.ring.partitions)]
+        grades = [
+            worst(self._grade_planned(partition)) for partition in range(self.ring.partitions)
+        ]
         for finding, grade in self.findings:
             grades[finding.partition] = worst((grades[finding.partition], grade))
         return grades
@@ -92,8 +99,8 @@ class Survey:
     @cached_property
     def counts(self) -> dict[State, int]:
         """The number of partitions in each state."""
-        found = Counter(grade.state for grade in self.partitions)
-        return {state: found[state] for state in STATES}
+        counter = Counter(grade.state for grade in self.partitions)
+        return {state: counter[state] for state in STATES}
 
     @cached_property
     def grade(self) -> Grade:
@@ -119,19 +126,26 @@ class Survey:
     @cached_property
     def unavailable_buckets(self) -> dict[RequestKind, list[str]]:
         """The buckets in which requests fail, for lack of a quorum or of intact data."""
-        ids = {each.bucket_id for each, grade in self.findings if grade.state == "unavailable"}
-        ids.update(each.bucket_id for report in self.reports.values() for each in report.lost)
+        ids = {
+            finding.bucket_id for finding, grade in self.findings if grade.state == "unavailable"
+        }
+        ids.update(lost.bucket_id for report in self.reports.values() for lost in report.lost)
         ids = ids.intersection(self.bucket_names).difference(self.deleted_buckets)
-        failing = self.availability.failing_buckets
-        unreadable = {self.bucket_names[bucket_id] for bucket_id in ids}.union(failing["read"])
-        return {**failing, "read": sorted(unreadable)}
+        failing_buckets = self.availability.failing_buckets
+        unreadable_names = {self.bucket_names[bucket_id] for bucket_id in ids}.union(
+            failing_buckets["read"]
+        )
+        return {**failing_buckets, "read": sorted(unreadable_names)}
 
     @cached_property
     def coded_buckets(self) -> dict[bytes, Grade]:
         """The health of each bucket's erasure-coded files."""
-        sampled = range(1 if self._is_uniform else self.ring.partitions)
-        planned = {s: worst(self._grade_fragments(s, at) for at in sampled) for s in self._schemes}
-        grades = {bucket_id: planned[scheme] for bucket_id, scheme in self.schemes.items()}
+        partitions = range(1 if self._is_uniform else self.ring.partitions)
+        by_scheme = {
+            scheme: worst(self._grade_fragments(scheme, partition) for partition in partitions)
+            for scheme in self._schemes
+        }
+        grades = {bucket_id: by_scheme[scheme] for bucket_id, scheme in self.schemes.items()}
         for finding, grade in self.findings:
             if finding.is_coded and finding.bucket_id in grades:
                 grades[finding.bucket_id] = worst((grades[finding.bucket_id], grade))
@@ -140,11 +154,11 @@ class Survey:
     @cached_property
     def unverified(self) -> dict[str, str]:
         """Running members whose data is unverified, each with the reason."""
-        found = dict.fromkeys(sorted(self.silent), "did not answer in time")
+        reasons = dict.fromkeys(sorted(self.silent), "did not answer in time")
         for name, report in sorted(self.reports.items()):
             if report.unverified or report.ring != self.ring.version:
-                found[name] = report.unverified or "uses another version of the ring"
-        return found
+                reasons[name] = report.unverified or "uses another version of the ring"
+        return reasons
 
     @cached_property
     def outdated(self) -> list[str]:
@@ -163,8 +177,8 @@ class Survey:
         as a possible loss; otherwise only if the remaining owners may have missed writes. Losing
         one counts if it has hints for all the others, as after a write with w=1.
         """
-        gone = frozenset(members)
-        losses = self._replica_loss(gone, is_strict), self._shard_loss(gone)
+        removed_members = frozenset(members)
+        losses = self._replica_loss(removed_members, is_strict), self._shard_loss(removed_members)
         return " ".join(filter(None, losses))
 
     # Partition health.
@@ -201,13 +215,13 @@ class Survey:
     def _vouched(self) -> dict[str, set[str]]:
         """For each member, the verified members whose current store its inventory scan
         inspected."""
-        vouched = dict.fromkeys(self.reports, self._verified)
+        by_member = dict.fromkeys(self.reports, self._verified)
         for name in self.outdated:
-            seen = self.reports[name].inspected
-            vouched[name] = {
-                n for n in self._verified if seen.get(n) == self.reports[n].store_epoch
+            epochs = self.reports[name].inspected
+            by_member[name] = {
+                n for n in self._verified if epochs.get(n) == self.reports[n].store_epoch
             }
-        return vouched
+        return by_member
 
     @cached_property
     def _incomplete(self) -> set[tuple[str, int, int]]:
@@ -223,60 +237,87 @@ class Survey:
 
     @cached_property
     def _hinted(self) -> set[tuple[str, int | None]]:
-        hints = (each for report in self.reports.values() for each in report.hints.items())
-        return {(name, at) for name, partitions in hints for at in partitions or (None,)}
-
-    def _filling(self, owners: Iterable[str], copies: int, at: int) -> set[str]:
+        hints = (hint for report in self.reports.values() for hint in report.hints.items())
         return {
-            n for n in owners if (n, copies, at) in self._incomplete or not self.older.get(n, True)
+            (name, partition) for name, partitions in hints for partition in partitions or (None,)
         }
 
-    def _may_lag(self, left: Iterable[str], missing: set[str]) -> bool:
-        """Return True if every remaining owner may lack a write that a `missing` owner has."""
-        return all(n in self.reports and missing.intersection(self.reports[n].awaits) for n in left)
+    def _filling(self, owners: Iterable[str], copies: int, partition: int) -> set[str]:
+        return {
+            n
+            for n in owners
+            if (n, copies, partition) in self._incomplete or not self.older.get(n, True)
+        }
 
-    def _grade_planned(self, at: int) -> Iterator[Grade]:
-        yield from (self._grade_replicas(copies, at) for copies in self.copy_counts)
-        yield from (self._grade_fragments(scheme, at) for scheme in self._schemes)
+    def _may_lag(self, remaining_owners: Iterable[str], missing_owners: set[str]) -> bool:
+        """Return True if every remaining owner may lack a write that a missing owner has."""
+        return all(
+            n in self.reports and missing_owners.intersection(self.reports[n].awaits)
+            for n in remaining_owners
+        )
 
-    def _grade_replicas(self, copies: int, at: int) -> Grade:
-        owners = self.ring.owners(at, copies)
-        up = set(owners) - self.down
-        filled = up - self._filling(up, copies, at)
-        whole = {n for n in filled - self._failing if self._hinted.isdisjoint(((n, at), (n, None)))}
-        verified = whole & self._verified
-        whole = {n for n in whole if (n, copies, at) not in self._behind}
-        compared = {n for n in whole & verified if (n, copies, at) not in self._uncompared}
-        lower = max(len(compared), bool(verified)) - 1  # A missed write is on some other owner.
-        missing = set(owners) - filled
-        if len(missing) > 1 and self._may_lag(filled, missing):
+    def _grade_planned(self, partition: int) -> Iterator[Grade]:
+        yield from (self._grade_replicas(copies, partition) for copies in self.copy_counts)
+        yield from (self._grade_fragments(scheme, partition) for scheme in self._schemes)
+
+    def _grade_replicas(self, copies: int, partition: int) -> Grade:
+        owners = self.ring.owners(partition, copies)
+        live_owners = set(owners) - self.down
+        filled_owners = live_owners - self._filling(live_owners, copies, partition)
+        unhinted_owners = {
+            n
+            for n in filled_owners - self._failing
+            if self._hinted.isdisjoint(((n, partition), (n, None)))
+        }
+        verified_owners = unhinted_owners & self._verified
+        current_owners = {n for n in unhinted_owners if (n, copies, partition) not in self._behind}
+        compared_owners = {
+            n
+            for n in current_owners & verified_owners
+            if (n, copies, partition) not in self._uncompared
+        }
+        # A missed write is on some other owner.
+        lower = max(len(compared_owners), bool(verified_owners)) - 1
+        missing_owners = set(owners) - filled_owners
+        if len(missing_owners) > 1 and self._may_lag(filled_owners, missing_owners):
             lower = -1
-        if at in self.availability.unreadable or (len(up) < len(owners) and not filled):
+        if partition in self.availability.unreadable or (
+            len(live_owners) < len(owners) and not filled_owners
+        ):
             return Grade("unavailable", lower)
-        if len(whole) < len(owners):  # Together, the stale owners still have every key.
+        if len(current_owners) < len(owners):  # Together, the stale owners still have every key.
             return Grade("degraded", lower)
-        return Grade("healthy" if whole == compared else "unknown", lower)
+        return Grade("healthy" if current_owners == compared_owners else "unknown", lower)
 
-    def _grade_fragments(self, scheme: Scheme, at: int) -> Grade:
-        up = set(scheme.holders(at)) - self.down
-        lower = len(self._confirmed_holders(scheme, at)) - scheme.k
-        return _grade(lower, len(up) - scheme.k, scheme.width - scheme.k)
+    def _grade_fragments(self, scheme: Scheme, partition: int) -> Grade:
+        live_holders = set(scheme.holders(partition)) - self.down
+        lower = len(self._confirmed_holders(scheme, partition)) - scheme.k
+        return _grade(lower, len(live_holders) - scheme.k, scheme.width - scheme.k)
 
-    def _confirmed_holders(self, scheme: Scheme, at: int) -> set[str]:
+    def _confirmed_holders(self, scheme: Scheme, partition: int) -> set[str]:
         """Return the assigned fragment holders that all running owners have inspected."""
-        owners = {name for name in self.ring.owners(at, scheme.copies) if name in self.reports}
-        if not owners - self._filling(owners, scheme.copies, at):
+        owners = {
+            name for name in self.ring.owners(partition, scheme.copies) if name in self.reports
+        }
+        if not owners - self._filling(owners, scheme.copies, partition):
             return set()  # No owner has a complete list of files.
-        return set(scheme.holders(at)).intersection(*(self._vouched[name] for name in owners))
+        return set(scheme.holders(partition)).intersection(
+            *(self._vouched[name] for name in owners)
+        )
 
-    def _grade_findings(self, gone: frozenset[str]) -> Iterator[tuple[PlacementFinding, Grade]]:
-        up = {*self.reports, *self.silent, *self.older}
+    def _grade_findings(
+        self, removed_members: frozenset[str]
+    ) -> Iterator[tuple[PlacementFinding, Grade]]:
+        live_members = {*self.reports, *self.silent, *self.older}
         for name, report in sorted(self.reports.items()):
-            vouched = self._vouched[name] - gone
-            has_seen_all = up <= report.inspected.keys()
+            inspected_members = self._vouched[name] - removed_members
+            has_seen_all = live_members <= report.inspected.keys()
             for finding in report.findings:
                 if finding.bucket_id in self.bucket_names:
-                    lower, upper = (count_spare(finding.sets, each) for each in (vouched, up))
+                    lower, upper = (
+                        count_spare(finding.sets, members)
+                        for members in (inspected_members, live_members)
+                    )
                     if upper < 0 and not has_seen_all:
                         yield finding, Grade("degraded", lower)
                     else:
@@ -284,46 +325,65 @@ class Survey:
 
     # Data-loss check.
 
-    def _replica_loss(self, gone: frozenset[str], is_strict: bool) -> str:
+    def _replica_loss(self, removed_members: frozenset[str], is_strict: bool) -> str:
         ring = self.ring
-        lacking = set[str]()
-        usable = (self._verified | self.older.keys()) - gone
+        suspect_members = set[str]()
+        usable_members = (self._verified | self.older.keys()) - removed_members
         for copies in sorted(self.copy_counts):
-            groups = ((at, set(ring.owners(at, copies))) for at in range(ring.partitions))
-            shared = [(at, owners) for at, owners in groups if owners & gone]
-            if sole := sum(owners <= gone for _, owners in shared):
-                which = (
+            groups = (
+                (partition, set(ring.owners(partition, copies)))
+                for partition in range(ring.partitions)
+            )
+            affected_groups = [
+                (partition, owners) for partition, owners in groups if owners & removed_members
+            ]
+            if sole_count := sum(owners <= removed_members for _, owners in affected_groups):
+                files = (
                     "all files" if len(ring.hosts) == 1 else f"the files in buckets with n={copies}"
                 )
-                percent = max(round(100 * sole / ring.partitions), 1)
-                return f"It has the only copy of about {percent} % of {which}."
-            for at, owners in shared:
-                left = (owners & usable) - self._filling(owners, copies, at)
-                missing = owners - left
-                if len(missing) > 1 and (is_strict or self._may_lag(left, missing)):
-                    lacking |= missing - gone
-                if all(n in self.reports and gone & {*self.reports[n].hinted_by} for n in left):
-                    lacking |= left
-        if not lacking:
+                percent = max(round(100 * sole_count / ring.partitions), 1)
+                return f"It has the only copy of about {percent} % of {files}."
+            for partition, owners in affected_groups:
+                remaining_owners = (owners & usable_members) - self._filling(
+                    owners, copies, partition
+                )
+                missing_owners = owners - remaining_owners
+                if len(missing_owners) > 1 and (
+                    is_strict or self._may_lag(remaining_owners, missing_owners)
+                ):
+                    suspect_members |= missing_owners - removed_members
+                if all(
+                    n in self.reports and removed_members & {*self.reports[n].hinted_by}
+                    for n in remaining_owners
+                ):
+                    suspect_members |= remaining_owners
+        if not suspect_members:
             return ""
         return (
             "It may have the last copy of some files, because their replicas on "
-            f"{format_names(map(format_member, lacking))} are down, incomplete or not verified."
+            f"{format_names(map(format_member, suspect_members))} are down, incomplete or not "
+            "verified."
         )
 
-    def _shard_loss(self, gone: frozenset[str]) -> str:
-        endangered = {
+    def _shard_loss(self, removed_members: frozenset[str]) -> str:
+        endangered_schemes = {
             scheme
             for scheme in self._schemes
-            for at in range(self.ring.partitions)
-            if len(self._confirmed_holders(scheme, at) - gone) < scheme.k
+            for partition in range(self.ring.partitions)
+            if len(self._confirmed_holders(scheme, partition) - removed_members) < scheme.k
         }
-        ids = {bucket_id for bucket_id, scheme in self.schemes.items() if scheme in endangered}
-        ids |= {each.bucket_id for each, grade in self._grade_findings(gone) if grade.spare < 0}
+        ids = {
+            bucket_id for bucket_id, scheme in self.schemes.items() if scheme in endangered_schemes
+        }
+        ids |= {
+            finding.bucket_id
+            for finding, grade in self._grade_findings(removed_members)
+            if grade.spare < 0
+        }
         if not ids:
             return ""
         return (
-            f"Files in {format_names(repr(self.bucket_names[each]) for each in ids)} may be lost "
-            "with it, because too many of their other fragments or replicas are down, missing or "
-            "not verified."
+            f"Files in {format_names(repr(self.bucket_names[bucket_id]) for bucket_id in ids)} "
+            "may be lost with it, because too many of their other fragments or replicas are down, "
+            "missing or not verified."
         )
