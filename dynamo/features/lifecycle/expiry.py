@@ -58,32 +58,32 @@ class FileExpiry:
 
     audit: AuditLog
 
-    async def expire_current(self, name: str, key: str) -> None:
+    async def expire_current(self, bucket_name: str, key: str) -> None:
         """Expire a file's current version, or its lone delete marker, if that is due.
 
         Raises `NotReady` if the read was too slow, and the errors of reads and writes.
         """
-        previous = None
+        previous_change = None
         for _ in range(VERSIONS_MAX):  # Removing a sibling reveals the next one.
             client_left = require_recent_read(self.coordinator.clock)
-            bucket = await self.coordinator.find_bucket(name)
+            bucket = await self.coordinator.find_bucket(bucket_name)
             change = await self._review_current(bucket, key)
-            if change is None or change == previous:
+            if change is None or change == previous_change:
                 return
             await self._carry_out(bucket, *change, client_left)
             if change[1] == "hide" or bucket.properties.conflicts == "latest":
                 return
-            previous = change
+            previous_change = change
 
     async def expire_noncurrent(
-        self, name: str, key: str, version_id: str, successors: Sequence[str]
+        self, bucket_name: str, key: str, version_id: str, successors: Sequence[str]
     ) -> None:
         """Remove a noncurrent version if it is due, judged only by those `successors` that exist.
 
         A client may have locked it, or deleted newer versions. Raises like `expire_current`.
         """
         client_left = require_recent_read(self.coordinator.clock)
-        bucket = await self.coordinator.find_bucket(name)
+        bucket = await self.coordinator.find_bucket(bucket_name)
         review = self._start_review(bucket)
         has_successor = False
         for file in await self._read_versions(bucket, key, [version_id], successors):
@@ -98,20 +98,24 @@ class FileExpiry:
         if action == "hide":
             await self._hide(bucket, file, client_left)
         else:
-            found = self._record_of(bucket, file, file.id)
+            read_result = self._record_of(bucket, file, file.id)
             notes = join_documents(file.version.notes, make_documents({EXPIRED: "true"}))
-            expired = msgspec.structs.replace(file.version, notes=notes)
+            expired_version = msgspec.structs.replace(file.version, notes=notes)
             await remove_version(
-                self.coordinator, found, expired, options=STRICT, client_left=client_left
+                self.coordinator,
+                read_result,
+                expired_version,
+                options=STRICT,
+                client_left=client_left,
             )
-            is_version = bool(versioning_of(bucket.properties))
-            self.audit.record_expiry(f"{bucket.name}/{file.key}", file.id if is_version else "")
+            is_versioned = bool(versioning_of(bucket.properties))
+            self.audit.record_expiry(f"{bucket.name}/{file.key}", file.id if is_versioned else "")
 
     async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
         """Abort a multipart upload if it has expired under the current rules."""
         try:
-            found = await self.coordinator.find_bucket(bucket)
-            rules = decode_rules(found.properties.document(LIFECYCLE))
+            bucket_info = await self.coordinator.find_bucket(bucket)
+            rules = decode_rules(bucket_info.properties.document(LIFECYCLE))
             if is_given_up(rules, key, begun_ms, self.coordinator.wall_ms(), self.day_ms):
                 await UploadOutcome(self.coordinator, bucket, key, upload_id).abort()
         except NoSuchBucket:
@@ -125,7 +129,7 @@ class FileExpiry:
     async def _review_current(self, bucket: Bucket, key: str) -> _Change | None:
         """Return a file's current version and its action if one is due, from a quorum read."""
 
-        async def look(merge: MergedScan) -> _Change | None:
+        async def find_due_change(merge: MergedScan) -> _Change | None:
             review = self._start_review(bucket)
             versions = VersionScan(merge, VersionOrder(latest_null=latest_null(bucket.properties)))
             while (file := await versions.next()) is not None:
@@ -141,20 +145,22 @@ class FileExpiry:
 
         replicas = self.coordinator.replicas
         quorum = replicas.quorum_for(bucket, STRICT, "read")
-        return await replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, look)
+        return await replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, find_due_change)
 
     async def _read_versions(
-        self, bucket: Bucket, key: str, *groups: Sequence[str]
+        self, bucket: Bucket, key: str, *id_groups: Sequence[str]
     ) -> list[FileVersion]:
         """Read groups of adjacent versions from a quorum. Return the live ones, newest first."""
         replicas = self.coordinator.replicas
         quorum = replicas.quorum_for(bucket, STRICT, "read")
         replies = await all_results(
-            read_version_records(replicas, bucket.bucket_id, quorum, key, ids) for ids in groups
+            read_version_records(replicas, bucket.bucket_id, quorum, key, ids) for ids in id_groups
         )
-        records = {name: record for reply in replies for name, record in reply.items()}
+        records = {key_name: record for reply in replies for key_name, record in reply.items()}
         order = VersionOrder(latest_null=latest_null(bucket.properties))
-        files = [file for name in sorted(records) for file in order.add(name, records[name])]
+        files = [
+            file for key_name in sorted(records) for file in order.add(key_name, records[key_name])
+        ]
         return files + order.finish()
 
     async def _hide(
@@ -163,23 +169,23 @@ class FileExpiry:
         """Add a delete marker after a version. With suspended versioning it replaces `null`."""
         stamp = max(file.stamp, file.version.stamp) + 1
         # The marker must not hide a conditional write that directly follows the version.
-        is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
-        marker_id = version_id_after(file) if is_between else make_id(stamp, SALT_MAX)
+        has_conditional_writes = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
+        marker_id = version_id_after(file) if has_conditional_writes else make_id(stamp, SALT_MAX)
         draft = with_history(make_delete_marker(marker_id.encode()), file)
         draft = with_author(draft, LIFECYCLE_RULE)
         draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
         if versioning_of(bucket.properties) != "Suspended":
-            found = self._record_of(bucket, file, marker_id)
+            read_result = self._record_of(bucket, file, marker_id)
         else:
-            found = await self.coordinator.get(
+            read_result = await self.coordinator.get(
                 bucket.name, file.key, options=STRICT, version_id=NULL
             )
-            if any(version.stamp >= stamp for version in found.record.versions):
+            if any(version.stamp >= stamp for version in read_result.record.versions):
                 return  # The file was overwritten meanwhile.
-            follows = position_after(found.record, file) if is_between else None
-            draft = msgspec.structs.replace(draft, stamp=stamp, follows=follows)
+            position = position_after(read_result.record, file) if has_conditional_writes else None
+            draft = msgspec.structs.replace(draft, stamp=stamp, follows=position)
         await replace_version(
-            self.coordinator, found, draft, options=STRICT, client_left=client_left
+            self.coordinator, read_result, draft, options=STRICT, client_left=client_left
         )
         self.audit.record_expiry(f"{bucket.name}/{file.key}", "")
 

@@ -57,8 +57,8 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
             return False
         if not self.tags:
             return True
-        held = tags_of(version)
-        return all(held.get(name) == value for name, value in self.tags)
+        tags = tags_of(version)
+        return all(tags.get(name) == value for name, value in self.tags)
 
 
 class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -107,10 +107,10 @@ def _read(text: str) -> tuple[LifecycleRule, ...]:
     return _decode(text)
 
 
-def end_of(begin_ms: int, days: int, day_ms: int = DAY_MS) -> int:
+def end_of(start_ms: int, days: int, day_ms: int = DAY_MS) -> int:
     """Add `days` to a time and round up to midnight UTC, like AWS. Test days are not rounded."""
-    end = begin_ms + days * day_ms
-    return end if day_ms != DAY_MS else (end // DAY_MS + 1) * DAY_MS
+    end_ms = start_ms + days * day_ms
+    return end_ms if day_ms != DAY_MS else (end_ms // DAY_MS + 1) * DAY_MS
 
 
 def expiry_of(
@@ -118,37 +118,39 @@ def expiry_of(
 ) -> tuple[int, str] | None:
     """Return the expiration time of a current version and the rule's id, or None."""
     written_ms = wall_ms_of(version.stamp)
-    found = []
+    expirations = []
     for rule in rules:
         if not rule.is_enabled or not rule.filter.matches(key, version):
             continue
         if rule.days is not None:
-            found.append((end_of(written_ms, rule.days, day_ms), rule.id))
+            expirations.append((end_of(written_ms, rule.days, day_ms), rule.id))
         elif rule.date_ms is not None:
-            found.append((rule.date_ms, rule.id))
-    return min(found, default=None)
+            expirations.append((rule.date_ms, rule.id))
+    return min(expirations, default=None)
 
 
 def abort_time_of(
-    rules: Sequence[LifecycleRule], key: str, begun_ms: int, day_ms: int = DAY_MS
+    rules: Sequence[LifecycleRule], key: str, initiated_ms: int, day_ms: int = DAY_MS
 ) -> tuple[int, str] | None:
     """Return the abort time of a multipart upload and the rule's id, or None."""
-    found = [
-        (end_of(begun_ms, rule.abort_days, day_ms), rule.id)
+    abort_times = [
+        (end_of(initiated_ms, rule.abort_days, day_ms), rule.id)
         for rule in rules
         if rule.is_enabled
         and rule.abort_days is not None
         and key.startswith(rule.filter.prefix or "")
     ]
-    return min(found, default=None)
+    return min(abort_times, default=None)
 
 
 def is_given_up(
-    rules: Sequence[LifecycleRule], key: str, begun_ms: int, now_ms: int, day_ms: int
+    rules: Sequence[LifecycleRule], key: str, initiated_ms: int, now_ms: int, day_ms: int
 ) -> bool:
     """Return True if a multipart upload has expired, by a rule or by the default age limit."""
-    by_rule = abort_time_of(rules, key, begun_ms, day_ms)
-    return (end_of(begun_ms, ABANDONED_DAYS, day_ms) if by_rule is None else by_rule[0]) <= now_ms
+    rule_abort = abort_time_of(rules, key, initiated_ms, day_ms)
+    return (
+        end_of(initiated_ms, ABANDONED_DAYS, day_ms) if rule_abort is None else rule_abort[0]
+    ) <= now_ms
 
 
 Action = Literal["hide", "delete"]
@@ -224,9 +226,9 @@ class FileReview:
         for rule in self.rules:
             if not rule.is_enabled or not rule.filter.matches(marker.key, marker.version):
                 continue
-            is_old = rule.days is not None and self._is_over(written_ms, rule.days)
-            is_late = rule.date_ms is not None and rule.date_ms <= self.now_ms
-            if rule.removes_markers or is_old or is_late:
+            is_past_age = rule.days is not None and self._is_over(written_ms, rule.days)
+            is_past_date = rule.date_ms is not None and rule.date_ms <= self.now_ms
+            if rule.removes_markers or is_past_age or is_past_date:
                 return marker
         return None
 
@@ -266,8 +268,8 @@ class FileReview:
             for rule in self._noncurrent_rules
         )
 
-    def _is_over(self, begin_ms: int, days: int) -> bool:
-        return end_of(begin_ms, days, self.day_ms) <= self.now_ms
+    def _is_over(self, start_ms: int, days: int) -> bool:
+        return end_of(start_ms, days, self.day_ms) <= self.now_ms
 
     def _is_locked(self, file: FileVersion) -> bool:
         return (

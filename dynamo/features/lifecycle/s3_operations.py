@@ -68,31 +68,33 @@ async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
         raise S3Error(
             404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist"
         )
-    answer = xml_answer("LifecycleConfiguration", [_rule_element(rule) for rule in rules])
-    size = read_configuration(call, _TRANSITION_SIZE)
-    answer.headers.append((_TRANSITION_SIZE_HEADER, (size or _TRANSITION_SIZES[0]).encode()))
-    return answer
+    response = xml_answer("LifecycleConfiguration", [_rule_element(rule) for rule in rules])
+    transition_size = read_configuration(call, _TRANSITION_SIZE)
+    response.headers.append(
+        (_TRANSITION_SIZE_HEADER, (transition_size or _TRANSITION_SIZES[0]).encode())
+    )
+    return response
 
 
 @operations.route("PUT /bucket?lifecycle", "PutLifecycleConfiguration")
 async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
     call.access.require("configure", call.bucket)
-    data = await read_document(store, call, _BYTES_MAX)
-    root = parse(data, "LifecycleConfiguration", call, marks_max=RULES_MAX * _MARKS_OF_RULE)
-    listed = root.findall("Rule")
-    if not 0 < len(listed) <= RULES_MAX:
+    body = await read_document(store, call, _BYTES_MAX)
+    root = parse(body, "LifecycleConfiguration", call, marks_max=RULES_MAX * _MARKS_OF_RULE)
+    rule_elements = root.findall("Rule")
+    if not 0 < len(rule_elements) <= RULES_MAX:
         raise malformed_xml(f"Send 1 to {RULES_MAX} elements named Rule.")
-    rules = [_read_rule(each, store.new_id) for each in listed]
+    rules = [_read_rule(rule_element, store.new_id) for rule_element in rule_elements]
     if Counter(rule.id for rule in rules).most_common(1)[0][1] > 1:
         raise invalid_argument("Rule ID must be unique. Found same ID for more than one rule")
-    size = call.header(_TRANSITION_SIZE_HEADER.decode().lower()) or _TRANSITION_SIZES[0]
-    if size not in _TRANSITION_SIZES:
+    transition_size = call.header(_TRANSITION_SIZE_HEADER.decode().lower()) or _TRANSITION_SIZES[0]
+    if transition_size not in _TRANSITION_SIZES:
         raise invalid_argument(
             f"The minimum object size for transitions must be {' or '.join(_TRANSITION_SIZES)}."
         )
-    documents = {LIFECYCLE: encode_rules(rules), _TRANSITION_SIZE: size}
+    documents = {LIFECYCLE: encode_rules(rules), _TRANSITION_SIZE: transition_size}
     await change_configuration(store, call, documents)
-    return Answer(200, [(_TRANSITION_SIZE_HEADER, size.encode())])
+    return Answer(200, [(_TRANSITION_SIZE_HEADER, transition_size.encode())])
 
 
 @operations.route("DELETE /bucket?lifecycle", "PutLifecycleConfiguration")
@@ -112,9 +114,9 @@ class ExpiryHeaders:
         date, rule_id = _header_values(*expiry)
         return [(b"X-Amz-Expiration", b'expiry-date="%b", rule-id="%b"' % (date, rule_id))]
 
-    def of_upload(self, properties: BucketProperties, key: str, begun_ms: int) -> Headers:
-        end = abort_time_of(decode_rules(properties.document(LIFECYCLE)), key, begun_ms)
-        return [] if end is None else list(zip(_ABORT, _header_values(*end), strict=True))
+    def of_upload(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
+        abort = abort_time_of(decode_rules(properties.document(LIFECYCLE)), key, initiated_ms)
+        return [] if abort is None else list(zip(_ABORT, _header_values(*abort), strict=True))
 
 
 def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
@@ -123,8 +125,8 @@ def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
 
 
 def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> LifecycleRule:
-    parts = {each.tag: each for each in rule}
-    if "Transition" in parts:
+    children = {child.tag: child for child in rule}
+    if "Transition" in children:
         for date in rule.findall("Transition/Date"):
             _read_date(date.text or "")
         raise not_implemented("There are no storage classes to move objects to.")
@@ -134,27 +136,31 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
         raise invalid_argument(f"ID length should not exceed allowed limit of {ID_MAX}")
     if status not in ("Enabled", "Disabled"):
         raise malformed_xml("The Status of a rule is Enabled or Disabled.")
-    if not parts.keys() & _ACTIONS:
+    if not children.keys() & _ACTIONS:
         raise invalid_request("At least one action needs to be specified in a rule")
-    chosen = _read_filter(rule)
-    days, date_ms, removes_markers = _read_expiration(parts.get("Expiration"))
-    noncurrent_days, noncurrent_kept = _read_noncurrent(parts.get("NoncurrentVersionExpiration"))
+    rule_filter = _read_filter(rule)
+    days, date_ms, removes_markers = _read_expiration(children.get("Expiration"))
+    noncurrent_days, noncurrent_kept = _read_noncurrent(children.get("NoncurrentVersionExpiration"))
     is_count_only = noncurrent_kept is not None and noncurrent_days is None
-    abort = parts.get("AbortIncompleteMultipartUpload")
+    abort = children.get("AbortIncompleteMultipartUpload")
     abort_days = None
     if abort is not None:
         abort_days = _read_days(abort, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")
-    is_limited = chosen.tags or chosen.larger_than is not None or chosen.smaller_than is not None
+    filters_tags_or_size = (
+        rule_filter.tags
+        or rule_filter.larger_than is not None
+        or rule_filter.smaller_than is not None
+    )
     for name, value in (
         ("AbortIncompleteMultipartUpload", abort),
         ("ExpiredObjectDeleteMarker", removes_markers),
     ):
-        if is_limited and value is not None:
+        if filters_tags_or_size and value is not None:
             raise invalid_request(f"{name} cannot be specified with Tags or object sizes.")
     return LifecycleRule(
         id=rule_id,
         is_enabled=status == "Enabled",
-        filter=chosen,
+        filter=rule_filter,
         days=days,
         date_ms=date_ms,
         removes_markers=removes_markers,
@@ -167,19 +173,19 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
 
 def _read_filter(rule: ElementTree.Element) -> Filter:
     prefix = child_text(rule, "Prefix")
-    chosen = rule.find("Filter")
-    if (prefix is None) == (chosen is None):
+    filter_element = rule.find("Filter")
+    if (prefix is None) == (filter_element is None):
         raise malformed_xml("A rule has either a Filter or a Prefix.")
-    if chosen is None:
+    if filter_element is None:
         return Filter(prefix=prefix, form="")
-    both = chosen.find("And")
-    if len(chosen) > 1:
+    and_element = filter_element.find("And")
+    if len(filter_element) > 1:
         raise malformed_xml("A Filter has one condition. Put several into an element named And.")
-    if both is None:
-        return _read_conditions(chosen, "Filter")
-    if len(both) < 2:
+    if and_element is None:
+        return _read_conditions(filter_element, "Filter")
+    if len(and_element) < 2:
         raise malformed_xml("And joins at least two conditions.")
-    return _read_conditions(both, "And")
+    return _read_conditions(and_element, "And")
 
 
 def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]) -> Filter:
@@ -212,36 +218,36 @@ def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]
 
 
 def _read_expiration(
-    found: ElementTree.Element | None,
+    expiration: ElementTree.Element | None,
 ) -> tuple[int | None, int | None, bool | None]:
     """Parse `Days`, `Date` and `ExpiredObjectDeleteMarker`, of which at most one is set."""
-    if found is None:
+    if expiration is None:
         return None, None, None
-    if len(found) != 1:
+    if len(expiration) != 1:
         raise malformed_xml("Expiration has Days, a Date or ExpiredObjectDeleteMarker.")
-    text = (found[0].text or "").strip()
-    if found[0].tag == "Days":
-        return _read_days(found, "Days", "Expiration"), None, None
-    if found[0].tag == "Date":
+    text = (expiration[0].text or "").strip()
+    if expiration[0].tag == "Days":
+        return _read_days(expiration, "Days", "Expiration"), None, None
+    if expiration[0].tag == "Date":
         return None, _read_date(text), None
     if text.lower() not in ("true", "false"):
         raise malformed_xml("ExpiredObjectDeleteMarker is true or false.")
     return None, None, text.lower() == "true"
 
 
-def _read_noncurrent(found: ElementTree.Element | None) -> tuple[int | None, int | None]:
+def _read_noncurrent(expiration: ElementTree.Element | None) -> tuple[int | None, int | None]:
     """Parse `NoncurrentDays` and `NewerNoncurrentVersions`."""
-    if found is None:
+    if expiration is None:
         return None, None
-    kept = _read_number(found, "NewerNoncurrentVersions")
+    keep_count = _read_number(expiration, "NewerNoncurrentVersions")
     days = None
-    if kept is None or found.find("NoncurrentDays") is not None:
-        days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
-    if kept is not None and not 0 < kept <= KEPT_MAX:
+    if keep_count is None or expiration.find("NoncurrentDays") is not None:
+        days = _read_days(expiration, "NoncurrentDays", "NoncurrentVersionExpiration")
+    if keep_count is not None and not 0 < keep_count <= KEPT_MAX:
         raise invalid_argument(
             f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}."
         )
-    return days, kept
+    return days, keep_count
 
 
 def _read_days(parent: ElementTree.Element, name: str, action: str) -> int:
@@ -284,8 +290,8 @@ def _rule_element(rule: LifecycleRule) -> str:
     if rule.date_ms is not None:
         elements.append(element("Expiration", None, element("Date", timestamp(rule.date_ms))))
     if rule.removes_markers is not None:
-        choice = element("ExpiredObjectDeleteMarker", rule.removes_markers)
-        elements.append(element("Expiration", None, choice))
+        marker_element = element("ExpiredObjectDeleteMarker", rule.removes_markers)
+        elements.append(element("Expiration", None, marker_element))
     if rule.noncurrent_days is not None or rule.noncurrent_kept is not None:
         limits = _given(
             NoncurrentDays=None if rule.is_count_only else rule.noncurrent_days,
@@ -298,14 +304,14 @@ def _rule_element(rule: LifecycleRule) -> str:
     return element("Rule", None, *elements)
 
 
-def _conditions(chosen: Filter) -> list[str]:
-    elements = _given(Prefix=chosen.prefix)
+def _conditions(rule_filter: Filter) -> list[str]:
+    elements = _given(Prefix=rule_filter.prefix)
     elements += [
         element("Tag", None, element("Key", name), element("Value", value))
-        for name, value in chosen.tags
+        for name, value in rule_filter.tags
     ]
     return elements + _given(
-        ObjectSizeGreaterThan=chosen.larger_than, ObjectSizeLessThan=chosen.smaller_than
+        ObjectSizeGreaterThan=rule_filter.larger_than, ObjectSizeLessThan=rule_filter.smaller_than
     )
 
 

@@ -68,15 +68,17 @@ def describe_rules(
 ) -> tuple[KeptVersions | None, list[ExpiryRule], list[str]]:
     """Return the `old_versions`, the `expiry` and the `other_rules` of a bucket."""
     rules = decode_rules(properties.document(LIFECYCLE))
-    old = _rule_of_old_versions(rules)
+    noncurrent_rule = _rule_of_old_versions(rules)
     return (
-        None if old is None else KeptVersions(old.noncurrent_days, old.noncurrent_kept),
+        None
+        if noncurrent_rule is None
+        else KeptVersions(noncurrent_rule.noncurrent_days, noncurrent_rule.noncurrent_kept),
         [
             ExpiryRule(rule.days or 0, rule.filter.prefix or "")
             for rule in rules
             if _is_expiry(rule)
         ],
-        [rule.id for rule in rules if rule is not old and not _is_expiry(rule)],
+        [rule.id for rule in rules if rule is not noncurrent_rule and not _is_expiry(rule)],
     )
 
 
@@ -88,22 +90,26 @@ def change_rules(
     """Return the updated lifecycle entry of the bucket configuration. Raises `BadRequest`."""
     rules = list(decode_rules(properties.document(LIFECYCLE)))
     if old_versions is not UNSET:
-        before = _rule_of_old_versions(rules)
-        rules = [rule for rule in rules if rule is not before]
+        previous_rule = _rule_of_old_versions(rules)
+        rules = [rule for rule in rules if rule is not previous_rule]
         if old_versions is not None:
             days = old_versions.days
-            kept = old_versions.kept
-            base = before or _new_rule("old-versions", rules, "", removes_markers=True)
-            rules.append(msgspec.structs.replace(base, noncurrent_days=days, noncurrent_kept=kept))
+            keep_count = old_versions.kept
+            base_rule = previous_rule or _new_rule("old-versions", rules, "", removes_markers=True)
+            rules.append(
+                msgspec.structs.replace(base_rule, noncurrent_days=days, noncurrent_kept=keep_count)
+            )
     if expiry is not UNSET:
         _check_count(expiry)
-        if not _XML_TEXT.fullmatch("".join(each.prefix for each in expiry)):
-            why = "A prefix has a control character, which S3 clients could not read."
-            raise BadRequest("bad_settings", why)
+        if not _XML_TEXT.fullmatch("".join(expiry_rule.prefix for expiry_rule in expiry)):
+            message = "A prefix has a control character, which S3 clients could not read."
+            raise BadRequest("bad_settings", message)
         rules = [rule for rule in rules if not _is_expiry(rule) or _expiry_of(rule) in expiry]
-        known = [_expiry_of(rule) for rule in rules if _is_expiry(rule)]
-        for each in (each for each in expiry if each not in known):
-            rules.append(_new_rule("expiry", rules, each.prefix, days=each.days))
+        existing_expiries = [_expiry_of(rule) for rule in rules if _is_expiry(rule)]
+        for expiry_rule in (
+            expiry_rule for expiry_rule in expiry if expiry_rule not in existing_expiries
+        ):
+            rules.append(_new_rule("expiry", rules, expiry_rule.prefix, days=expiry_rule.days))
     _check_count(rules)
     return {LIFECYCLE: encode_rules(rules) if rules else ""}
 
@@ -113,17 +119,21 @@ def _check_count(rules: Sequence[object]) -> None:
         raise BadRequest("bad_settings", f"A bucket has at most {RULES_MAX} rules.")
 
 
-def _new_rule(name: str, rules: Sequence[LifecycleRule], prefix: str, **does: Any) -> LifecycleRule:
+def _new_rule(
+    name: str, rules: Sequence[LifecycleRule], prefix: str, **actions: Any
+) -> LifecycleRule:
     """Return a rule with an id that none of `rules` has."""
-    taken = {rule.id for rule in rules}
-    free = next(f"{name}-{number}" for number in count(1) if f"{name}-{number}" not in taken)
-    return LifecycleRule(free, True, Filter(prefix=prefix), **does)
+    used_ids = {rule.id for rule in rules}
+    rule_id = next(f"{name}-{number}" for number in count(1) if f"{name}-{number}" not in used_ids)
+    return LifecycleRule(rule_id, True, Filter(prefix=prefix), **actions)
 
 
 def _only_does(rule: LifecycleRule, *fields: str) -> bool:
     """Return True if a rule is enabled, filters only by prefix, and sets only `fields`."""
-    chosen = Filter(prefix=rule.filter.prefix, form=rule.filter.form)
-    return rule == LifecycleRule(rule.id, True, chosen, **{f: getattr(rule, f) for f in fields})
+    prefix_filter = Filter(prefix=rule.filter.prefix, form=rule.filter.form)
+    return rule == LifecycleRule(
+        rule.id, True, prefix_filter, **{field: getattr(rule, field) for field in fields}
+    )
 
 
 def _is_expiry(rule: LifecycleRule) -> bool:
@@ -137,5 +147,5 @@ def _expiry_of(rule: LifecycleRule) -> _Expiry:
 def _rule_of_old_versions(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:
     """Return the first bucket-wide rule that only expires noncurrent versions."""
     fields = ("noncurrent_days", "noncurrent_kept", "removes_markers")
-    found = (r for r in rules if r.noncurrent_days and not r.filter.prefix)
-    return next((rule for rule in found if _only_does(rule, *fields)), None)
+    candidates = (rule for rule in rules if rule.noncurrent_days and not rule.filter.prefix)
+    return next((rule for rule in candidates if _only_does(rule, *fields)), None)

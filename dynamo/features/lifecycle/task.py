@@ -163,20 +163,22 @@ class Lifecycle(Task):
         self._requested = set(self.coordinator.buckets.table.live)
 
     async def step(self) -> bool:
-        live = self.coordinator.buckets.table.live
+        live_buckets = self.coordinator.buckets.table.live
         if self._current is None and not self._due:
-            for bucket_id in sorted(self._cursors.keys() - live.keys()):
+            for bucket_id in sorted(self._cursors.keys() - live_buckets.keys()):
                 await self._store(bucket_id, None)
                 del self._cursors[bucket_id]
                 self._failed.pop(bucket_id, None)
-            self._due.extend(each for each, bucket in live.items() if self._is_scan_due(bucket))
+            self._due.extend(
+                bucket_id for bucket_id, bucket in live_buckets.items() if self._is_scan_due(bucket)
+            )
         while self._current is None and self._due:
-            if (bucket := live.get(self._due.popleft())) is not None:
+            if (bucket := live_buckets.get(self._due.popleft())) is not None:
                 self._current = self._start_scan(bucket)
         if (scan := self._current) is None:
             return False
-        present = live.get(scan.bucket.bucket_id)
-        if present is None or present.properties != scan.bucket.properties:
+        current_bucket = live_buckets.get(scan.bucket.bucket_id)
+        if current_bucket is None or current_bucket.properties != scan.bucket.properties:
             self._current = None  # The scan resumes from its cursor, unless the rules have changed.
         else:
             await self._advance(scan)
@@ -208,13 +210,13 @@ class Lifecycle(Task):
     async def _advance(self, scan: _BucketScan) -> None:
         """Apply the rules to the next page of records, and move the cursor."""
         bucket = scan.bucket
-        corrupt = set[bytes]()
-        page = await self.records.preloader.call(partial(self._read_page, scan, corrupt))
+        corrupt_keys = set[bytes]()
+        page = await self.records.preloader.call(partial(self._read_page, scan, corrupt_keys))
         is_last = len(page) < STEP_RECORDS
         is_short = is_last and not scan.after
         if is_short or self._expiry.day_ms != DAY_MS:
             self._repeat_within(scan, inf)
-        candidates, uploads = self._find_due(scan, page, corrupt)
+        candidates, uploads = self._find_due(scan, page, corrupt_keys)
         for candidate in candidates:
             if not scan.has_given_up(candidate.key):
                 await self._attempt(scan, candidate.key, self._expire(bucket.name, candidate))
@@ -238,14 +240,14 @@ class Lifecycle(Task):
             )
             (self._stored.discard if cursor is None else self._stored.add)(bucket_id)
 
-    def _expire(self, name: str, candidate: _Candidate) -> Awaitable[None]:
+    def _expire(self, bucket_name: str, candidate: _Candidate) -> Awaitable[None]:
         if candidate.version_id:
-            return self._expiry.expire_noncurrent(name, *candidate)
-        return self._expiry.expire_current(name, candidate.key)
+            return self._expiry.expire_noncurrent(bucket_name, *candidate)
+        return self._expiry.expire_current(bucket_name, candidate.key)
 
-    async def _attempt(self, scan: _BucketScan, key: str, work: Awaitable[None]) -> None:
+    async def _attempt(self, scan: _BucketScan, key: str, expiration: Awaitable[None]) -> None:
         try:
-            await work
+            await expiration
         except NoSuchBucket:
             return  # The next step ends the scan.
         except DynamoError as error:
@@ -260,52 +262,55 @@ class Lifecycle(Task):
 
     def _record_outcome(self, scan: _BucketScan) -> None:
         """Schedule the repetition of a finished scan if it had failures."""
-        earlier = self._failed.pop(scan.bucket.bucket_id, _FailedScans(0, ""))
+        failed_scans = self._failed.pop(scan.bucket.bucket_id, _FailedScans(0, ""))
         if scan.why_failed:
-            self._failed[scan.bucket.bucket_id] = _FailedScans(earlier.number + 1, scan.why_failed)
-            self._repeat_within(scan, backoff(earlier.number, RETRY_S, DAY_MS / 1000))
+            self._failed[scan.bucket.bucket_id] = _FailedScans(
+                failed_scans.number + 1, scan.why_failed
+            )
+            self._repeat_within(scan, backoff(failed_scans.number, RETRY_S, DAY_MS / 1000))
 
-    def _repeat_within(self, scan: _BucketScan, seconds: float) -> None:
+    def _repeat_within(self, scan: _BucketScan, delay_s: float) -> None:
         """Bring the next scan forward, to at least `RETRIES_A_DAY` scans a day."""
-        delay_ms = round(min(seconds * 1000, self._expiry.day_ms // RETRIES_A_DAY))
+        delay_ms = round(min(delay_s * 1000, self._expiry.day_ms // RETRIES_A_DAY))
         next_ms = min(scan.cursor.next_ms, self.coordinator.wall_ms() + delay_ms)
         scan.cursor = scan.cursor._replace(next_ms=next_ms)
 
-    def _read_page(self, scan: _BucketScan, corrupt: set[bytes]) -> list[tuple[bytes, Record]]:
+    def _read_page(self, scan: _BucketScan, corrupt_keys: set[bytes]) -> list[tuple[bytes, Record]]:
         """Read the next records under the scan's prefixes, in a reader thread."""
         ranges = (
-            self.records.scan(scan.bucket.bucket_id, scan.after, prefix, corrupt)
+            self.records.scan(scan.bucket.bucket_id, scan.after, prefix, corrupt_keys)
             for prefix in scan.prefixes
             if prefix >= scan.after[: len(prefix)]
         )
         return list(islice(chain.from_iterable(ranges), STEP_RECORDS))
 
     def _find_due(
-        self, scan: _BucketScan, page: list[tuple[bytes, Record]], corrupt: set[bytes]
+        self, scan: _BucketScan, page: list[tuple[bytes, Record]], corrupt_keys: set[bytes]
     ) -> tuple[list[_Candidate], list[tuple[str, str, int]]]:
         """Return the versions to expire and the uploads to abort in a page of records."""
-        files: list[_Candidate] = []
+        candidates: list[_Candidate] = []
         uploads: dict[tuple[str, str, int], None] = {}
-        for raw, record in page:
-            scan.after, name = raw, raw.decode()
-            if raw in corrupt:
-                self.records.request_repair(scan.bucket.bucket_id, raw)
+        for raw_key, record in page:
+            name = raw_key.decode()
+            scan.after = raw_key
+            if raw_key in corrupt_keys:
+                self.records.request_repair(scan.bucket.bucket_id, raw_key)
             upload = upload_of(name) if "\0" in name else None
             if upload is not None:
                 # Include corrupt records: if all replicas are, nothing else aborts the upload.
-                is_there = record.siblings() or raw in corrupt
-                if is_there and self._should_abort(scan, name, upload):
+                may_exist = record.siblings() or raw_key in corrupt_keys
+                if may_exist and self._should_abort(scan, name, upload):
                     uploads[upload] = None
                 continue
-            if raw in corrupt:
+            if raw_key in corrupt_keys:
                 continue
             for version in scan.order.add(name, record):
-                files += self._review(scan, version)
+                candidates += self._review(scan, version)
         if len(page) == STEP_RECORDS:
-            return files, list(uploads)
+            return candidates, list(uploads)
         for version in scan.order.finish():
-            files += self._review(scan, version)
-        return [*files, *_close_file(scan)], list(uploads)
+            candidates += self._review(scan, version)
+        return [*candidates, *_close_file(scan)], list(uploads)
 
     def _review(self, scan: _BucketScan, version: FileVersion) -> list[_Candidate]:
         """Return a version if it is due, after the previous file's delete marker if that is."""
@@ -328,9 +333,9 @@ class Lifecycle(Task):
 
     def _should_abort(self, scan: _BucketScan, name: str, upload: tuple[str, str, int]) -> bool:
         """Return True if a multipart upload has expired and this node is responsible for it."""
-        key, _, begun_ms = upload
+        key, _, initiated_ms = upload
         is_due = is_given_up(
-            scan.rules, key, begun_ms, self.coordinator.wall_ms(), self._expiry.day_ms
+            scan.rules, key, initiated_ms, self.coordinator.wall_ms(), self._expiry.day_ms
         )
         return is_due and self._is_responsible(scan.bucket, name)
 
@@ -338,8 +343,8 @@ class Lifecycle(Task):
         """Return True if this node is the first healthy owner of a key."""
         view = self.coordinator.view
         ring = view.ring
-        copies = bucket.properties.n or self.coordinator.buckets.defaults.n
-        owners = ring.ranking(ring.partition(bucket.bucket_id, key.encode()))[:copies]
+        replica_count = bucket.properties.n or self.coordinator.buckets.defaults.n
+        owners = ring.ranking(ring.partition(bucket.bucket_id, key.encode()))[:replica_count]
         return next(filter(view.is_healthy, owners), None) == view.name
 
 
@@ -361,9 +366,9 @@ def _skip_versions(scan: _BucketScan) -> None:
 
 def _scan_prefixes(rules: tuple[LifecycleRule, ...]) -> list[bytes]:
     """Return the key prefixes to scan, sorted and without overlaps."""
-    wanted = {MARKERS, *(rule.filter.prefix or "" for rule in rules if rule.is_enabled)}
+    rule_prefixes = {MARKERS, *(rule.filter.prefix or "" for rule in rules if rule.is_enabled)}
     prefixes: list[bytes] = []
-    for prefix in sorted(each.encode() for each in wanted):
+    for prefix in sorted(rule_prefix.encode() for rule_prefix in rule_prefixes):
         if not (prefixes and prefix.startswith(prefixes[-1])):
             prefixes.append(prefix)
     return prefixes
@@ -371,5 +376,5 @@ def _scan_prefixes(rules: tuple[LifecycleRule, ...]) -> list[bytes]:
 
 def _key_before(key: str) -> bytes:
     """Return a position just before a file, so that a resumed scan sees all its versions."""
-    raw = key.encode()
-    return raw and raw[:-1] + bytes([raw[-1] - 1, 0xFF])
+    raw_key = key.encode()
+    return raw_key and raw_key[:-1] + bytes([raw_key[-1] - 1, 0xFF])

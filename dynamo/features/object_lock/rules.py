@@ -67,8 +67,8 @@ def default_retention(properties: BucketProperties) -> DefaultRetention | None:
 
 def retention_of(version: Version) -> Retention | None:
     """Return a version's retention, or None if it has none."""
-    mode, _, until = text_of(version.notes, RETENTION).partition(" ")
-    return Retention(_mode(mode), int(until)) if until else None
+    mode, _, until_ms = text_of(version.notes, RETENTION).partition(" ")
+    return Retention(_mode(mode), int(until_ms)) if until_ms else None
 
 
 def why_locked(version: Version, now_ms: int, *, bypass: bool) -> str:

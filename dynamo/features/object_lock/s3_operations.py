@@ -73,14 +73,14 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
     root = parse(await read_document(store, call), "ObjectLockConfiguration", call)
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
-    text = encode_lock(None)
+    encoded_lock = encode_lock(None)
     rule = root.find("Rule")
     if rule is not None:
         default = rule.find("DefaultRetention")
         if default is None:
             raise malformed_xml("A Rule needs a DefaultRetention.")
         mode = _read_mode(child_text(default, "Mode"))
-        periods = [each for each in default if each.tag in ("Days", "Years")]
+        periods = [child for child in default if child.tag in ("Days", "Years")]
         if len(periods) != 1:
             raise malformed_xml("A DefaultRetention has either Days or Years.")
         count = _read_count(periods[0].text or "")
@@ -91,7 +91,7 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
                 "InvalidRetentionPeriod",
                 f"The default retention lasts 1 to {DAYS_MAX} days or 1 to {YEARS_MAX} years.",
             )
-        text = encode_lock(DefaultRetention(mode, "Days" if is_days else "Years", count))
+        encoded_lock = encode_lock(DefaultRetention(mode, "Days" if is_days else "Years", count))
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if versioning_of(properties) != "Enabled":
@@ -100,7 +100,7 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
                 "InvalidBucketState",
                 "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration",
             )
-        return {LOCK: text}
+        return {LOCK: encoded_lock}
 
     await change_configuration(store, call, edit)
     return Answer(200, [])
@@ -108,13 +108,13 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket/key?retention", "GetObjectRetention", takes_version=True)
 async def get_retention(store: S3Store, call: S3Call) -> Answer:
-    found, version = await find_allowed(store, call)
-    _require_lock(found.bucket)
+    read_result, version = await find_allowed(store, call)
+    _require_lock(read_result.bucket)
     retention = retention_of(version)
     if retention is None:
         raise _no_lock()
-    until = element("RetainUntilDate", timestamp(retention.until_ms))
-    return xml_answer("Retention", [element("Mode", retention.mode), until])
+    retain_until = element("RetainUntilDate", timestamp(retention.until_ms))
+    return xml_answer("Retention", [element("Mode", retention.mode), retain_until])
 
 
 @operations.route("PUT /bucket/key?retention", "PutObjectRetention", takes_version=True)
@@ -122,32 +122,36 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
     """Change an object's retention, if its current retention allows that."""
     root = parse(await read_document(store, call), "Retention", call)
     mode = child_text(root, "Mode")
-    until = child_text(root, "RetainUntilDate")
-    new = None
-    if mode is not None or until is not None:
-        new = Retention(_read_mode(mode), read_date(until or "", "MalformedXML"))
-        arguments = replace(call.access.arguments, lock_mode=new.mode, retain_until_ms=new.until_ms)
+    retain_until = child_text(root, "RetainUntilDate")
+    new_retention = None
+    if mode is not None or retain_until is not None:
+        new_retention = Retention(_read_mode(mode), read_date(retain_until or "", "MalformedXML"))
+        arguments = replace(
+            call.access.arguments,
+            lock_mode=new_retention.mode,
+            retain_until_ms=new_retention.until_ms,
+        )
         call.access.set_arguments(arguments)
-    found, _ = await find_allowed(store, call)
-    _require_lock(found.bucket)
+    read_result, _ = await find_allowed(store, call)
+    _require_lock(read_result.bucket)
     now_ms = store.coordinator.wall_ms()
     bypass = store.locks.may_bypass(call)
-    if new is not None:
-        _require_future(new, now_ms)
+    if new_retention is not None:
+        _require_future(new_retention, now_ms)
 
     def edit(version: Version) -> dict[str, str]:
-        if not can_change(retention_of(version), new, now_ms, bypass=bypass):
+        if not can_change(retention_of(version), new_retention, now_ms, bypass=bypass):
             raise _protected("The current retention does not allow this change.")
-        return {RETENTION: "" if new is None else new.encode()}
+        return {RETENTION: "" if new_retention is None else new_retention.encode()}
 
-    version_id = await change_stored(store, call, found, edit)
+    version_id = await change_stored(store, call, read_result, edit)
     return Answer(200, version_headers(version_id))
 
 
 @operations.route("GET /bucket/key?legal-hold", "GetObjectLegalHold", takes_version=True)
 async def get_legal_hold(store: S3Store, call: S3Call) -> Answer:
-    found, version = await find_allowed(store, call)
-    _require_lock(found.bucket)
+    read_result, version = await find_allowed(store, call)
+    _require_lock(read_result.bucket)
     status = text_of(version.notes, LEGAL_HOLD)
     if not status:
         raise _no_lock()
@@ -160,11 +164,11 @@ async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
         raise malformed_xml("The Status of a legal hold must be ON or OFF.")
-    text = status
-    call.access.set_arguments(replace(call.access.arguments, legal_hold=text))
-    found, _ = await find_allowed(store, call)
-    _require_lock(found.bucket)
-    version_id = await change_stored(store, call, found, lambda _: {LEGAL_HOLD: text})
+    legal_hold = status
+    call.access.set_arguments(replace(call.access.arguments, legal_hold=legal_hold))
+    read_result, _ = await find_allowed(store, call)
+    _require_lock(read_result.bucket)
+    version_id = await change_stored(store, call, read_result, lambda _: {LEGAL_HOLD: legal_hold})
     return Answer(200, version_headers(version_id))
 
 
@@ -175,51 +179,53 @@ class LockHeaders:
     coordinator: Coordinator
 
     def documents_of_new_bucket(self, call: S3Call) -> dict[str, str]:
-        is_asked = (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true"
-        return {LOCK: encode_lock(None), VERSIONING: "Enabled"} if is_asked else {}
+        is_requested = (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true"
+        return {LOCK: encode_lock(None), VERSIONING: "Enabled"} if is_requested else {}
 
     def attributes_of_new_object(
         self, call: S3Call, properties: BucketProperties
     ) -> dict[str, str]:
         mode = call.header(_MODE)
-        until = call.header(_UNTIL)
-        hold = call.header(_HOLD)
+        retain_until = call.header(_UNTIL)
+        legal_hold = call.header(_HOLD)
         if not can_lock(properties):
-            if mode is None and until is None and hold is None:
+            if mode is None and retain_until is None and legal_hold is None:
                 return {}
             raise _missing_lock()
-        if (mode is None) != (until is None):
+        if (mode is None) != (retain_until is None):
             raise invalid_argument(f"{_UNTIL} and {_MODE} must both be supplied")
         if mode is not None and mode not in MODES:
             raise invalid_argument("Unknown wormMode directive.")
-        if hold not in (None, "ON", "OFF"):
+        if legal_hold not in (None, "ON", "OFF"):
             raise invalid_argument("Legal Hold must be either of 'ON' or 'OFF'")
         now_ms = self.coordinator.wall_ms()
         notes = {}
         default = default_retention(properties)
         if mode is not None:
-            retention = Retention(_read_mode(mode), read_date(until or "", "InvalidArgument"))
+            retention = Retention(
+                _read_mode(mode), read_date(retain_until or "", "InvalidArgument")
+            )
             _require_future(retention, now_ms)
             require_on_upload(call, "PutObjectRetention")
             notes[RETENTION] = retention.encode()
         elif default is not None:
             notes[RETENTION] = default.begin(now_ms).encode()
-        if hold is not None:
+        if legal_hold is not None:
             require_on_upload(call, "PutObjectLegalHold")
-            notes[LEGAL_HOLD] = hold
+            notes[LEGAL_HOLD] = legal_hold
         return notes
 
     def headers_of(self, version: Version) -> Headers:
         headers = []
-        hold = text_of(version.notes, LEGAL_HOLD)
+        legal_hold = text_of(version.notes, LEGAL_HOLD)
         retention = retention_of(version)
         if retention is not None:
             headers = [
                 (b"X-Amz-Object-Lock-Mode", retention.mode.encode()),
                 (b"X-Amz-Object-Lock-Retain-Until-Date", timestamp(retention.until_ms).encode()),
             ]
-        if hold:
-            headers.append((b"X-Amz-Object-Lock-Legal-Hold", hold.encode()))
+        if legal_hold:
+            headers.append((b"X-Amz-Object-Lock-Legal-Hold", legal_hold.encode()))
         return headers
 
     def may_bypass(self, call: S3Call) -> bool:
@@ -232,9 +238,9 @@ class LockHeaders:
 
     def require_unlocked(self, version: Version, *, bypass: bool) -> None:
         now_ms = self.coordinator.wall_ms()
-        why = why_locked(version, now_ms, bypass=bypass) if version.notes else ""
-        if why:
-            raise _protected(why)
+        reason = why_locked(version, now_ms, bypass=bypass) if version.notes else ""
+        if reason:
+            raise _protected(reason)
 
 
 def _require_lock(bucket: Bucket) -> None:

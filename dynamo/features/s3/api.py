@@ -63,7 +63,7 @@ class S3Api:
     """The Klein app of the S3 port.
 
     `gate` is None if access is open. `host_names` are the base domains for virtual-hosted-style
-    requests. `more_operations` come from other features.
+    requests. `extra_operations` come from other features.
     """
 
     app = ApiRoutes()
@@ -73,7 +73,7 @@ class S3Api:
         store: S3Store,
         gate: AccessGate | None,
         host_names: frozenset[str],
-        more_operations: Iterable[S3Operation] = (),
+        extra_operations: Iterable[S3Operation] = (),
         sites: SiteHooks | None = None,
         minio: MinioRoutes | None = None,
         sts: StsHooks | None = None,
@@ -84,7 +84,7 @@ class S3Api:
         self._sites = sites
         self._minio = minio
         self._sts = sts
-        self._operations = OperationTable((*OPERATIONS, *more_operations))
+        self._operations = OperationTable((*OPERATIONS, *extra_operations))
 
     @app.route("/<rest:path>", methods=METHODS)
     async def serve(self, request: Request, path: str) -> Answer | None:
@@ -102,7 +102,7 @@ class S3Api:
         if unsupported_operations.is_for_s3_control(request.head):
             return unsupported_operations.reject_s3_control()
 
-        def describe(error: Exception) -> Answer:
+        def render_error(error: Exception) -> Answer:
             if status_of(error) is None:
                 log.failure(
                     "Unexpected error in an S3 request for {path!r}. The client got InternalError.",
@@ -117,23 +117,23 @@ class S3Api:
             if (
                 not call.bucket
                 and self._sts
-                and (answer := await self._sts.serve(request, request_id))
+                and (response := await self._sts.serve(request, request_id))
             ):
-                return answer
+                return response
             is_minio = call.bucket == MINIO and not call.host_bucket
-            if is_minio and self._minio and (answer := await self._minio.answer(call)):
-                return answer
+            if is_minio and self._minio and (response := await self._minio.answer(call)):
+                return response
             handler = await self._admit(call)
-            work = handler(self._store, call)
+            pending_response = handler(self._store, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete:
-                return await respond_with_keepalive(request, work, describe)
-            return await work
+                return await respond_with_keepalive(request, pending_response, render_error)
+            return await pending_response
         except Exception as error:
             # A handler is cancelled when its client disconnects.
             if request.startedWriting or isinstance(error, CancelledError):
                 raise
-            return describe(error)
+            return render_error(error)
 
     async def _admit(self, call: S3Call) -> Handler:
         """Route, authenticate and validate a request, and return its handler."""
@@ -144,20 +144,21 @@ class S3Api:
             return cors.preflight
         if not FROM_PAGES.isdisjoint(call.fields):
             await cors.apply_cors(self._store, call, is_open=self._gate is None)
-        chosen = self._operations.sub_resources_of(call) if call.query else []
-        operation = self._operations.find(call, chosen)
+        sub_resources = self._operations.sub_resources_of(call) if call.query else []
+        operation = self._operations.find(call, sub_resources)
         handler = operation.handler
         action = operation.action
         request.operation = _name_variant(call, operation.name)
         if call.query.get("versionId"):
             action = OF_VERSIONS.get(action, action)
-        if chosen:
-            require_covered(request.head.query, chosen)
-        is_new = handler is buckets.create
+        if sub_resources:
+            require_covered(request.head.query, sub_resources)
+        creates_bucket = handler is buckets.create
         request.audit_note = AuditNote(
-            "CreateBucket" if is_new else action,
+            "CreateBucket" if creates_bucket else action,
             f"{call.bucket}/{call.key}",
-            is_change=is_new or (call.method != "GET" and ACTIONS[action].need == "configure"),
+            is_change=creates_bucket
+            or (call.method != "GET" and ACTIONS[action].need == "configure"),
         )
         if self._gate is not None:
             await self._gate.identify(request, call.host_bucket, action)
@@ -166,10 +167,10 @@ class S3Api:
             request.operation = _name_variant(call, operation.name)
         check_headers(call, request.operation)
         if call.query:
-            check_parameters(call, request.operation, chosen)
+            check_parameters(call, request.operation, sub_resources)
         if self._gate is not None:
             call.access.set_arguments(read_arguments(call))
-        if call.bucket and not is_new:
+        if call.bucket and not creates_bucket:
             # This node may not have received the bucket and its permissions yet.
             try:
                 call.known_bucket = await self._store.coordinator.find_bucket(call.bucket)
@@ -193,11 +194,11 @@ def _name_variant(call: S3Call, name: str) -> str:
 
 def _add_presigned_headers(call: S3Call) -> None:
     """Add the headers that an SDK has moved into the query of a presigned URL."""
-    moved = signed_in_query(call.request.head.query)
+    query_headers = signed_in_query(call.request.head.query)
     # SigV2 does not sign these parameters, so accept them only with SigV4.
     if not call.is_read and "X-Amz-Signature" in call.query and "Signature" not in call.query:
-        given = {name.lower().encode(): value.encode() for name, value in call.query.items()}
-        moved |= {name: given[name] for name in STORED if name in given}
-        moved |= presigned_checksums(given)
-    for name, value in moved.items():
+        parameters = {name.lower().encode(): value.encode() for name, value in call.query.items()}
+        query_headers |= {name: parameters[name] for name in STORED if name in parameters}
+        query_headers |= presigned_checksums(parameters)
+    for name, value in query_headers.items():
         call.fields.setdefault(name, value)

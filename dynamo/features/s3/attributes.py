@@ -30,37 +30,39 @@ operations = Operations()
 
 @operations.route("GET /bucket/key?attributes", "GetObjectAttributes", takes_version=True)
 async def attributes(store: S3Store, call: S3Call) -> Answer:
-    asked = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
-    if not asked <= set(_NAMES):
+    attribute_names = {
+        name.strip() for name in (call.header("x-amz-object-attributes") or "").split(",")
+    }
+    if not attribute_names <= set(_NAMES):
         raise invalid_argument(
             f"x-amz-object-attributes must name one or more of {', '.join(_NAMES)}."
         )
-    found, version = await find_allowed(store, call)
+    read_result, version = await find_allowed(store, call)
     # Checksums can reveal content, so read permission is also required, as on AWS.
-    read = "GetObjectVersion" if call.version_id else "GetObject"
-    call.access.require(read, call.bucket, call.key, object_permissions(version))
+    read_action = "GetObjectVersion" if call.version_id else "GetObject"
+    call.access.require(read_action, call.bucket, call.key, object_permissions(version))
     reject_sse_on_read(call)
     check_customer_key(store, call, version)
     elements = []
-    if "ETag" in asked:
+    if "ETag" in attribute_names:
         elements.append(element("ETag", etag_of(version.etag)))
     checksums = checksums_of(version)
-    if "Checksum" in asked and checksums:
+    if "Checksum" in attribute_names and checksums:
         elements.append(_checksum(checksums))
-    if "ObjectParts" in asked:
-        parts = await store.coordinator.contents.parts(found, version)
+    if "ObjectParts" in attribute_names:
+        parts = await store.coordinator.contents.parts(read_result, version)
         if parts:
             elements.append(_object_parts(call, version, parts))
-    if "StorageClass" in asked:
+    if "StorageClass" in attribute_names:
         elements.append(element("StorageClass", storage_class_of(version.meta)))
-    if "ObjectSize" in asked:
+    if "ObjectSize" in attribute_names:
         elements.append(element("ObjectSize", version.size))
-    answer = xml_answer("GetObjectAttributesResponse", elements)
-    modified = http_date(wall_ms_of(version.stamp) // 1000)
-    answer.headers.append((b"Last-Modified", modified.encode()))
-    answer.headers.extend(version_headers(found.version_id))
-    answer.headers.extend(encryption_headers(call, version))
-    return answer
+    response = xml_answer("GetObjectAttributesResponse", elements)
+    last_modified = http_date(wall_ms_of(version.stamp) // 1000)
+    response.headers.append((b"Last-Modified", last_modified.encode()))
+    response.headers.extend(version_headers(read_result.version_id))
+    response.headers.extend(encryption_headers(call, version))
+    return response
 
 
 def _checksum(checksums: dict[str, str]) -> str:
@@ -68,29 +70,29 @@ def _checksum(checksums: dict[str, str]) -> str:
         element(f"Checksum{name.upper()}", value.partition("-")[0])
         for name, value in checksums.items()
     ]
-    kind = checksum_type(next(iter(checksums.values())))
-    return element("Checksum", None, *elements, element("ChecksumType", kind))
+    type_name = checksum_type(next(iter(checksums.values())))
+    return element("Checksum", None, *elements, element("ChecksumType", type_name))
 
 
 def _object_parts(call: S3Call, version: Version, parts: list[Part]) -> str:
     """Return the ObjectParts element with one page of parts."""
-    after = _number(call, "x-amz-part-number-marker", 0)
+    part_marker = _number(call, "x-amz-part-number-marker", 0)
     limit = min(_number(call, "x-amz-max-parts", _PARTS_MAX), _PARTS_MAX)
-    left = [part for part in parts if part.number > after]
+    remaining_parts = [part for part in parts if part.number > part_marker]
     algorithm = next(iter(checksums_of(version)), "")
-    shown = left[:limit]
+    page = remaining_parts[:limit]
     elements = [
         element("PartsCount", len(parts)),
-        element("PartNumberMarker", after),
-        element("NextPartNumberMarker", shown[-1].number if shown else 0),
+        element("PartNumberMarker", part_marker),
+        element("NextPartNumberMarker", page[-1].number if page else 0),
         element("MaxParts", limit),
-        element("IsTruncated", len(left) > len(shown)),
+        element("IsTruncated", len(remaining_parts) > len(page)),
     ]
-    for part in shown:
+    for part in page:
         checksum = ""
         if part.checksum and algorithm:
-            text = base64.b64encode(part.checksum).decode()
-            checksum = element(f"Checksum{algorithm.upper()}", text)
+            encoded_checksum = base64.b64encode(part.checksum).decode()
+            checksum = element(f"Checksum{algorithm.upper()}", encoded_checksum)
         size = element("Size", part.size)
         elements.append(element("Part", None, element("PartNumber", part.number), size, checksum))
     return element("ObjectParts", None, *elements)

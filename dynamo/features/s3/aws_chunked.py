@@ -61,8 +61,8 @@ class FramedBody:
                 await self._next_frame()
                 continue
             if not self._held:
-                wanted = min(max(size, _BLOCK), self._left + LINE_BYTES_MAX)
-                self._held = await self._source.read(wanted)
+                read_size = min(max(size, _BLOCK), self._left + LINE_BYTES_MAX)
+                self._held = await self._source.read(read_size)
                 if not self._held:
                     raise _incomplete()
             piece = self._held[: min(size, self._left)]
@@ -81,10 +81,10 @@ class FramedBody:
                 raise _malformed()
             self._check_frame()
         self._begun = True
-        head, _, signature = (await self._line()).partition(b";chunk-signature=")
-        if _SIZE.fullmatch(head.strip()) is None:
+        size_hex, _, signature = (await self._line()).partition(b";chunk-signature=")
+        if _SIZE.fullmatch(size_hex.strip()) is None:
             raise _malformed()
-        self._left = int(head, 16)
+        self._left = int(size_hex, 16)
         self._signature = signature
         if self._left == 0:
             self._check_frame()
@@ -98,25 +98,27 @@ class FramedBody:
 
     async def _end(self) -> None:
         """Read and verify the trailers after the last frame."""
-        signed = b""
+        signed_trailers = b""
         signature = b""
         size = 0
         while line := await self._line(may_end=True):
             size += len(line)
             if size > LINE_BYTES_MAX:
                 raise _malformed()
-            if found := _SIGNATURE.match(line):
-                signature = found[1]
+            if match := _SIGNATURE.match(line):
+                signature = match[1]
                 continue
             name, _, value = line.partition(b":")
-            signed += name.lower() + b":" + value.strip() + b"\n"
+            signed_trailers += name.lower() + b":" + value.strip() + b"\n"
             self.trailers[name.decode("latin-1").lower()] = value.strip().decode("latin-1")
-        if self._signer is not None and signed:
+        if self._signer is not None and signed_trailers:
             if not signature:
                 # MinIO's client for Go sends an empty line before the signature.
-                found = _SIGNATURE.match(await self._line(may_end=True))
-                signature = found[1] if found else b""
-            self._signer.check(signature, b"TRAILER", hashlib.sha256(signed).hexdigest().encode())
+                match = _SIGNATURE.match(await self._line(may_end=True))
+                signature = match[1] if match else b""
+            self._signer.check(
+                signature, b"TRAILER", hashlib.sha256(signed_trailers).hexdigest().encode()
+            )
         if self.length is not None and self._got != self.length:
             raise _incomplete()
         self._ended = True
@@ -124,12 +126,12 @@ class FramedBody:
     async def _line(self, *, may_end: bool = False) -> bytes:
         """Read a line without its terminator. `may_end` permits end of input."""
         while (end := self._held.find(b"\n")) < 0:
-            more = await self._source.read(LINE_BYTES_MAX)
-            if not more and may_end and not self._held:
+            piece = await self._source.read(LINE_BYTES_MAX)
+            if not piece and may_end and not self._held:
                 return b""
-            if not more or len(self._held) > LINE_BYTES_MAX:
-                raise _malformed() if more else _incomplete()
-            self._held += more
+            if not piece or len(self._held) > LINE_BYTES_MAX:
+                raise _malformed() if piece else _incomplete()
+            self._held += piece
         line = self._held[:end]
         self._held = self._held[end + 1 :]
         return line.removesuffix(b"\r")

@@ -28,53 +28,53 @@ operations = Operations()
 @operations.route("GET /bucket?encryption", "GetEncryptionConfiguration")
 async def get(store: S3Store, call: S3Call) -> Answer:
     algorithm = read_configuration(call, ENCRYPTION)
-    blocked = read_configuration(call, BLOCKED)
-    if not algorithm and not blocked:
+    blocked_type = read_configuration(call, BLOCKED)
+    if not algorithm and not blocked_type:
         raise S3Error(
             404,
             "ServerSideEncryptionConfigurationNotFoundError",
             "The bucket does not encrypt objects by default.",
         )
-    has_key = read_configuration(call, _BUCKET_KEY)
-    parts = [element("BucketKeyEnabled", bool(has_key))]
+    bucket_key_enabled = read_configuration(call, _BUCKET_KEY)
+    elements = [element("BucketKeyEnabled", bool(bucket_key_enabled))]
     if algorithm:
-        chosen = element("SSEAlgorithm", algorithm)
-        parts.append(element(_DEFAULT, None, chosen))
-    if blocked:
-        parts.append(element(_BLOCKED_TYPES, None, element("EncryptionType", blocked)))
-    return xml_answer("ServerSideEncryptionConfiguration", [element("Rule", None, *parts)])
+        algorithm_element = element("SSEAlgorithm", algorithm)
+        elements.append(element(_DEFAULT, None, algorithm_element))
+    if blocked_type:
+        elements.append(element(_BLOCKED_TYPES, None, element("EncryptionType", blocked_type)))
+    return xml_answer("ServerSideEncryptionConfiguration", [element("Rule", None, *elements)])
 
 
 @operations.route("PUT /bucket?encryption", "PutEncryptionConfiguration")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Set the default encryption. Existing objects are unchanged."""
-    data = await read_document(store, call)
-    rules = parse(data, "ServerSideEncryptionConfiguration", call).findall("Rule")
+    body = await read_document(store, call)
+    rules = parse(body, "ServerSideEncryptionConfiguration", call).findall("Rule")
     if len(rules) != 1:
         raise malformed_xml("Send one rule.")
-    default, blocked = (rules[0].find(name) for name in (_DEFAULT, _BLOCKED_TYPES))
-    if default is None and blocked is None:
+    default_element, blocked_element = (rules[0].find(name) for name in (_DEFAULT, _BLOCKED_TYPES))
+    if default_element is None and blocked_element is None:
         raise malformed_xml("The rule needs a default encryption or BlockedEncryptionTypes.")
-    has_key = (child_text(rules[0], "BucketKeyEnabled") or "").strip().lower() == "true"
+    bucket_key_enabled = (child_text(rules[0], "BucketKeyEnabled") or "").strip().lower() == "true"
     documents = {
-        ENCRYPTION: "" if default is None else _read_algorithm(default),
-        _BUCKET_KEY: "true" if has_key else "",
+        ENCRYPTION: "" if default_element is None else _read_algorithm(default_element),
+        _BUCKET_KEY: "true" if bucket_key_enabled else "",
     }
-    if blocked is not None:  # If omitted, the blocked types are unchanged, as on AWS.
-        documents[BLOCKED] = (child_text(blocked, "EncryptionType") or "").strip()
-        if len(blocked) != 1 or documents[BLOCKED] not in ("SSE-C", "NONE"):
+    if blocked_element is not None:  # If omitted, the blocked types are unchanged, as on AWS.
+        documents[BLOCKED] = (child_text(blocked_element, "EncryptionType") or "").strip()
+        if len(blocked_element) != 1 or documents[BLOCKED] not in ("SSE-C", "NONE"):
             raise malformed_xml("The blocked EncryptionType must be SSE-C or NONE.")
     await change_configuration(store, call, documents)
     return Answer(200, [])
 
 
-def _read_algorithm(default: ElementTree.Element) -> str:
-    algorithm = child_text(default, "SSEAlgorithm") or ""
+def _read_algorithm(default_element: ElementTree.Element) -> str:
+    algorithm = child_text(default_element, "SSEAlgorithm") or ""
     if algorithm.startswith("aws:"):
         raise not_implemented(f"Encryption by {algorithm} is not supported.")
     if algorithm != _ALGORITHM:
         raise malformed_xml(f"SSEAlgorithm must be {_ALGORITHM}.")
-    if default.find("KMSMasterKeyID") is not None:
+    if default_element.find("KMSMasterKeyID") is not None:
         raise invalid_argument(f"{_ALGORITHM} does not use a KMSMasterKeyID.")
     return algorithm
 

@@ -54,21 +54,21 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     access = call.access
     if access.is_limited and not access.key_id:
         raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
-    existing = await store.coordinator.list_buckets()
+    all_buckets = await store.coordinator.list_buckets()
     access.require_listing()
     prefix = call.query.get("prefix", "")
     token = call.query.get("continuation-token")
-    after = "" if token is None else decode_token(token)
+    start_after = "" if token is None else decode_token(token)
     limit = call.number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
     if not 0 < limit <= BUCKETS_MAX:
         raise invalid_argument(f"max-buckets must be 1 to {BUCKETS_MAX}.")
-    known = [
+    buckets = [
         bucket
-        for bucket in existing
-        if bucket.name.startswith(prefix) and bucket.name > after and access.sees(bucket)
+        for bucket in all_buckets
+        if bucket.name.startswith(prefix) and bucket.name > start_after and access.sees(bucket)
         if call.query.get("bucket-region", REGION) == REGION
     ]
-    buckets = [
+    bucket_elements = [
         element(
             "Bucket",
             None,
@@ -76,14 +76,14 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
             element("CreationDate", timestamp(bucket.created_ms)),
             element("BucketRegion", REGION),
         )
-        for bucket in known[:limit]
+        for bucket in buckets[:limit]
     ]
     owner = element("Owner", None, user_parts(store.users, access.key_id))
-    elements = [owner, f"<Buckets>{''.join(buckets)}</Buckets>"]
+    elements = [owner, f"<Buckets>{''.join(bucket_elements)}</Buckets>"]
     if prefix:
         elements.append(element("Prefix", prefix))
-    if len(known) > limit:
-        elements.append(element("ContinuationToken", encode_token(known[limit - 1].name)))
+    if len(buckets) > limit:
+        elements.append(element("ContinuationToken", encode_token(buckets[limit - 1].name)))
     return xml_answer("ListAllMyBucketsResult", elements)
 
 
@@ -117,20 +117,20 @@ async def create(store: S3Store, call: S3Call) -> Answer:
             client_left=call.request.has_client_left,
         )
     except BucketExists:
-        known = await store.coordinator.find_bucket(call.bucket)
-        is_maker = not access.is_limited or known.properties.owner == access.key_id
+        existing_bucket = await store.coordinator.find_bucket(call.bucket)
+        is_creator = not access.is_limited or existing_bucket.properties.owner == access.key_id
         # A key that creates buckets by its policy shares them, like the users of an AWS account.
         is_shared = not owner and access.is_allowed("CreateBucket", call.bucket)
-        is_own = is_maker or is_shared or access.is_allowed("configure", call.bucket)
-        if not is_own or (access.kind == "admin" and not is_maker):
+        is_owner = is_creator or is_shared or access.is_allowed("configure", call.bucket)
+        if not is_owner or (access.kind == "admin" and not is_creator):
             raise
-        if not is_maker or not _has_settings(known.properties, documents):
+        if not is_creator or not _has_settings(existing_bucket.properties, documents):
             raise S3Error(
                 409, "BucketAlreadyOwnedByYou", "The bucket exists already, and is yours."
             ) from None
-        if known.properties.document(ACL) != documents.get(ACL, ""):
-            text = documents.get(ACL)
-            acl = decode_acl(text) if text else private_acl(access.key_id)
+        if existing_bucket.properties.document(ACL) != documents.get(ACL, ""):
+            encoded_acl = documents.get(ACL)
+            acl = decode_acl(encoded_acl) if encoded_acl else private_acl(access.key_id)
             await change_bucket_acl(store, call, acl)
     return Answer(200, [(b"Location", b"/" + call.bucket.encode())])
 
@@ -141,20 +141,24 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     if not body:
         return {}
     root = parse(body, "CreateBucketConfiguration", call)
-    wanted = child_text(root, "LocationConstraint")
+    region = child_text(root, "LocationConstraint")
     # Accept whichever region the client signed with.
-    signed = _REGION.search(call.header("authorization") or "")
-    if wanted not in (None, "", REGION, signed and signed[1]):
+    signed_region = _REGION.search(call.header("authorization") or "")
+    if region not in (None, "", REGION, signed_region and signed_region[1]):
         raise S3Error(400, "InvalidLocationConstraint", f"The region of this store is {REGION}.")
     tags = root.find("Tags")
     return {} if tags is None else {TAGS: read_tags(tags, BUCKET_TAGS_MAX)}
 
 
-def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool:
+def _has_settings(properties: BucketProperties, documents: Mapping[str, str]) -> bool:
     """Return True if an existing bucket has the requested lock, ownership and tags."""
-    if LOCK in documents and not known.document(LOCK):
+    if LOCK in documents and not properties.document(LOCK):
         return False
-    return all(known.document(n) == documents[n] for n in (OWNERSHIP, TAGS) if documents.get(n))
+    return all(
+        properties.document(name) == documents[name]
+        for name in (OWNERSHIP, TAGS)
+        if documents.get(name)
+    )
 
 
 @operations.route("HEAD /bucket", "HeadBucket")
@@ -167,12 +171,12 @@ async def head(store: S3Store, call: S3Call) -> Answer:
 @operations.route("DELETE /bucket", "DeleteBucket")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     call.access.require("configure", call.bucket)
-    refusal = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} is not empty.")
+    not_empty_error = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} is not empty.")
     # An earlier attempt may have deleted the bucket, which was then recreated.
     with suppress(Replaced):
         await store.coordinator.delete_empty_bucket(
             call.bucket,
-            refusal,
+            not_empty_error,
             attempt=read_attempt(call.request),
             client_left=call.request.has_client_left,
         )

@@ -63,7 +63,8 @@ class S3Call:
     """
 
     def __attrs_post_init__(self) -> None:
-        self.method, self.fields = self.request.method.decode("ascii"), self.request.head.fields
+        self.method = self.request.method.decode("ascii")
+        self.fields = self.request.head.fields
 
     @property
     def access(self) -> RequestAccess:
@@ -101,23 +102,23 @@ class S3Call:
         text = self.query.get("versionId")
         return "" if text is None else check_version_id(text)
 
-    def number(self, name: str, default: int, most: int) -> int:
-        """Return a non-negative integer query parameter, capped at `most`."""
+    def number(self, name: str, default: int, maximum: int) -> int:
+        """Return a non-negative integer query parameter, capped at `maximum`."""
         text = self.query.get(name)
         if text is None or text == "":
             return default
         if not text.isascii() or not text.isdigit() or len(text) > 10:
             raise invalid_argument(f"{name} must be a number of 0 or more.")
-        return min(int(text), most)
+        return min(int(text), maximum)
 
 
-def check_version_id(text: str) -> str:
+def check_version_id(version_id: str) -> str:
     """Validate and return a version ID, or raise `S3Error`."""
-    if not text:
+    if not version_id:
         raise invalid_argument("Version id cannot be the empty string")
-    if not is_id(text):
+    if not is_id(version_id):
         raise invalid_argument("Invalid version id specified")
-    return text
+    return version_id
 
 
 def read_call(request: Request, host_names: frozenset[str]) -> S3Call:

@@ -8,6 +8,7 @@ import zlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Literal
 
+import attrs
 from awscrt import checksums as aws
 
 from dynamo.features.s3.errors import S3Error, invalid_request
@@ -44,13 +45,13 @@ _COMBINE: dict[str, Callable[[int, int, int], int]] = {
 }
 
 
+@attrs.define(eq=False)
 class _Crc:
     """A cyclic redundancy check of `size` bytes."""
 
-    def __init__(self, step: Callable[[bytes, int], int], size: int) -> None:
-        self._step = step
-        self._size = size
-        self._value = 0
+    _step: Callable[[bytes, int], int]
+    _size: int
+    _value: int = 0
 
     def update(self, data: bytes) -> None:
         self._value = self._step(data, self._value)
@@ -59,12 +60,12 @@ class _Crc:
         return self._value.to_bytes(self._size, "big")
 
 
+@attrs.define(eq=False)
 class _XxHash:
     """Wraps an xxHash and caches the digest, because it can be finalized only once."""
 
-    def __init__(self, running: aws.XXHash) -> None:
-        self._running = running
-        self._digest = b""
+    _running: aws.XXHash
+    _digest: bytes = b""
 
     def update(self, data: bytes) -> None:
         self._running.update(data)
@@ -113,8 +114,10 @@ def presigned_checksums(parameters: Mapping[bytes, bytes]) -> dict[bytes, bytes]
 def read_algorithm(name: str) -> str:
     """Normalize a checksum algorithm name. Raise `S3Error` if it is unknown."""
     if name.lower() not in SIZES:
-        known = ", ".join(SIZES).upper()
-        raise invalid_request(f"The checksum algorithm is not supported. Use one of {known}.")
+        supported_names = ", ".join(SIZES).upper()
+        raise invalid_request(
+            f"The checksum algorithm is not supported. Use one of {supported_names}."
+        )
     return name.lower()
 
 
@@ -123,37 +126,39 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
 
     Raise `S3Error` if there are several, or if it is malformed.
     """
-    found = {}
-    for field, name in _FIELDS.items():
+    checksums = {}
+    for field, algorithm in _FIELDS.items():
         if field not in fields:
             continue
-        found[name] = text = fields[field].decode("latin-1").strip()
+        checksums[algorithm] = checksum = fields[field].decode("latin-1").strip()
         # A multipart checksum may end in a hyphen and the part count.
-        if decode_digest(text.partition("-")[0], SIZES[name]) is None:
-            raise S3Error(400, "BadDigest", f"{HEADER}{name} is not a valid base64 checksum.")
-    if len(found) > 1:
-        raise invalid_request(f"Send a single {HEADER} header, not {len(found)}.")
-    return found
+        if decode_digest(checksum.partition("-")[0], SIZES[algorithm]) is None:
+            raise S3Error(400, "BadDigest", f"{HEADER}{algorithm} is not a valid base64 checksum.")
+    if len(checksums) > 1:
+        raise invalid_request(f"Send a single {HEADER} header, not {len(checksums)}.")
+    return checksums
 
 
-def checksum_type(value: str) -> ChecksumType:
+def checksum_type(checksum: str) -> ChecksumType:
     """Return the type of a checksum. A composite one ends in the number of parts."""
-    return "COMPOSITE" if "-" in value else "FULL_OBJECT"
+    return "COMPOSITE" if "-" in checksum else "FULL_OBJECT"
 
 
-def can_join(algorithm: str, kind: ChecksumType) -> bool:
+def can_join(algorithm: str, checksum_type: ChecksumType) -> bool:
     """Return True if multipart uploads support this checksum algorithm and type."""
-    return algorithm in _COMBINE if kind == "FULL_OBJECT" else algorithm != DEFAULT
+    return algorithm in _COMBINE if checksum_type == "FULL_OBJECT" else algorithm != DEFAULT
 
 
-def joint_checksum(algorithm: str, kind: ChecksumType, parts: Iterable[tuple[bytes, int]]) -> str:
+def joint_checksum(
+    algorithm: str, checksum_type: ChecksumType, parts: Iterable[tuple[bytes, int]]
+) -> str:
     """Combine the (checksum, size) pairs of the parts into the object's base64 checksum."""
-    listed = list(parts)
-    if kind == "COMPOSITE":
-        joint = new_checksum(algorithm)
-        joint.update(b"".join(digest for digest, _ in listed))
-        return f"{encoded(joint.digest())}-{len(listed)}"
-    value = int.from_bytes(listed[0][0], "big")
-    for digest, size in listed[1:]:
-        value = _COMBINE[algorithm](value, int.from_bytes(digest, "big"), size)
-    return encoded(value.to_bytes(SIZES[algorithm], "big"))
+    part_checksums = list(parts)
+    if checksum_type == "COMPOSITE":
+        composite = new_checksum(algorithm)
+        composite.update(b"".join(digest for digest, _ in part_checksums))
+        return f"{encoded(composite.digest())}-{len(part_checksums)}"
+    crc = int.from_bytes(part_checksums[0][0], "big")
+    for digest, size in part_checksums[1:]:
+        crc = _COMBINE[algorithm](crc, int.from_bytes(digest, "big"), size)
+    return encoded(crc.to_bytes(SIZES[algorithm], "big"))

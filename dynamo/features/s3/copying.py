@@ -51,86 +51,94 @@ _CONDITIONS = {
 async def copy(store: S3Store, call: S3Call) -> Answer:
     """Copy an object. Chunks are not transferred to nodes that already store them."""
     copies_tags = not _is_replaced(call, "x-amz-tagging-directive")
-    found, version = await read_source(store, call, copies_tags=copies_tags)
-    replaces = _is_replaced(call, "x-amz-metadata-directive")
-    key = read_key(call)
+    source_read, version = await read_source(store, call, copies_tags=copies_tags)
+    replaces_meta = _is_replaced(call, "x-amz-metadata-directive")
+    encryption_key = read_key(call)
     redirect = redirect_meta(call)  # The source's redirect is not copied, as on AWS.
-    changes = (
-        replaces
+    has_changes = (
+        replaces_meta
         or bool(redirect)
-        or key is not None
+        or encryption_key is not None
         or b"x-amz-storage-class" in call.fields
         or b"versionId=" in call.fields[_SOURCE]
     )
-    is_onto_itself = (found.bucket.name, found.key) == (call.bucket, call.key)
-    if is_onto_itself and not changes:
+    is_self_copy = (source_read.bucket.name, source_read.key) == (call.bucket, call.key)
+    if is_self_copy and not has_changes:
         raise invalid_request(
             "An object can only be copied to itself with new metadata or another encryption."
         )
-    if replaces:
-        kind = call.header("content-type") or DEFAULT_TYPE
+    if replaces_meta:
+        content_type = call.header("content-type") or DEFAULT_TYPE
         meta = stored_meta(call.fields)
     else:
-        kind = version.content_type
+        content_type = version.content_type
         meta = shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
     meta |= redirect | storage_class_meta(call)
-    meta |= store.events.meta_of_origin(call, version if is_onto_itself else None)
-    if key is None:
-        key = default_key(bucket)
-    require_allowed(bucket, key)
-    upload = await _copied_upload(store, call, found, version, kind, meta, key)
+    meta |= store.events.meta_of_origin(call, version if is_self_copy else None)
+    if encryption_key is None:
+        encryption_key = default_key(bucket)
+    require_allowed(bucket, encryption_key)
+    upload = await _copied_upload(
+        store, call, source_read, version, content_type, meta, encryption_key
+    )
     notes = read_upload_attributes(store, call, bucket, version if copies_tags else None)
-    written = await store_object(store, call, upload, notes)
-    assert written.version is not None
-    answer = copied(call, "CopyObjectResult", written.version)
-    answer.headers.extend(new_version_headers(written.version_id))
-    answer.headers.extend(source_headers(found))
-    answer.headers.extend(store.expiry.of_object(bucket.properties, call.key, written.version))
-    return answer
+    write_result = await store_object(store, call, upload, notes)
+    assert write_result.version is not None
+    response = copied(call, "CopyObjectResult", write_result.version)
+    response.headers.extend(new_version_headers(write_result.version_id))
+    response.headers.extend(source_headers(source_read))
+    response.headers.extend(
+        store.expiry.of_object(bucket.properties, call.key, write_result.version)
+    )
+    return response
 
 
-def copied(call: S3Call, root: str, made: Version) -> Answer:
+def copied(call: S3Call, root_tag: str, version: Version) -> Answer:
     """Build the response to CopyObject or UploadPartCopy."""
     elements = [
-        element("LastModified", timestamp(wall_ms_of(made.stamp))),
-        element("ETag", f'"{etag_of(made.etag)}"'),
-        *checksum_elements(checksums_of(made)),
+        element("LastModified", timestamp(wall_ms_of(version.stamp))),
+        element("ETag", f'"{etag_of(version.etag)}"'),
+        *checksum_elements(checksums_of(version)),
     ]
-    answer = xml_answer(root, elements)
-    answer.headers.extend(encryption_headers(call, made))
-    return answer
+    response = xml_answer(root_tag, elements)
+    response.headers.extend(encryption_headers(call, version))
+    return response
 
 
 def checksum_elements(checksums: Mapping[str, str]) -> list[str]:
     elements = [element(f"Checksum{name.upper()}", value) for name, value in checksums.items()]
     types = {checksum_type(value) for value in checksums.values()}
-    return [*elements, *(element("ChecksumType", kind) for kind in types)]
+    return [*elements, *(element("ChecksumType", type_name) for type_name in types)]
 
 
 async def read_source(
     store: S3Store, call: S3Call, *, copies_tags: bool = False
 ) -> tuple[ReadResult, Version]:
     """Look up the source of a copy, authorize the whole copy, and check its preconditions."""
-    raw, mark, version_text = call.fields[_SOURCE].partition(b"?versionId=")
-    version_id = check_version_id(version_text.decode("latin-1")) if mark else ""
+    quoted_name, separator, raw_version_id = call.fields[_SOURCE].partition(b"?versionId=")
+    version_id = check_version_id(raw_version_id.decode("latin-1")) if separator else ""
     try:
-        found, version = await _find_source(store, call, (*_read_source_name(raw), version_id))
+        source_read, version = await _find_source(
+            store, call, (*_read_source_name(quoted_name), version_id)
+        )
     except (NoSuchFile, AccessDenied):
-        if b"+" not in raw:
+        if b"+" not in quoted_name:
             raise
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
-        spaced = _read_source_name(raw.replace(b"+", b" "))
-        found, version = await _find_source(store, call, (*spaced, version_id))
-    _authorize_copy(call, (found.bucket.name, found.key, version_id), version, copies_tags)
-    require_owner(call, found.bucket, "x-amz-source-expected-bucket-owner")
-    given = {name: call.header(header) for header, name in _CONDITIONS.items()}
+        name_with_spaces = _read_source_name(quoted_name.replace(b"+", b" "))
+        source_read, version = await _find_source(store, call, (*name_with_spaces, version_id))
+    _authorize_copy(
+        call, (source_read.bucket.name, source_read.key, version_id), version, copies_tags
+    )
+    require_owner(call, source_read.bucket, "x-amz-source-expected-bucket-owner")
+    conditions = {name: call.header(header) for header, name in _CONDITIONS.items()}
     for name in ("if_match", "if_none_match"):
-        given[name] = quote_tags(given[name])
-    seconds = wall_ms_of(version.stamp) // 1000
-    if evaluate(f'"{etag_of(version.etag)}"', seconds, **given) != "serve":
+        conditions[name] = quote_tags(conditions[name])
+    modified_s = wall_ms_of(version.stamp) // 1000
+    if evaluate(f'"{etag_of(version.etag)}"', modified_s, **conditions) != "serve":
         raise S3Error(412, "PreconditionFailed", "A condition on the source does not hold.")
-    return found, version
+    return source_read, version
 
 
 def _authorize_copy(call: S3Call, name: ObjectName, source: Version, copies_tags: bool) -> None:
@@ -151,9 +159,9 @@ def _source_arguments(call: S3Call, version_id: str) -> Arguments:
     return Arguments(version_id=version_id or None, customer_algorithm=algorithm)
 
 
-def _read_source_name(raw: bytes) -> tuple[str, str]:
+def _read_source_name(quoted_name: bytes) -> tuple[str, str]:
     """Parse `x-amz-copy-source` into a bucket and a key."""
-    bucket, _, key = decode_text(unquote_to_bytes(raw)).removeprefix("/").partition("/")
+    bucket, _, key = decode_text(unquote_to_bytes(quoted_name)).removeprefix("/").partition("/")
     if not bucket or not key:
         raise invalid_argument("x-amz-copy-source must be BUCKET/KEY.")
     return check_bucket(bucket), check_key(key)
@@ -171,52 +179,63 @@ async def _find_source(
         raise invalid_request("The source of a copy request may not be a delete marker.") from None
 
 
-def source_headers(found: ReadResult) -> Headers:
-    if not found.version_id:
+def source_headers(source_read: ReadResult) -> Headers:
+    if not source_read.version_id:
         return []
-    return [(b"X-Amz-Copy-Source-Version-Id", found.version_id.encode())]
+    return [(b"X-Amz-Copy-Source-Version-Id", source_read.version_id.encode())]
 
 
 async def _copied_upload(
     store: S3Store,
     call: S3Call,
-    found: ReadResult,
+    source_read: ReadResult,
     version: Version,
-    kind: str,
+    content_type: str,
     meta: dict[str, str],
-    key: bytes | None,
+    encryption_key: bytes | None,
 ) -> Upload:
-    """Build an upload from a version's content, encrypted with `key` unless that is None."""
+    """Build an upload from a version's content, encrypted if there is an `encryption_key`."""
     customer_key = check_customer_key(store, call, version, SOURCE)
     encryption = store.encryption
     checksums = checksums_of(version)
-    asked = call.header("x-amz-checksum-algorithm")
-    algorithm = next(iter(checksums), DEFAULT) if asked is None else read_algorithm(asked)
+    requested_algorithm = call.header("x-amz-checksum-algorithm")
+    algorithm = (
+        next(iter(checksums), DEFAULT)
+        if requested_algorithm is None
+        else read_algorithm(requested_algorithm)
+    )
     # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
-    is_encrypted_alike = key_kind(version) == kind_of(key)
-    if version.chunks and is_encrypted_alike and (asked is None or algorithm in checksums):
-        for name in (PARTS_META, *(CHECKSUM_META_PREFIX + each for each in checksums)):
+    has_same_encryption = key_kind(version) == kind_of(encryption_key)
+    if (
+        version.chunks
+        and has_same_encryption
+        and (requested_algorithm is None or algorithm in checksums)
+    ):
+        for name in (
+            PARTS_META,
+            *(CHECKSUM_META_PREFIX + checksum_name for checksum_name in checksums),
+        ):
             if name in version.meta:
                 meta[name] = version.meta[name]
-        if key is not None:
+        if encryption_key is not None:
             # Reuse the ciphertext, and only rewrap the content key.
             content_key = encryption.content_key(version, customer_key)
-            meta[KEY_META] = await encryption.wrap(content_key, key)
+            meta[KEY_META] = await encryption.wrap(content_key, encryption_key)
         etag = etag_of(version.etag)
         return Upload(
-            body=store.coordinator.contents.stored(found, version),
-            content_type=kind,
+            body=store.coordinator.contents.stored(source_read, version),
+            content_type=content_type,
             meta=meta,
             describe=lambda: {"etag": etag},
         )
-    pieces = store.coordinator.stream(found, version, 0, version.size, customer_key)
+    pieces = store.coordinator.stream(source_read, version, 0, version.size, customer_key)
     body = ObjectBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.in_thread)
     return Upload(
         body=body,
-        content_type=kind,
+        content_type=content_type,
         meta=meta,
-        key=key,
-        describe=partial(body.describe, key),
+        key=encryption_key,
+        describe=partial(body.describe, encryption_key),
     )
 
 

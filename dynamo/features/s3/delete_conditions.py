@@ -17,7 +17,7 @@ from dynamo.rest.conditional_requests import evaluate, has_tags, parse_date, quo
 
 HEADERS = (b"if-match", b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
 ELEMENTS = ("ETag", "Size", "LastModifiedTime")
-"""The XML equivalents of `HEADERS` in DeleteObjects."""
+"""The XML equivalents of `CONDITION_HEADERS` in DeleteObjects."""
 
 
 @attrs.frozen
@@ -36,33 +36,33 @@ class Expected:
         """True if the result reveals more about the object than its existence."""
         return has_tags(self.etags) or self.size is not None or self.modified_s is not None
 
-    def judge(self, current: Version | None) -> Refusal | None:
+    def judge(self, current_version: Version | None) -> Refusal | None:
         """Return why the precondition fails, or None if it holds."""
-        if current is None:
+        if current_version is None:
             return "differs" if self.etags is not None and not has_tags(self.etags) else "missing"
-        fits = (
-            evaluate(f'"{etag_of(current.etag)}"', None, if_match=self.etags) == "serve"
-            and self.size in (None, current.size)
-            and self.modified_s in (None, wall_ms_of(current.stamp) // 1000)
+        is_match = (
+            evaluate(f'"{etag_of(current_version.etag)}"', None, if_match=self.etags) == "serve"
+            and self.size in (None, current_version.size)
+            and self.modified_s in (None, wall_ms_of(current_version.stamp) // 1000)
         )
-        return None if fits else "differs"
+        return None if is_match else "differs"
 
 
 def expected_by_headers(call: S3Call) -> Expected | None:
     return _read(*(call.header(name.decode()) for name in HEADERS))
 
 
-def expected_by_element(asked: ElementTree.Element) -> Expected | None:
-    return _read(*(child_text(asked, name) for name in ELEMENTS))
+def expected_by_element(object_element: ElementTree.Element) -> Expected | None:
+    return _read(*(child_text(object_element, name) for name in ELEMENTS))
 
 
-def _read(etags: str | None, size: str | None, modified: str | None) -> Expected | None:
-    if etags is None and size is None and modified is None:
+def _read(etags: str | None, size: str | None, modified_time: str | None) -> Expected | None:
+    if etags is None and size is None and modified_time is None:
         return None
     return Expected(
         quote_tags(etags),
         None if size is None else _read_size(size.strip()),
-        None if modified is None else _read_time(modified),
+        None if modified_time is None else _read_time(modified_time),
     )
 
 

@@ -59,12 +59,14 @@ class Deleted:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or a version. Deleting a missing one succeeds."""
     call.access.require("write", call.bucket, call.key)
-    expected = expected_by_headers(call)
+    precondition = expected_by_headers(call)
     bypass = store.locks.may_bypass(call)
     with call.request.deleting(call.bucket, call.key, call.version_id):
-        done = await _Deletion(store, call, call.key, call.version_id, expected, bypass).run()
-    headers = version_headers(done.marker_id or done.version_id)
-    if done.marker_id:
+        deletion = await _Deletion(
+            store, call, call.key, call.version_id, precondition, bypass
+        ).run()
+    headers = version_headers(deletion.marker_id or deletion.version_id)
+    if deletion.marker_id:
         headers.append((b"X-Amz-Delete-Marker", b"true"))
     return Answer(204, headers)
 
@@ -88,28 +90,28 @@ class _Deletion:
         return await (self._delete_version() if self.version_id else self._delete_object())
 
     async def _delete_object(self) -> Deleted:
-        expected = self.expected
+        precondition = self.expected
         guard = self.call.access.guard_of(self.call.bucket, self.key)
-        condition = with_guard(None if expected is None else expected.judge, guard)
+        condition = with_guard(None if precondition is None else precondition.judge, guard)
         try:
-            written = await self._write(self.call.request.has_client_left, condition)
+            write_result = await self._write(self.call.request.has_client_left, condition)
         except Replaced:  # An earlier attempt succeeded, and the object was rewritten since.
             return Deleted()
         except NoSuchFile:
-            if expected is None or expected.etags is not None:
+            if precondition is None or precondition.etags is not None:
                 raise
             # As on AWS, size and time preconditions pass if the object is missing.
             if any(map(is_delete_marker, (await self._read()).record.versions)):
                 raise _not_as_expected() from None
             return Deleted()
-        return Deleted(marker_id=written.version_id)
+        return Deleted(marker_id=write_result.version_id)
 
     async def _delete_version(self) -> Deleted:
         """Permanently delete a version. It is immutable, so a read can check preconditions."""
         call = self.call
         coordinator = self.store.coordinator
-        expected = self.expected
-        if expected is not None and self._is_replaceable(call.known_bucket.properties):
+        precondition = self.expected
+        if precondition is not None and self._is_replaceable(call.known_bucket.properties):
             raise not_implemented(
                 "A conditional delete cannot target the null version, which writes can replace. "
                 "Omit the version ID."
@@ -117,37 +119,37 @@ class _Deletion:
         attempt = read_attempt(call.request)
         client_left = require_recent_read(coordinator.clock, call.request.has_client_left)
         try:
-            found = await self._find_version()
+            read_result = await self._find_version()
         except QuorumNotMet:
             # The version may be permanently unreadable. Delete it unless it could be locked.
-            if expected or can_lock((await coordinator.find_bucket(call.bucket)).properties):
+            if precondition or can_lock((await coordinator.find_bucket(call.bucket)).properties):
                 raise
             with suppress(Replaced):  # As in `_delete_object`.
                 await self._write(call.request.has_client_left)
             return Deleted(self.version_id)
-        live = next(iter(found.record.siblings()), None)
-        if live is None:
+        version = next(iter(read_result.record.siblings()), None)
+        if version is None:
             return Deleted(self.version_id)
-        if expected is not None and (is_delete_marker(live) or expected.judge(live)):
+        if precondition is not None and (is_delete_marker(version) or precondition.judge(version)):
             raise _not_as_expected()
-        self.store.locks.require_unlocked(live, bypass=self.bypass)
+        self.store.locks.require_unlocked(version, bypass=self.bypass)
         with suppress(Replaced):
-            if expected is None and self._is_replaceable(found.bucket.properties):
+            if precondition is None and self._is_replaceable(read_result.bucket.properties):
                 # The null version cannot be locked here, but can be overwritten. A delayed attempt
                 # of this request must not delete its replacement.
                 await self._write(client_left)
             else:
                 await remove_version(
                     coordinator,
-                    found,
-                    live,
+                    read_result,
+                    version,
                     options=STRICT,
                     attempt=attempt,
                     client_left=client_left,
                 )
-        if is_delete_marker(live):
+        if is_delete_marker(version):
             return Deleted(self.version_id, self.version_id)
-        if can_lock(found.bucket.properties):
+        if can_lock(read_result.bucket.properties):
             await self._require_gone()
         return Deleted(self.version_id)
 
@@ -157,18 +159,24 @@ class _Deletion:
         A listing can show an in-flight or failed write that reached one owner. If the delete missed
         that version, it would reappear.
         """
-        found = await self._read()
-        owners = self.store.coordinator.replicas.quorum_for(found.bucket, STRICT, "read").n
-        if found.record.has_history() or self.version_id == NULL or len(found.replicas) >= owners:
-            return found
-        return await self._read(replace(STRICT, r=owners))
+        read_result = await self._read()
+        owner_count = self.store.coordinator.replicas.quorum_for(
+            read_result.bucket, STRICT, "read"
+        ).n
+        if (
+            read_result.record.has_history()
+            or self.version_id == NULL
+            or len(read_result.replicas) >= owner_count
+        ):
+            return read_result
+        return await self._read(replace(STRICT, r=owner_count))
 
     async def _require_gone(self) -> None:
         """Raise `S3Error` if a concurrent lock change prevented the deletion."""
         for version in (await self._read()).record.siblings():
             self.store.locks.require_unlocked(version, bypass=self.bypass)
-            why = "The lock of this version was changed meanwhile. Try again."
-            raise S3Error(409, "OperationAborted", why)
+            message = "The lock of this version was changed meanwhile. Try again."
+            raise S3Error(409, "OperationAborted", message)
 
     def _is_replaceable(self, properties: BucketProperties) -> bool:
         """Return True if the target is the null version and a write could overwrite it."""
@@ -204,69 +212,71 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
     If any delete misses its quorum, the whole request fails after the others finish. Clients then
     retry, whereas many ignore errors inside a 200 response.
     """
-    data = await read_document(store, call, _DELETE_BYTES_MAX, needs_digest=True)
-    root = parse(data, "Delete", call)
-    asked = root.findall("Object")
-    if not 0 < len(asked) <= DELETE_MAX:
+    body = await read_document(store, call, _DELETE_BYTES_MAX, needs_digest=True)
+    root = parse(body, "Delete", call)
+    object_elements = root.findall("Object")
+    if not 0 < len(object_elements) <= DELETE_MAX:
         raise malformed_xml(f"Name 1 to {DELETE_MAX} objects to delete.")
-    for each in asked:
-        if not child_text(each, "Key"):
+    for object_element in object_elements:
+        if not child_text(object_element, "Key"):
             raise malformed_xml("Each Object needs a Key.")
     await store.coordinator.find_bucket(call.bucket)
     is_quiet = (child_text(root, "Quiet") or "").lower() == "true"
     bypass = store.locks.may_bypass(call)
-    missed: list[Exception] = []
+    retryable_errors: list[Exception] = []
     elements = await results_in_batches(
-        _delete_one(store, call, each, is_quiet, bypass, missed) for each in asked
+        _delete_one(store, call, object_element, is_quiet, bypass, retryable_errors)
+        for object_element in object_elements
     )
-    if missed:
-        raise missed[0]
+    if retryable_errors:
+        raise retryable_errors[0]
     return xml_answer("DeleteResult", elements)
 
 
 async def _delete_one(
     store: S3Store,
     call: S3Call,
-    asked: ElementTree.Element,
+    object_element: ElementTree.Element,
     is_quiet: bool,
     bypass: bool,
-    missed: list[Exception],
+    retryable_errors: list[Exception],
 ) -> str:
-    """Delete one object and return its result element. Add retryable errors to `missed`."""
-    key = child_text(asked, "Key") or ""
-    named = child_text(asked, "VersionId")
-    version_id = named or ""
+    """Delete one object and return its result element. Append to `retryable_errors`."""
+    key = child_text(object_element, "Key") or ""
+    requested_version = child_text(object_element, "VersionId")
+    version_id = requested_version or ""
     elements = [element("Key", key)]
-    if named is not None:
+    if requested_version is not None:
         elements.append(element("VersionId", version_id))
     try:
         with call.request.deleting(call.bucket, key, version_id):
             action = "DeleteObjectVersion" if version_id else "DeleteObject"
             await call.access.load_file_owner(call.bucket, check_object_key(key))
-            etags = normalize_etags((child_text(asked, "ETag") or "").encode())
+            etags = normalize_etags((child_text(object_element, "ETag") or "").encode())
             arguments = Arguments(version_id=version_id or None, if_match=etags)
             call.access.require(action, call.bucket, key, None, arguments)
             if bypass:
                 call.access.require("BypassGovernanceRetention", call.bucket, key, None, arguments)
-            if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
+            # An empty id does not mean "no id".
+            if requested_version is not None and not is_id(version_id):
                 raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-            done = await _Deletion(
-                store, call, key, version_id, expected_by_element(asked), bypass
+            deletion = await _Deletion(
+                store, call, key, version_id, expected_by_element(object_element), bypass
             ).run()
     except Exception as error:
         status, code = code_of(error)
         if code == "NoSuchBucket" or status == 500:
             raise
         if status in (503, 507):
-            missed.append(error)
+            retryable_errors.append(error)
         return element(
             "Error", None, *elements, element("Code", code), element("Message", str(error))
         )
     if is_quiet:
         return ""
-    if done.marker_id:
+    if deletion.marker_id:
         elements += [
             element("DeleteMarker", True),
-            element("DeleteMarkerVersionId", done.marker_id),
+            element("DeleteMarkerVersionId", deletion.marker_id),
         ]
     return element("Deleted", None, *elements)

@@ -46,42 +46,44 @@ class ObjectBody(CheckedBody):
     """A verified body stream that also computes the object's ETag and checksums."""
 
     def __init__(
-        self, source: ByteSource, sent: SentDigests, algorithm: str | None, in_thread: Run
+        self, source: ByteSource, digests: SentDigests, algorithm: str | None, in_thread: Run
     ) -> None:
         """`algorithm` selects a checksum to compute even if the client sent none."""
-        self._sent = sent
-        self._stored = sorted(filter(None, {*sent.checksums, sent.announced, algorithm}))
+        self._sent = digests
+        self._stored = sorted(filter(None, {*digests.checksums, digests.announced, algorithm}))
         checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
         for name in self._stored:
             checksums[name] = new_checksum(name)
-        super().__init__(source, sent.claims, checksums, in_thread)
+        super().__init__(source, digests.claims, checksums, in_thread)
 
     def claims(self) -> Iterator[Claim]:
         yield from self._claims
-        for name, text in (*self._sent.checksums.items(), *self._read_trailer()):
-            digest = decode_digest(text, SIZES[name]) or b""
+        for algorithm, checksum in (*self._sent.checksums.items(), *self._read_trailer()):
+            digest = decode_digest(checksum, SIZES[algorithm]) or b""
             # Require canonical base64. Python's decoder also accepts other forms.
-            yield Claim(name, digest if encoded(digest) == text else b"", _wrong_checksum)
+            yield Claim(algorithm, digest if encoded(digest) == checksum else b"", _wrong_checksum)
 
     def _read_trailer(self) -> list[tuple[str, str]]:
         """Return the trailing checksum, if any. Raise `S3Error` unless it matches
         `x-amz-trailer`."""
-        announced = self._sent.announced
+        trailer_algorithm = self._sent.announced
         trailers = self._source.trailers if isinstance(self._source, FramedBody) else {}
-        if not trailers and (announced is None or announced in self._sent.checksums):
+        if not trailers and (
+            trailer_algorithm is None or trailer_algorithm in self._sent.checksums
+        ):
             # AWS's SDK for Java announces a trailer, but can send the checksum as a header instead.
             return []
         if not trailers:
             raise S3Error(
                 400, "MalformedTrailerError", "The declared trailing checksum is missing."
             )
-        if announced is None or trailers.keys() != {HEADER + announced}:
+        if trailer_algorithm is None or trailers.keys() != {HEADER + trailer_algorithm}:
             raise S3Error(
                 400,
                 "MalformedTrailerError",
                 "The trailers do not match x-amz-trailer. Nothing was stored.",
             )
-        return [(announced, trailers[HEADER + announced])]
+        return [(trailer_algorithm, trailers[HEADER + trailer_algorithm])]
 
     def describe(self, key: bytes | None) -> dict[str, str]:
         """Return the ETag and checksums of the fully read body, for `Upload.describe`.
@@ -90,10 +92,10 @@ class ObjectBody(CheckedBody):
         about the content. AWS does not use the MD5 there either.
         """
         md5 = self._running["md5"].digest()
-        described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
+        meta = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
         for name in self._stored:
-            described[CHECKSUM_META_PREFIX + name] = encoded(self._running[name].digest())
-        return described
+            meta[CHECKSUM_META_PREFIX + name] = encoded(self._running[name].digest())
+        return meta
 
 
 def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
@@ -101,15 +103,18 @@ def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
     if not has_checksum:
         return SentDigests(_claims(call))
     checksums = claimed_checksums(call.fields)
-    announced = _announced(call)
-    named = call.header("x-amz-sdk-checksum-algorithm")
-    if named is not None and read_algorithm(named) not in {*checksums, announced}:
+    trailer_algorithm = _announced(call)
+    sdk_algorithm = call.header("x-amz-sdk-checksum-algorithm")
+    if sdk_algorithm is not None and read_algorithm(sdk_algorithm) not in {
+        *checksums,
+        trailer_algorithm,
+    }:
         raise S3Error(
             400,
             "BadDigest" if checksums else "InvalidRequest",
-            f"The request names the checksum algorithm {named}, but has no such checksum.",
+            f"The request names the checksum algorithm {sdk_algorithm}, but has no such checksum.",
         )
-    return SentDigests(_claims(call), checksums, announced)
+    return SentDigests(_claims(call), checksums, trailer_algorithm)
 
 
 def _announced(call: S3Call) -> str | None:
@@ -126,15 +131,15 @@ def _announced(call: S3Call) -> str | None:
 def _claims(call: S3Call) -> list[Claim]:
     """Return the digests in Content-MD5 and in the signature."""
     claims = []
-    text = call.header("content-md5")
-    if text is not None:
-        md5 = decode_digest(text, _MD5_BYTES)
+    content_md5 = call.header("content-md5")
+    if content_md5 is not None:
+        md5 = decode_digest(content_md5, _MD5_BYTES)
         if md5 is None:
             raise S3Error(400, "InvalidDigest", "Content-MD5 is not an MD5 digest in base64.")
         claims.append(Claim("md5", md5, _wrong_md5))
-    signed = call.fields.get(b"x-amz-content-sha256", b"")
-    if _SHA256.fullmatch(signed):
-        claims.append(Claim("sha256", bytes.fromhex(signed.decode()), _not_signed))
+    payload_hash = call.fields.get(b"x-amz-content-sha256", b"")
+    if _SHA256.fullmatch(payload_hash):
+        claims.append(Claim("sha256", bytes.fromhex(payload_hash.decode()), _not_signed))
     return claims
 
 
@@ -144,15 +149,15 @@ def _wrong_digest(name: str) -> S3Error:
     )
 
 
-def _wrong_checksum(claim: Claim, found: bytes) -> S3Error:
+def _wrong_checksum(claim: Claim, actual_digest: bytes) -> S3Error:
     return _wrong_digest(claim.algorithm.upper())
 
 
-def _wrong_md5(claim: Claim, found: bytes) -> S3Error:
+def _wrong_md5(claim: Claim, actual_digest: bytes) -> S3Error:
     return _wrong_digest("Content-MD5")
 
 
-def _not_signed(claim: Claim, found: bytes) -> S3Error:
+def _not_signed(claim: Claim, actual_digest: bytes) -> S3Error:
     return S3Error(
         400, "XAmzContentSHA256Mismatch", "The SHA-256 of the body is not the one that was signed."
     )

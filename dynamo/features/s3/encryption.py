@@ -28,15 +28,15 @@ def read_key(call: S3Call) -> bytes | None:
     if not call.has_headers(_ANY):
         return None
     customer_key = read_customer_key(call)
-    chosen = call.header(HEADER)
-    if chosen is None:
+    algorithm = call.header(HEADER)
+    if algorithm is None:
         _reject_kms_settings(call)
         return customer_key
     if customer_key is not None:
         raise invalid_argument("A customer key cannot be combined with another kind of encryption.")
-    if chosen.startswith("aws:"):
-        raise not_implemented(f"Encryption by {chosen} (SSE-KMS) is not supported.")
-    if chosen != _ALGORITHM:
+    if algorithm.startswith("aws:"):
+        raise not_implemented(f"Encryption by {algorithm} (SSE-KMS) is not supported.")
+    if algorithm != _ALGORITHM:
         raise invalid_argument(f"{HEADER} must be {_ALGORITHM}.")
     _reject_kms_settings(call)
     return CLUSTER_KEY
@@ -46,7 +46,7 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
     """Return the key that a client sent in the headers that begin with `prefix`, or None."""
     if not call.has_headers(prefix.encode()):
         return None
-    algorithm, text, digest = (
+    algorithm, encoded_key, digest = (
         call.header(prefix + name) for name in ("algorithm", "key", "key-md5")
     )
     if not (call.request.is_private() or call.request.source.is_secure):
@@ -59,12 +59,12 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
         raise S3Error(
             400, "InvalidEncryptionAlgorithmError", f"The algorithm must be {_ALGORITHM}."
         )
-    if text is None:
+    if encoded_key is None:
         raise invalid_argument(_INCOMPLETE.format("an appropriate secret key", prefix + "key"))
     if digest is None:
         raise invalid_argument(_INCOMPLETE.format("the MD5 of the secret key", prefix + "key-MD5"))
     try:
-        key = base64.b64decode(text, validate=True)
+        key = base64.b64decode(encoded_key, validate=True)
     except (binascii.Error, ValueError):
         key = b""
     if len(key) != CONTENT_KEY_BYTES:
@@ -89,10 +89,10 @@ def check_customer_key(
 
 
 def encryption_headers(call: S3Call, version: Version) -> Headers:
-    kind = key_kind(version)
-    if kind is None:
+    key_type = key_kind(version)
+    if key_type is None:
         return []
-    if kind == "cluster":
+    if key_type == "cluster":
         return [(b"X-Amz-Server-Side-Encryption", _ALGORITHM.encode())]
     digest = call.fields.get(f"{CUSTOMER}key-md5".encode())
     if digest is None:

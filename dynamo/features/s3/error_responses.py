@@ -52,8 +52,8 @@ def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
     elif isinstance(error, NoSuchFile):
         details = {"Key": error.key}
     elif isinstance(error, RangeNotSatisfiable):
-        asked = fields.get(b"range", b"").decode("latin-1")
-        details = {"RangeRequested": asked, "ActualObjectSize": str(error.size)}
+        requested_range = fields.get(b"range", b"").decode("latin-1")
+        details = {"RangeRequested": requested_range, "ActualObjectSize": str(error.size)}
     elif isinstance(error, PreconditionFailed):
         details = {"Condition": "If-Match" if b"if-match" in fields else "If-Unmodified-Since"}
     elif isinstance(error, WrongSignature):
@@ -61,4 +61,4 @@ def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
     else:
         return ""
     # XML cannot contain most characters that are not printable.
-    return "".join(element(k, v) for k, v in details.items() if v.isprintable())
+    return "".join(element(name, value) for name, value in details.items() if value.isprintable())

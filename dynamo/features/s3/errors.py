@@ -127,7 +127,7 @@ def code_of(error: BaseException) -> tuple[int, str]:
         return 400, "EntityTooLarge"
     if isinstance(error, CallersFault) and status == 507:
         return 403, "QuotaExceeded"  # Clients would retry a 5xx status.
-    for kind in type(error).__mro__:
-        if kind in _CODES:
-            return status, _CODES[kind]
+    for error_class in type(error).__mro__:
+        if error_class in _CODES:
+            return status, _CODES[error_class]
     return status, "InvalidRequest" if status < 500 else "InternalError"

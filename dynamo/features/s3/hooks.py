@@ -44,7 +44,7 @@ class ExpiryHooks(Protocol):
     def of_object(self, properties: BucketProperties, key: str, version: Version) -> Headers:
         """Return the `x-amz-expiration` header for an object's current version."""
 
-    def of_upload(self, properties: BucketProperties, key: str, begun_ms: int) -> Headers:
+    def of_upload(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
         """Return the `x-amz-abort-*` headers for a multipart upload."""
 
 

@@ -24,30 +24,32 @@ MinIO's Python client treats every 200 as success."""
 
 async def respond_with_keepalive(
     request: Request,
-    work: Awaitable[Answer | None],
-    describe: Callable[[Exception], Answer],
+    pending_response: Awaitable[Answer | None],
+    render_error: Callable[[Exception], Answer],
 ) -> Answer | None:
-    """Await `work` while sending keepalives. Return its response, or None if already streamed.
+    """Await a response while sending keepalives. Return it, or None if already streamed.
 
-    `describe` converts an exception into a response.
+    `render_error` converts an exception into a response.
     """
     if request.head.http10:
-        return await work  # HTTP/1.0 has no chunked encoding.
-    beat = _Keepalive(request)
-    timer = Repeater(request.site.reactor, beat.send)
+        return await pending_response  # HTTP/1.0 has no chunked encoding.
+    keepalive = _Keepalive(request)
+    timer = Repeater(request.site.reactor, keepalive.send)
     timer.wake(KEEPALIVE_S)
     try:
-        answer = await work
+        response = await pending_response
     except Exception as error:
-        if not beat.has_begun or isinstance(error, CancelledError):
+        if not keepalive.has_begun or isinstance(error, CancelledError):
             raise
-        answer = describe(error)
+        response = render_error(error)
     finally:
         timer.stop()
-    if not beat.has_begun or answer is None:
-        return answer
-    rest = answer.body.removeprefix(DECLARATION) if beat.has_declared else answer.body
-    await request.send((_chunk(rest) if rest else b"") + _chunk(b""))
+    if not keepalive.has_begun or response is None:
+        return response
+    unsent_body = (
+        response.body.removeprefix(DECLARATION) if keepalive.has_declared else response.body
+    )
+    await request.send((_chunk(unsent_body) if unsent_body else b"") + _chunk(b""))
     return None
 
 

@@ -41,14 +41,14 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
     encode = name_encoder(call)
     limit = call.number("max-keys", KEYS_MAX, KEYS_MAX)
     is_v2 = query.get("list-type") == "2"
-    start = _start_of_v2(call) if is_v2 else _start_of_v1(call)
+    start_after = _start_of_v2(call) if is_v2 else _start_of_v1(call)
     page = Page(objects=(), prefixes=(), next=None)
     if limit:
         page = await store.coordinator.list(
             call.bucket,
             prefix=prefix,
             delimiter=delimiter,
-            start_after=start,
+            start_after=start_after,
             limit=limit,
             options=STRICT,
             bounded=True,
@@ -60,14 +60,14 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
         *form_elements(call, encode, page.next is not None),
     ]
     elements += _fields_of_v2(call, page, encode) if is_v2 else _fields_of_v1(call, page, encode)
-    owner_of = owners_in(store, call.known_bucket)
-    shows_owner = call.is_true("fetch-owner") or not is_v2
-    shows_metadata = call.is_true("metadata")
-    for listed in page.objects:
-        optional = owner_of(listed.notes) if shows_owner else ""
-        if shows_metadata:
-            optional += metadata_elements(call, listed.key, listed)
-        elements.append(_entry(listed, encode(listed.key), optional))
+    render_owner = owners_in(store, call.known_bucket)
+    include_owner = call.is_true("fetch-owner") or not is_v2
+    include_metadata = call.is_true("metadata")
+    for entry in page.objects:
+        extra_elements = render_owner(entry.notes) if include_owner else ""
+        if include_metadata:
+            extra_elements += metadata_elements(call, entry.key, entry)
+        elements.append(_entry(entry, encode(entry.key), extra_elements))
     elements += group_elements(page.prefixes, encode)
     return xml_answer("ListBucketResult", elements)
 
@@ -111,11 +111,11 @@ def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:
 
 def name_encoder(call: S3Call) -> Encoder:
     """Return the key encoder selected by `encoding-type`."""
-    kind = call.query.get("encoding-type")
-    if kind not in (None, "url"):
+    encoding_type = call.query.get("encoding-type")
+    if encoding_type not in (None, "url"):
         raise invalid_argument("encoding-type must be url.")
     # A space becomes %20, because not all clients read a plus as a space.
-    return Name if kind is None else lambda name: quote(name, safe="/-_.~*")
+    return Name if encoding_type is None else lambda name: quote(name, safe="/-_.~*")
 
 
 def encode_token(key: str) -> str:
@@ -143,26 +143,26 @@ def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str
     return elements
 
 
-def group_elements(groups: Iterable[str], encode: Encoder) -> list[str]:
-    names = (text(encode(each)) for each in groups)
+def group_elements(prefixes: Iterable[str], encode: Encoder) -> list[str]:
+    names = (text(encode(prefix)) for prefix in prefixes)
     return [f"<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>" for name in names]
 
 
 def checksum_kinds(meta: Mapping[str, str]) -> str:
     """Return an object's ChecksumAlgorithm and ChecksumType elements."""
-    kinds = ""
-    for mark in meta:
-        if mark.startswith(CHECKSUM_META_PREFIX):
-            algorithm = mark.removeprefix(CHECKSUM_META_PREFIX).upper()
-            kinds += f"<ChecksumAlgorithm>{algorithm}</ChecksumAlgorithm>"
-            kinds += f"<ChecksumType>{checksum_type(meta[mark])}</ChecksumType>"
-    return kinds
+    elements = ""
+    for name in meta:
+        if name.startswith(CHECKSUM_META_PREFIX):
+            algorithm = name.removeprefix(CHECKSUM_META_PREFIX).upper()
+            elements += f"<ChecksumAlgorithm>{algorithm}</ChecksumAlgorithm>"
+            elements += f"<ChecksumType>{checksum_type(meta[name])}</ChecksumType>"
+    return elements
 
 
-def _entry(listed: ListEntry, name: str, optional: str) -> str:
+def _entry(entry: ListEntry, name: str, extra_elements: str) -> str:
     return (
         f"<Contents><Key>{text(name)}</Key>"
-        f"<LastModified>{timestamp(listed.modified_ms)}</LastModified>"
-        f"<ETag>&quot;{etag_of(listed.etag)}&quot;</ETag>{checksum_kinds(listed.meta)}<Size>{listed.size}</Size>"
-        f"<StorageClass>{storage_class_of(listed.meta)}</StorageClass>{optional}</Contents>"
+        f"<LastModified>{timestamp(entry.modified_ms)}</LastModified>"
+        f"<ETag>&quot;{etag_of(entry.etag)}&quot;</ETag>{checksum_kinds(entry.meta)}<Size>{entry.size}</Size>"
+        f"<StorageClass>{storage_class_of(entry.meta)}</StorageClass>{extra_elements}</Contents>"
     )

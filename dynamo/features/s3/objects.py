@@ -74,19 +74,19 @@ async def put(store: S3Store, call: S3Call) -> Answer:
         upload = replace(upload, meta={**upload.meta, **store.events.meta_of_origin(call, None)})
     bucket = call.known_bucket
     notes = read_upload_attributes(store, call, bucket)
-    written = await store_object(store, call, upload, notes)
-    assert written.version is not None
-    headers = written_headers(call, written.version)
-    headers += store.expiry.of_object(bucket.properties, call.key, written.version)
-    return Answer(200, headers + new_version_headers(written.version_id))
+    write_result = await store_object(store, call, upload, notes)
+    assert write_result.version is not None
+    headers = written_headers(call, write_result.version)
+    headers += store.expiry.of_object(bucket.properties, call.key, write_result.version)
+    return Answer(200, headers + new_version_headers(write_result.version_id))
 
 
-def written_headers(call: S3Call, made: Version) -> Headers:
+def written_headers(call: S3Call, version: Version) -> Headers:
     """Return the ETag, checksum and encryption headers of a write response."""
     return [
-        (b"ETag", b'"%s"' % etag_of(made.etag).encode()),
-        *checksum_headers(made),
-        *encryption_headers(call, made),
+        (b"ETag", b'"%s"' % etag_of(version.etag).encode()),
+        *checksum_headers(version),
+        *encryption_headers(call, version),
     ]
 
 
@@ -100,53 +100,55 @@ async def get(store: S3Store, call: S3Call) -> Answer | None:
             value = quote_tags(call.fields[name].decode("latin-1"))
             call.request.head.fields[name] = (value or "").encode("latin-1")
 
-    async def look() -> Answer | None:
-        found, version = await find_allowed(store, call, brief=True)
-        return await _serve(store, call, found, version)
+    async def read_and_serve() -> Answer | None:
+        read_result, version = await find_allowed(store, call, brief=True)
+        return await _serve(store, call, read_result, version)
 
-    return await serve_despite_replacement(look)
+    return await serve_despite_replacement(read_and_serve)
 
 
 async def _serve(
-    store: S3Store, call: S3Call, found: ReadResult, version: Version
+    store: S3Store, call: S3Call, read_result: ReadResult, version: Version
 ) -> Answer | None:
     reject_sse_on_read(call)
     customer_key = check_customer_key(store, call, version)
-    part = None
+    part_range = None
     wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
-    stored = meta_headers(version, META)
-    stored += encryption_headers(call, version) + redirect_headers(version)
-    stored += version_headers(found.version_id) + storage_class_headers(version.meta)
+    headers = meta_headers(version, META)
+    headers += encryption_headers(call, version) + redirect_headers(version)
+    headers += version_headers(read_result.version_id) + storage_class_headers(version.meta)
     if version.notes:
-        stored += tagging_headers(version) + store.locks.headers_of(version)
+        headers += tagging_headers(version) + store.locks.headers_of(version)
     if not call.version_id:
-        stored += store.expiry.of_object(found.bucket.properties, call.key, version)
+        headers += store.expiry.of_object(read_result.bucket.properties, call.key, version)
     if "partNumber" in call.query:
-        part, its_checksum = await _find_part(store, call, found, version)
-        if its_checksum and checksums:
-            checksums[0] = checksums[0][0], its_checksum.encode()
+        part_range, part_checksum = await _find_part(store, call, read_result, version)
+        if part_checksum and checksums:
+            checksums[0] = checksums[0][0], part_checksum.encode()
         if PARTS_META in version.meta:
             count = parts_count(version.meta[PARTS_META])
-            stored.append((b"X-Amz-Mp-Parts-Count", b"%d" % count))
-    stored += checksums
-    kind = version.content_type or DEFAULT_TYPE
+            headers.append((b"X-Amz-Mp-Parts-Count", b"%d" % count))
+    headers += checksums
+    content_type = version.content_type or DEFAULT_TYPE
     if not _OVERRIDING.isdisjoint(call.query):
-        stored, kind = _override(call, stored, kind)
-    shown = Presentation(
+        headers, content_type = _override(call, headers, content_type)
+    overrides = Presentation(
         etag=etag_of(version.etag),
-        stored=stored,
-        part=part,
+        stored=headers,
+        part=part_range,
         head_has_ranges=True,
         customer_key=customer_key,
         # A virtual-hosted bucket is its own origin, so its scripts are already isolated.
         is_sandboxed=not call.host_bucket,
     )
-    return await serve_version(call.request, store.coordinator, found, version, kind, [], shown)
+    return await serve_version(
+        call.request, store.coordinator, read_result, version, content_type, [], overrides
+    )
 
 
 async def _find_part(
-    store: S3Store, call: S3Call, found: ReadResult, version: Version
+    store: S3Store, call: S3Call, read_result: ReadResult, version: Version
 ) -> tuple[tuple[int, int], str]:
     """Return the half-open byte range and the checksum for `partNumber`.
 
@@ -154,33 +156,35 @@ async def _find_part(
     """
     if b"range" in call.fields:
         raise invalid_request("Send either a Range or a partNumber, not both.")
-    wanted = call.number("partNumber", 0, 10**6)
-    if wanted < 1:
+    part_number = call.number("partNumber", 0, 10**6)
+    if part_number < 1:
         raise invalid_argument("partNumber must be 1 or more.")
     try:
-        parts = await store.coordinator.contents.parts(found, version) or [Part(1, version.size)]
+        parts = await store.coordinator.contents.parts(read_result, version) or [
+            Part(1, version.size)
+        ]
     except MissingChunks as error:
         raise ObjectReplaced(error.digests) from error
     start = 0
     for part in parts:
-        if part.number == wanted:
+        if part.number == part_number:
             return (start, start + part.size), base64.b64encode(part.checksum).decode()
         start += part.size
-    raise S3Error(416, "InvalidPartNumber", f"The object has no part {wanted}.")
+    raise S3Error(416, "InvalidPartNumber", f"The object has no part {part_number}.")
 
 
-def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
+def _override(call: S3Call, stored_headers: Headers, content_type: str) -> tuple[Headers, str]:
     """Apply the `response-*` query parameters to the headers and the content type.
 
     Anonymous requests are rejected, so that a crafted URL cannot disguise a public object.
     """
     if call.access.is_limited and not call.access.key_id:
         raise invalid_request("Only a signed request can override response headers.")
-    headers = dict(stored)
+    headers = dict(stored_headers)
     for parameter, name in _OVERRIDES.items():
         if parameter in call.query:
             headers[name] = header_value(call.query[parameter])
-    return list(headers.items()), call.query.get(_CONTENT_TYPE) or kind
+    return list(headers.items()), call.query.get(_CONTENT_TYPE) or content_type
 
 
 def checksum_headers(version: Version) -> Headers:

@@ -43,6 +43,6 @@ def name_operation(request: str, action: str) -> str:
     """Return the name of the operation for a `request` such as `GET /bucket/key?tagging`."""
     method = request.partition(" ")[0]
     sub_resources = request.partition("?")[2]
-    thing = _OF_SETTINGS.get(sub_resources) or re.sub("^(Get|Put|Head|Delete)", "", action)
-    is_named = thing == action
-    return _NAMES.get(request) or (action if is_named else method.capitalize() + thing)
+    resource = _OF_SETTINGS.get(sub_resources) or re.sub("^(Get|Put|Head|Delete)", "", action)
+    has_own_verb = resource == action
+    return _NAMES.get(request) or (action if has_own_verb else method.capitalize() + resource)

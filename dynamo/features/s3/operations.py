@@ -59,21 +59,21 @@ class Operations(list[S3Operation]):
         method, _, target = request.partition(" ")
         path, _, sub_resources = target.partition("?")
 
-        def declare(handler: H) -> H:
+        def register(handler: H) -> H:
             name = name_operation(request, action)
             self.append(
                 S3Operation(handler, method, path, sub_resources, action, takes_version, name)
             )
             return handler
 
-        return declare
+        return register
 
 
 class OperationTable:
     def __init__(self, operations: Iterable[S3Operation]) -> None:
         self._by_route = {(op.method, op.path, op.sub_resources): op for op in operations}
-        declared = (name for *_, names in self._by_route for name in names.split("&") if name)
-        self._sub_resources = frozenset((*declared, *_UNSUPPORTED, "versionId"))
+        declared_names = (name for *_, names in self._by_route for name in names.split("&") if name)
+        self._sub_resources = frozenset((*declared_names, *_UNSUPPORTED, "versionId"))
 
     def sub_resources_of(self, call: S3Call) -> list[str]:
         """Return a request's subresources and `versionId`, sorted by name.
@@ -82,29 +82,33 @@ class OperationTable:
         rejected, instead of modifying the object or bucket itself.
         """
         query = call.query
-        found = set(self._sub_resources.intersection(query))
+        sub_resources = set(self._sub_resources.intersection(query))
         if _EVENTS in query and not call.key:
-            found.add(_EVENTS)
+            sub_resources.add(_EVENTS)
         if call.method not in ("GET", "HEAD") and not all(query.values()):
-            found.update(n for n in query if not (query[n] or _NO_SUB_RESOURCE.fullmatch(n)))
-        return sorted(found)
+            sub_resources.update(
+                name for name in query if not (query[name] or _NO_SUB_RESOURCE.fullmatch(name))
+            )
+        return sorted(sub_resources)
 
-    def find(self, call: S3Call, chosen: list[str]) -> S3Operation:
-        """Return the operation of a call whose sub-resources are `chosen`.
+    def find(self, call: S3Call, sub_resources: list[str]) -> S3Operation:
+        """Return the operation that a call selects with its `sub_resources`.
 
         Raise `S3Error` with status 405 or 501 if there is none.
         """
         path = "/bucket/key" if call.key else "/bucket" if call.bucket else "/"
-        names = "&".join([name for name in chosen if name != "versionId"])
-        found = self._by_route.get((call.method, path, names))
-        if found is not None and (found.takes_version or "versionId" not in call.query):
-            return found
-        if chosen:
-            raise not_implemented(f"?{'&'.join(chosen)} is not supported.")
-        allowed = ", ".join(sorted(method for method, *at in self._by_route if at == [path, ""]))
+        names = "&".join([name for name in sub_resources if name != "versionId"])
+        operation = self._by_route.get((call.method, path, names))
+        if operation is not None and (operation.takes_version or "versionId" not in call.query):
+            return operation
+        if sub_resources:
+            raise not_implemented(f"?{'&'.join(sub_resources)} is not supported.")
+        allowed_methods = ", ".join(
+            sorted(method for method, *target in self._by_route if target == [path, ""])
+        )
         raise S3Error(
             405,
             "MethodNotAllowed",
-            f"The method {call.method} is not allowed here. Allowed are: {allowed}.",
-            [(b"Allow", allowed.encode())],
+            f"The method {call.method} is not allowed here. Allowed are: {allowed_methods}.",
+            [(b"Allow", allowed_methods.encode())],
         )

@@ -11,6 +11,8 @@ from contextlib import suppress
 from datetime import datetime
 from urllib.parse import quote, urlencode, urlsplit
 
+import attrs
+
 from dynamo.features.access.credentials import FormSignature
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.post_policy import FormPolicy, decode_policy
@@ -68,21 +70,23 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
     if policy is not None:
         policy.check({**fields, "bucket": call.bucket}, store.coordinator.wall_ms() / 1000)
         body = _Bounded(file, *policy.size_range())
-    kept = {name: request.head.fields[name] for name in _KEPT if name in request.head.fields}
+    forwarded_headers = {
+        name: request.head.fields[name] for name in _KEPT if name in request.head.fields
+    }
     request.head.fields = {
         **_headers(call, fields),
-        **kept,
+        **forwarded_headers,
         b"host": request.head.fields.get(b"host", b""),
         b"transfer-encoding": b"chunked",  # The length of the file is not known yet.
     }
-    form = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
-    check_headers(form, "PostObject")
-    if b"x-amz-copy-source" in form.fields:
+    form_call = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
+    check_headers(form_call, "PostObject")
+    if b"x-amz-copy-source" in form_call.fields:
         raise invalid_argument("A POST upload cannot copy an object. Use CopyObject.")
-    form.access.set_arguments(read_arguments(form))
-    form.known_bucket = await store.coordinator.find_bucket(form.bucket)
-    await access_of(request).load_file_owner(form.bucket, form.key)
-    return _answer(form, fields, await objects.put(store, form))
+    form_call.access.set_arguments(read_arguments(form_call))
+    form_call.known_bucket = await store.coordinator.find_bucket(form_call.bucket)
+    await access_of(request).load_file_owner(form_call.bucket, form_call.key)
+    return _answer(form_call, fields, await objects.put(store, form_call))
 
 
 async def _read_fields(form: Form) -> tuple[dict[str, str], FormPart]:
@@ -109,21 +113,23 @@ def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
 
     Raise `AccessDenied` if the signature is invalid.
     """
-    text = fields.get("policy")
-    if text is None:
+    encoded_policy = fields.get("policy")
+    if encoded_policy is None:
         if any(name in fields for name in _SIGNED):
             raise _missing("policy")
         return None
-    signature = _read_signature(fields, text.encode())
+    signature = _read_signature(fields, encoded_policy.encode())
     call.request.access = call.access.signed_by(signature, fields.get("x-amz-security-token", ""))
-    return decode_policy(text)
+    return decode_policy(encoded_policy)
 
 
 def _read_signature(fields: Mapping[str, str], policy: bytes) -> FormSignature:
     if "x-amz-signature" not in fields and "x-amz-credential" not in fields:
         key_id = _field(fields, "awsaccesskeyid")
-        value = _field(fields, "signature").encode()
-        return FormSignature(key_id, value, lambda key: sign_v2(key, policy), SignatureV2.version)
+        signature = _field(fields, "signature").encode()
+        return FormSignature(
+            key_id, signature, lambda key: sign_v2(key, policy), SignatureV2.version
+        )
     key_id, scope = read_scope(_field(fields, "x-amz-credential").encode())
     return FormSignature(
         key_id,
@@ -134,9 +140,9 @@ def _read_signature(fields: Mapping[str, str], policy: bytes) -> FormSignature:
     )
 
 
-def _read_signing_time(claimed: str, signed_day: str) -> float:
+def _read_signing_time(amz_date: str, signed_day: str) -> float:
     """Return the time in `x-amz-date`, or else the earliest time that the signature allows."""
-    for text in (claimed, f"{signed_day}T000000Z"):
+    for text in (amz_date, f"{signed_day}T000000Z"):
         if text.startswith(signed_day):
             with suppress(ValueError):
                 return datetime.strptime(text, "%Y%m%dT%H%M%S%z").timestamp()
@@ -151,31 +157,33 @@ def _field(fields: Mapping[str, str], name: str) -> str:
 
 def _headers(call: S3Call, fields: Mapping[str, str]) -> dict[bytes, bytes]:
     """Return the headers of a PUT that would do the same as the form."""
-    found = {
-        k.encode(): v.encode()
-        for k, v in fields.items()
-        if _HEADERS.fullmatch(k) and (v or k not in _IGNORED_IF_EMPTY)
+    headers = {
+        name.encode(): value.encode()
+        for name, value in fields.items()
+        if _HEADERS.fullmatch(name) and (value or name not in _IGNORED_IF_EMPTY)
     }
     if "acl" in fields:
-        found[b"x-amz-acl"] = fields["acl"].encode()
+        headers[b"x-amz-acl"] = fields["acl"].encode()
     if "tagging" in fields:
-        sets = parse(fields["tagging"].encode(), "Tagging", call).findall("TagSet/Tag")
-        tags = [(child_text(tag, "Key") or "", child_text(tag, "Value") or "") for tag in sets]
-        found[b"x-amz-tagging"] = urlencode(tags).encode()
-    return found
+        tag_elements = parse(fields["tagging"].encode(), "Tagging", call).findall("TagSet/Tag")
+        tags = [
+            (child_text(tag, "Key") or "", child_text(tag, "Value") or "") for tag in tag_elements
+        ]
+        headers[b"x-amz-tagging"] = urlencode(tags).encode()
+    return headers
 
 
-def _answer(call: S3Call, fields: Mapping[str, str], stored: Answer) -> Answer:
-    """Convert the PUT response `stored` according to the form's `success_action_*` fields."""
-    etag = dict(stored.headers)[b"ETag"].decode()
+def _answer(call: S3Call, fields: Mapping[str, str], put_response: Answer) -> Answer:
+    """Convert `put_response` according to the form's `success_action_*` fields."""
+    etag = dict(put_response.headers)[b"ETag"].decode()
     path = call.request.path.decode("latin-1").rstrip("/")
     location = f"{call.request.source.origin}{path}/{quote(call.key)}"
-    target = fields.get("success_action_redirect") or fields.get("redirect") or ""
-    if _is_url(target):
-        more = urlencode({"bucket": call.bucket, "key": call.key, "etag": etag})
-        target += ("&" if "?" in target else "?") + more
-        return Answer(303, [(b"Location", target.encode()), *stored.headers])
-    headers = [(b"Location", location.encode()), *stored.headers]
+    redirect_url = fields.get("success_action_redirect") or fields.get("redirect") or ""
+    if _is_url(redirect_url):
+        query = urlencode({"bucket": call.bucket, "key": call.key, "etag": etag})
+        redirect_url += ("&" if "?" in redirect_url else "?") + query
+        return Answer(303, [(b"Location", redirect_url.encode()), *put_response.headers])
+    headers = [(b"Location", location.encode()), *put_response.headers]
     status = fields.get("success_action_status")
     if status != "201":
         return Answer(200 if status == "200" else 204, headers)
@@ -205,16 +213,16 @@ def _missing(name: str) -> S3Error:
     )
 
 
+@attrs.define(eq=False)
 class _Bounded:
     """A `ByteSource` that enforces a POST policy's content-length-range."""
 
-    length = None
+    _source: ByteSource
+    _least: int
+    _most: int | None
+    _size: int = 0
 
-    def __init__(self, source: ByteSource, least: int, most: int | None) -> None:
-        self._source = source
-        self._least = least
-        self._most = most
-        self._size = 0
+    length = None
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end. Raise `S3Error` for a wrong size."""

@@ -59,25 +59,27 @@ class S3Store:
         metadata-only read.
         """
         options = _BRIEF if brief else STRICT
-        found = await self.coordinator.get(bucket, key, options=options, version_id=version_id)
-        for version in found.record.versions:
+        read_result = await self.coordinator.get(
+            bucket, key, options=options, version_id=version_id
+        )
+        for version in read_result.record.versions:
             if is_delete_marker(version):
-                raise _deleted(found, version, is_named=bool(version_id))
-        live = found.record.siblings()
-        if not live:
+                raise _deleted(read_result, version, is_named=bool(version_id))
+        siblings = read_result.record.siblings()
+        if not siblings:
             if version_id:
                 raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
             raise NoSuchFile(bucket, key)
-        return found, live[0]
+        return read_result, siblings[0]
 
 
-def _deleted(found: ReadResult, marker: Version, *, is_named: bool) -> S3Error:
+def _deleted(read_result: ReadResult, marker: Version, *, is_named: bool) -> S3Error:
     """Return the error for an object whose version is a delete marker."""
-    headers = [(b"X-Amz-Delete-Marker", b"true"), *version_headers(found.version_id)]
+    headers = [(b"X-Amz-Delete-Marker", b"true"), *version_headers(read_result.version_id)]
     if not is_named:
-        return S3Error(404, "NoSuchKey", f"The object {found.key!r} was deleted.", headers)
-    modified = http_date(wall_ms_of(marker.stamp) // 1000)
-    headers += [(b"Allow", b"DELETE"), (b"Last-Modified", modified.encode())]
+        return S3Error(404, "NoSuchKey", f"The object {read_result.key!r} was deleted.", headers)
+    last_modified = http_date(wall_ms_of(marker.stamp) // 1000)
+    headers += [(b"Allow", b"DELETE"), (b"Last-Modified", last_modified.encode())]
     return S3Error(405, "MethodNotAllowed", "A delete marker can only be deleted.", headers)
 
 
@@ -97,10 +99,12 @@ def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
     if size > META_BYTES_MAX:
         raise S3Error(400, "MetadataTooLarge", f"Metadata has at most {META_BYTES_MAX} bytes.")
     if CONTENT_ENCODING in meta:
-        kinds = meta[CONTENT_ENCODING].split(",")
-        kept = ",".join(kind for kind in kinds if kind.strip().lower() != "aws-chunked").strip()
-        if kept:
-            meta[CONTENT_ENCODING] = kept
+        encodings = meta[CONTENT_ENCODING].split(",")
+        content_encoding = ",".join(
+            encoding for encoding in encodings if encoding.strip().lower() != "aws-chunked"
+        ).strip()
+        if content_encoding:
+            meta[CONTENT_ENCODING] = content_encoding
         else:
             del meta[CONTENT_ENCODING]
     return meta

@@ -36,7 +36,7 @@ async def find_allowed(
     bucket, key, version_id = name or (call.bucket, call.key, call.version_id)
     access = call.access
     try:
-        found, version = await store.find(bucket, key, version_id, brief=brief)
+        read_result, version = await store.find(bucket, key, version_id, brief=brief)
     except (NoSuchFile, S3Error):
         if not access.is_allowed("ListBucket", bucket, key):
             # Return the same error as for an existing object.
@@ -44,13 +44,13 @@ async def find_allowed(
         access.require("ListBucket", bucket, key)
         raise
     access.require(action, bucket, key, object_permissions(version), arguments)
-    return found, version
+    return read_result, version
 
 
 async def change_stored(
     store: S3Store,
     call: S3Call,
-    found: ReadResult,
+    read_result: ReadResult,
     edit: Callable[[Version], Mapping[str, str]],
 ) -> str:
     """Update an object's mutable metadata with `update_attributes`, and return the version ID.
@@ -63,8 +63,8 @@ async def change_stored(
         call.key,
         edit,
         options=STRICT,
-        version_id=call.version_id and found.version_id,
-        current_id=found.version_id,
+        version_id=call.version_id and read_result.version_id,
+        current_id=read_result.version_id,
         attempt=read_attempt(call.request),
         client_left=call.request.has_client_left,
     )

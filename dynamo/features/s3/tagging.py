@@ -35,10 +35,10 @@ operations = Operations()
 @operations.route("GET /bucket/key?tagging", "GetObjectTagging", takes_version=True)
 async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
     """Return the tags of an object, sorted by their keys."""
-    found, version = await find_allowed(store, call)
-    answer = _tags_answer(dict(sorted(tags_of(version).items())))
-    answer.headers.extend(version_headers(found.version_id))
-    return answer
+    read_result, version = await find_allowed(store, call)
+    response = _tags_answer(dict(sorted(tags_of(version).items())))
+    response.headers.extend(version_headers(read_result.version_id))
+    return response
 
 
 @operations.route("PUT /bucket/key?tagging", "PutObjectTagging", takes_version=True)
@@ -53,9 +53,9 @@ async def delete_object_tags(store: S3Store, call: S3Call) -> Answer:
     return await _change(store, call, "", 204)
 
 
-async def _change(store: S3Store, call: S3Call, text: str, status: int) -> Answer:
-    found, _ = await find_allowed(store, call)
-    version_id = await change_stored(store, call, found, lambda _: {TAGS: text})
+async def _change(store: S3Store, call: S3Call, encoded_tags: str, status: int) -> Answer:
+    read_result, _ = await find_allowed(store, call)
+    version_id = await change_stored(store, call, read_result, lambda _: {TAGS: encoded_tags})
     return Answer(status, version_headers(version_id))
 
 
@@ -82,10 +82,10 @@ async def delete_bucket_tags(store: S3Store, call: S3Call) -> Answer:
 
 def tags_of_header(call: S3Call) -> str:
     """Parse `x-amz-tagging` into the stored tag format."""
-    text = call.header(HEADER)
-    if not text:
+    header_value = call.header(HEADER)
+    if not header_value:
         return ""
-    pairs = parse_qsl(text, keep_blank_values=True, errors="surrogateescape")
+    pairs = parse_qsl(header_value, keep_blank_values=True, errors="surrogateescape")
     if not pairs or len(dict(pairs)) < len(pairs):
         raise invalid_argument(
             "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query "
@@ -99,17 +99,17 @@ def tagging_headers(version: Version) -> Headers:
     return [(b"X-Amz-Tagging-Count", b"%d" % len(tags))] if tags else []
 
 
-async def _read_body(store: S3Store, call: S3Call, most: int) -> str:
+async def _read_body(store: S3Store, call: S3Call, max_tags: int) -> str:
     """Parse a Tagging body into the stored tag format."""
     root = parse(await read_document(store, call), "Tagging", call)
     tag_set = root.find("TagSet")
     if tag_set is None:
         raise malformed_xml("The body must have a TagSet.")
-    return read_tags(tag_set, most)
+    return read_tags(tag_set, max_tags)
 
 
-def read_tags(tag_set: ElementTree.Element, most: int) -> str:
-    """Convert a TagSet of at most `most` tags into the stored format."""
+def read_tags(tag_set: ElementTree.Element, max_tags: int) -> str:
+    """Convert a TagSet of at most `max_tags` tags into the stored format."""
     pairs = []
     for tag in tag_set:
         name = child_text(tag, "Key")
@@ -117,12 +117,12 @@ def read_tags(tag_set: ElementTree.Element, most: int) -> str:
         if name is None or value is None:
             raise malformed_xml("Each Tag needs a Key and a Value.")
         pairs.append((name, value))
-    return _encode(pairs, most)
+    return _encode(pairs, max_tags)
 
 
-def _encode(pairs: list[tuple[str, str]], most: int) -> str:
+def _encode(pairs: list[tuple[str, str]], max_tags: int) -> str:
     try:
-        return encode_tags(pairs, most)
+        return encode_tags(pairs, max_tags)
     except InvalidTags as error:
         raise S3Error(400, "InvalidTag", str(error)) from None
 

@@ -69,8 +69,8 @@ async def get(store: S3Store, call: S3Call) -> Answer:
         return xml_answer(root, (content,))
     if name in _LISTS and "id" not in call.query:
         return xml_answer(_LISTS[name], (element("IsTruncated", False),))
-    why = f"The bucket has no configuration of this kind: {name}."
-    raise S3Error(404, "NoSuchConfiguration", why)
+    message = f"The bucket has no configuration of this kind: {name}."
+    raise S3Error(404, "NoSuchConfiguration", message)
 
 
 @operations.route("PUT /bucket?logging", "PutBucketLogging")
@@ -80,8 +80,8 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     call.access.require("configure", call.bucket)
     name = _setting(call)
     root, content = _EMPTY[name]
-    asked = parse(await read_document(store, call), root, call)
-    if "".join(element(each.tag, each.text) for each in asked) != content:
+    document = parse(await read_document(store, call), root, call)
+    if "".join(element(child.tag, child.text) for child in document) != content:
         raise not_implemented(f"?{name} is not supported, and cannot be enabled.")
     return Answer(200, [])
 

@@ -34,22 +34,24 @@ _FRAMED = re.compile(rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAY
 _LENGTH = re.compile("[0-9]{1,18}")
 
 
-def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str = "") -> Upload:
-    """Build the `Upload` for a PUT, to be encrypted with `key`.
+def read_upload(
+    store: S3Store, call: S3Call, encryption_key: bytes | None, algorithm: str = ""
+) -> Upload:
+    """Build the `Upload` for a PUT, to be encrypted with `encryption_key`.
 
     `algorithm` forces a checksum algorithm, as the parts of a multipart upload require.
     """
     content = _content(call, needs_length=True)
-    sent = read_digests(call)
-    if not (algorithm or sent.checksums or sent.announced):
+    digests = read_digests(call)
+    if not (algorithm or digests.checksums or digests.announced):
         algorithm = DEFAULT
-    body = ObjectBody(content, sent, algorithm, store.in_thread)
+    body = ObjectBody(content, digests, algorithm, store.in_thread)
     return Upload(
         body=body,
         content_type=call.header("content-type") or DEFAULT_TYPE,
         meta=stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call),
-        key=key,
-        describe=partial(body.describe, key),
+        key=encryption_key,
+        describe=partial(body.describe, encryption_key),
     )
 
 
@@ -89,24 +91,26 @@ async def read_document(
 
     Raise `TooLarge` above `limit` bytes, and `S3Error` if a required digest is missing.
     """
-    sent = read_digests(call, has_checksum=has_checksum)
-    if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
+    digests = read_digests(call, has_checksum=has_checksum)
+    if needs_digest and not (
+        b"content-md5" in call.fields or digests.checksums or digests.announced
+    ):
         raise invalid_request("Send the Content-MD5 or an x-amz-checksum header of the body.")
-    return await read_all(ObjectBody(_content(call), sent, None, store.in_thread), limit)
+    return await read_all(ObjectBody(_content(call), digests, None, store.in_thread), limit)
 
 
 def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
     """Return the body, decoding aws-chunked. If `needs_length`, reject one without a length."""
     fields = call.fields
-    payload = fields.get(b"x-amz-content-sha256", b"")
+    payload_hash = fields.get(b"x-amz-content-sha256", b"")
     is_framed = b"aws-chunked" in fields.get(b"content-encoding", b"").lower()
-    if payload and b"x-amz-decoded-content-length" not in fields:
+    if payload_hash and b"x-amz-decoded-content-length" not in fields:
         is_framed = False  # The client is only forwarding a stored Content-Encoding.
-    if payload.startswith(b"STREAMING-"):
+    if payload_hash.startswith(b"STREAMING-"):
         is_framed = True
-        if _FRAMED.fullmatch(payload) is None:
-            kind = payload.decode("latin-1")
-            raise not_implemented(f"The payload type {kind} is not supported.")
+        if _FRAMED.fullmatch(payload_hash) is None:
+            payload_type = payload_hash.decode("latin-1")
+            raise not_implemented(f"The payload type {payload_type} is not supported.")
     if not is_framed:
         has_length = b"content-length" in fields or b"transfer-encoding" in fields
         if needs_length and not has_length:
@@ -118,6 +122,6 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
             411, "MissingContentLength", "X-Amz-Decoded-Content-Length is missing or invalid."
         )
     signer: FrameSigner | None = None
-    if payload.startswith(b"STREAMING-AWS4-HMAC-SHA256"):
+    if payload_hash.startswith(b"STREAMING-AWS4-HMAC-SHA256"):
         signer = call.access.frame_signer()
     return FramedBody(call.body, int(length), signer)

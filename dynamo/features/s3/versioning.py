@@ -54,7 +54,7 @@ async def get_versioning(store: S3Store, call: S3Call) -> Answer:
 async def put_versioning(store: S3Store, call: S3Call) -> Answer:
     """Enable or suspend versioning. Existing versions are retained."""
     root = parse(await read_document(store, call), "VersioningConfiguration", call)
-    mfa_switches = [each for each in root if each.tag.lower() == "mfadelete"]
+    mfa_switches = [child for child in root if child.tag.lower() == "mfadelete"]
     if not all(map(is_disabled, mfa_switches)):
         raise not_implemented("MfaDelete in VersioningConfiguration is not supported.")
     status = child_text(root, "Status")
@@ -66,7 +66,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
         )
     if status not in ("Enabled", "Suspended"):
         raise malformed_xml("The Status must be Enabled or Suspended.")
-    wanted = {VERSIONING: status} | ({_MFA_DELETE: "Disabled"} if mfa_switches else {})
+    documents = {VERSIONING: status} | ({_MFA_DELETE: "Disabled"} if mfa_switches else {})
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if status == "Suspended" and can_lock(properties):
@@ -84,7 +84,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
                 f"dynamo bucket set {call.bucket} --conflicts latest",
             )
         # An unchanged entry must keep its timestamp, which `latest_null` relies on.
-        return {name: text for name, text in wanted.items() if properties.document(name) != text}
+        return {name: text for name, text in documents.items() if properties.document(name) != text}
 
     await change_configuration(store, call, edit)
     return Answer(200, [])
@@ -129,30 +129,34 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
         elements.append(element("NextKeyMarker", encode(page.next[0])))
         if page.next[1]:
             elements.append(element("NextVersionIdMarker", page.next[1]))
-    owner_of = owners_in(store, call.known_bucket)
-    shows_metadata = call.is_true("metadata")
-    for each in page.versions:
+    render_owner = owners_in(store, call.known_bucket)
+    include_metadata = call.is_true("metadata")
+    for file_version in page.versions:
         metadata = ""
-        if shows_metadata and not each.is_delete_marker:
-            old_id = None if each.is_latest else each.id
-            metadata = metadata_elements(call, each.key, each.version, old_version_id=old_id)
-        elements.append(_entry(each, encode, owner_of(each.version.notes), metadata))
+        if include_metadata and not file_version.is_delete_marker:
+            old_id = None if file_version.is_latest else file_version.id
+            metadata = metadata_elements(
+                call, file_version.key, file_version.version, old_version_id=old_id
+            )
+        elements.append(
+            _entry(file_version, encode, render_owner(file_version.version.notes), metadata)
+        )
     elements += group_elements(page.prefixes, encode)
     return xml_answer("ListVersionsResult", elements)
 
 
-def _entry(listed: FileVersion, encode: Encoder, owner: str, metadata: str) -> str:
-    version = listed.version
-    if listed.is_delete_marker and (author := author_of(version)):
+def _entry(file_version: FileVersion, encode: Encoder, owner: str, metadata: str) -> str:
+    version = file_version.version
+    if file_version.is_delete_marker and (author := author_of(version)):
         owner = author_element(author)
     elements = [
-        element("Key", encode(listed.key)),
-        element("VersionId", listed.id),
-        element("IsLatest", listed.is_latest),
+        element("Key", encode(file_version.key)),
+        element("VersionId", file_version.id),
+        element("IsLatest", file_version.is_latest),
         element("LastModified", timestamp(wall_ms_of(version.stamp))),
         owner,
     ]
-    if listed.is_delete_marker:
+    if file_version.is_delete_marker:
         return element("DeleteMarker", None, *elements)
     elements += [
         element("ETag", f'"{etag_of(version.etag)}"'),

@@ -22,7 +22,7 @@ _UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 """Matches characters that XML 1.0 cannot contain."""
 
 _NOT_PLAIN = re.compile("[^ -%'-;=?-\ud7ff]")
-"""Matches a superset of the characters that `text` escapes."""
+"""Matches a superset of the characters that `escape_text` escapes."""
 
 MARKS_MAX = 50_000
 """Maximum XML tags and attributes per request, to bound parse time. Enough for 1000 deletes."""
@@ -45,31 +45,32 @@ def element(name: str, value: object = None, *children: str) -> str:
 def text(value: object) -> str:
     """Escape a value for XML, replacing illegal characters with question marks.
 
-    In a `Name` they become character references, as on AWS, although some parsers reject those.
+    In a `ListedKey` they become character references, as on AWS, although some parsers reject
+    those.
     """
     if isinstance(value, bool):
         return "true" if value else "false"
-    said = str(value)
-    if not _NOT_PLAIN.search(said):  # Fast path: a listing has thousands of values.
-        return said
+    string = str(value)
+    if not _NOT_PLAIN.search(string):  # Fast path: a listing has thousands of values.
+        return string
     # A parser would read a bare carriage return as a line feed.
-    said = escape(said, {"\r": "&#13;"})
-    return _UNFIT.sub(_reference if isinstance(value, Name) else "?", said)
+    string = escape(string, {"\r": "&#13;"})
+    return _UNFIT.sub(_reference if isinstance(value, Name) else "?", string)
 
 
-def _reference(unfit: re.Match[str]) -> str:
-    return f"&#{ord(unfit[0])};"
+def _reference(match: re.Match[str]) -> str:
+    return f"&#{ord(match[0])};"
 
 
-def xml_answer(root: str, children: Iterable[str]) -> Answer:
+def xml_answer(root_tag: str, children: Iterable[str]) -> Answer:
     """Return a response with one element of the S3 namespace."""
-    body = f'<{root} xmlns="{NAMESPACE}">{"".join(children)}</{root}>'
+    body = f'<{root_tag} xmlns="{NAMESPACE}">{"".join(children)}</{root_tag}>'
     return Answer(200, [XML], DECLARATION + body.encode())
 
 
 def parse(
-    data: bytes,
-    root: str,
+    body: bytes,
+    root_tag: str,
     call: S3Call | None = None,
     *,
     error: str = "MalformedXML",
@@ -81,20 +82,20 @@ def parse(
     or a schema violation (`validation.documents`). Unknown elements are recorded for `call`.
     """
     # Estimate attributes by quotes too, because object keys may contain many `=`.
-    quotes = data.count(b'"') + data.count(b"'")
-    if data.count(b"<") + min(data.count(b"="), quotes // 2) > marks_max:
+    quotes = body.count(b'"') + body.count(b"'")
+    if body.count(b"<") + min(body.count(b"="), quotes // 2) > marks_max:
         raise S3Error(400, error, "The body has too many elements.")
     try:
-        found = read_tree(data)
-    except ValueError as why:
-        raise S3Error(400, error, f"The body is not valid XML. It {why}.") from None
-    if found.tag != root:
-        raise S3Error(400, error, f"The body must be a {root} element.")
-    ignored = check_document(found, error)
+        root = read_tree(body)
+    except ValueError as parse_error:
+        raise S3Error(400, error, f"The body is not valid XML. It {parse_error}.") from None
+    if root.tag != root_tag:
+        raise S3Error(400, error, f"The body must be a {root_tag} element.")
+    ignored_tags = check_document(root, error)
     if call is not None:
-        for name in ignored:
+        for name in ignored_tags:
             call.record_ignored("element", name)
-    return found
+    return root
 
 
 def child_text(parent: ElementTree.Element, name: str) -> str | None:

@@ -57,13 +57,15 @@ class FileTagsApi:
         path = decode_key(key)
         read_query(request, NO_PARAMETERS)
         options = msgspec.structs.replace(STRICT, brief=True)
-        live = (await self.coordinator.get(name, path, options=options)).record.siblings()
-        if not live:
+        siblings = (await self.coordinator.get(name, path, options=options)).record.siblings()
+        if not siblings:
             raise NoSuchFile(name, path)
-        self.authorize(request, name, path, live[0], None)
-        if len(live) > 1:
-            raise ConcurrentVersions(name, path, len(live))
-        return json_answer(_FileTags(dict(sorted(tags_of(live[0]).items())), _seen(live[0])))
+        self.authorize(request, name, path, siblings[0], None)
+        if len(siblings) > 1:
+            raise ConcurrentVersions(name, path, len(siblings))
+        return json_answer(
+            _FileTags(dict(sorted(tags_of(siblings[0]).items())), _seen(siblings[0]))
+        )
 
     @app.route("/v1/buckets/<bucket>/tags/<rest:key>", methods=["PUT"])
     @describe(
@@ -78,16 +80,16 @@ class FileTagsApi:
         """Replace the tags of a file, keeping its content and modification time."""
         name = decode_bucket(bucket)
         path = decode_key(key)
-        wanted = await read_json(request, _FileTags, BODY_BYTES_MAX)
-        text = encode_tags(wanted.tags.items())
+        body = await read_json(request, _FileTags, BODY_BYTES_MAX)
+        encoded_tags = encode_tags(body.tags.items())
 
         def edit(version: Version) -> dict[str, str]:
-            self.authorize(request, name, path, version, text)
-            if wanted.seen not in (None, _seen(version)):
+            self.authorize(request, name, path, version, encoded_tags)
+            if body.seen not in (None, _seen(version)):
                 raise PreconditionFailed(
                     "The file or its tags have changed since you read them. Reload and try again."
                 )
-            return {TAGS: text}
+            return {TAGS: encoded_tags}
 
         request.foreground = True
         await update_attributes(

@@ -31,11 +31,11 @@ class InvalidTags(CallersFault):
     code = "invalid_tags"
 
 
-def encode_tags(tags: Iterable[tuple[str, str]], most: int = OBJECT_TAGS_MAX) -> str:
+def encode_tags(tags: Iterable[tuple[str, str]], max_tags: int = OBJECT_TAGS_MAX) -> str:
     """Encode tags for storage. Raise `InvalidTags` if any is invalid or there are too many."""
     pairs = list(tags)
-    if len(pairs) > most:
-        raise InvalidTags(f"There are {len(pairs)} tags, but at most {most} are allowed.")
+    if len(pairs) > max_tags:
+        raise InvalidTags(f"There are {len(pairs)} tags, but at most {max_tags} are allowed.")
     if len(dict(pairs)) < len(pairs):
         raise InvalidTags("Two tags have the same key.")
     for name, value in pairs:
@@ -63,5 +63,5 @@ def tags_of(version: Version) -> dict[str, str]:
 
 def _is_allowed(text: str) -> bool:
     return all(
-        sign.isalnum() or sign in _SIGNS or unicodedata.category(sign)[0] in "LNZ" for sign in text
+        char.isalnum() or char in _SIGNS or unicodedata.category(char)[0] in "LNZ" for char in text
     )

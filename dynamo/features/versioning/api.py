@@ -96,28 +96,28 @@ class VersionsApi:
         """List the versions of a file."""
         name = bucket_name(bucket)
         path = check_key(decode_path(key.encode()))
-        given = read_query(request, _OF_VERSIONS)
-        after = given.get("start_after", "")
-        if after and not is_id(after):
+        params = read_query(request, _OF_VERSIONS)
+        start_after = params.get("start_after", "")
+        if start_after and not is_id(start_after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
-        found = await self.coordinator.find_bucket(name)
-        limit = min(read_count("limit", given.get("limit", str(PAGE)), 10**9), PAGE)
+        bucket_info = await self.coordinator.find_bucket(name)
+        limit = min(read_count("limit", params.get("limit", str(PAGE)), 10**9), PAGE)
         page = await list_file_versions(
             self.coordinator,
             name,
             prefix=path,
             delimiter="",
-            start_after=(path if after else "", after),
+            start_after=(path if start_after else "", start_after),
             limit=limit + 1,
             options=STRICT,
         )
-        own = [each for each in page.versions if each.key == path]
-        if not own and not after:
+        versions = [file_version for file_version in page.versions if file_version.key == path]
+        if not versions and not start_after:
             raise NoSuchFile(name, path)
         content = _VersionPage(
-            versioning=versioning_word(found.properties),
-            versions=[_version_json(each) for each in own[:limit]],
-            next=own[limit - 1].id if len(own) > limit else None,
+            versioning=versioning_word(bucket_info.properties),
+            versions=[_version_json(file_version) for file_version in versions[:limit]],
+            next=versions[limit - 1].id if len(versions) > limit else None,
         )
         return json_answer(content)
 
@@ -128,64 +128,68 @@ class VersionsApi:
     async def list_deleted(self, request: Request, bucket: str) -> Answer:
         """List the deleted files and folders in one folder."""
         name = bucket_name(bucket)
-        given = read_query(request, _OF_DELETED)
-        prefix = given.get("prefix", "")
-        after = given.get("start_after", "")
-        scan_limit = read_count("scan_limit", given.get("scan_limit", str(SCAN_MAX)), SCAN_MAX)
-        found = await self.coordinator.find_bucket(name)
-        state = versioning_word(found.properties)
+        params = read_query(request, _OF_DELETED)
+        prefix = params.get("prefix", "")
+        start_after = params.get("start_after", "")
+        scan_limit = read_count("scan_limit", params.get("scan_limit", str(SCAN_MAX)), SCAN_MAX)
+        bucket_info = await self.coordinator.find_bucket(name)
+        state = versioning_word(bucket_info.properties)
         if state == "off":
             return json_answer(_DeletedPage(state, [], [], None))
         clock = self.coordinator.clock
         # Live versions cannot be skipped, so only a cursor lets a retry get further.
         deadline = clock.seconds() + self.coordinator.buckets.defaults.timeout
         for _ in range(0, scan_limit, PAGE):
-            page = await self._find_deleted(name, state, prefix, after)
+            page = await self._find_deleted(name, state, prefix, start_after)
             if page.objects or page.prefixes or page.next is None or clock.seconds() > deadline:
                 break
-            after = page.next
+            start_after = page.next
         return json_answer(page)
 
     async def _find_deleted(
-        self, name: str, state: Versioning, prefix: str, after: str
+        self, name: str, state: Versioning, prefix: str, start_after: str
     ) -> _DeletedPage:
-        """Return the deleted files and folders among the next `PAGE` versions."""
-        asked: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
+        """Return the deleted files and folders among the next `PAGE_SIZE` versions."""
+        list_args: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
         page = await list_file_versions(
-            self.coordinator, name, start_after=(after, ""), limit=PAGE, **asked
+            self.coordinator, name, start_after=(start_after, ""), limit=PAGE, **list_args
         )
-        gone = list(page.prefixes)
-        if gone:
+        deleted_prefixes = list(page.prefixes)
+        if deleted_prefixes:
             # Every live file has a version, so this listing covers at least the same key range.
-            live = await self.coordinator.list(name, start_after=after, limit=PAGE, **asked)
-            gone = sorted(set(gone) - set(live.prefixes))
-        last = "" if page.next is None else page.next[0]
+            live_page = await self.coordinator.list(
+                name, start_after=start_after, limit=PAGE, **list_args
+            )
+            deleted_prefixes = sorted(set(deleted_prefixes) - set(live_page.prefixes))
+        next_key = "" if page.next is None else page.next[0]
         # Omit files whose versions have all expired, leaving only a delete marker.
-        kept = {last} | {each.key for each in page.versions if not each.is_delete_marker}
+        restorable_keys = {next_key} | {
+            file.key for file in page.versions if not file.is_delete_marker
+        }
         objects = [
-            _DeletedFile(each.key, timestamp(written_ms(each)), author_of(each.version))
-            for each in page.versions
-            if each.is_latest and each.is_delete_marker and each.key in kept
+            _DeletedFile(file.key, timestamp(written_ms(file)), author_of(file.version))
+            for file in page.versions
+            if file.is_latest and file.is_delete_marker and file.key in restorable_keys
         ]
-        return _DeletedPage(state, objects, gone, last or None)
+        return _DeletedPage(state, objects, deleted_prefixes, next_key or None)
 
 
-def bucket_name(encoded: str) -> str:
-    return check_bucket(decode_path(encoded.encode()))
+def bucket_name(path_segment: str) -> str:
+    return check_bucket(decode_path(path_segment.encode()))
 
 
 def versioning_word(properties: BucketProperties) -> Versioning:
     return _STATES[versioning_of(properties)]
 
 
-def _version_json(found: FileVersion) -> _Version:
-    has_content = found.version.is_readable and not found.is_delete_marker
+def _version_json(file_version: FileVersion) -> _Version:
+    has_content = file_version.version.is_readable and not file_version.is_delete_marker
     return _Version(
-        id=found.id,
-        modified=timestamp(written_ms(found)),
-        latest=found.is_latest,
-        deleted=found.is_delete_marker,
-        size=found.version.size if has_content else None,
-        etag=found.version.etag if has_content else None,
-        author=author_of(found.version),
+        id=file_version.id,
+        modified=timestamp(written_ms(file_version)),
+        latest=file_version.is_latest,
+        deleted=file_version.is_delete_marker,
+        size=file_version.version.size if has_content else None,
+        etag=file_version.version.etag if has_content else None,
+        author=author_of(file_version.version),
     )

@@ -47,8 +47,10 @@ class VersionCounter:
             restored_bytes.update_counts(txn, file, version_id, old, new)
 
     def repeated_bytes(self, view: View) -> dict[bytes, int]:
-        counted = version_counts.list_counted(view)
-        return {each: restored_bytes.repeated_bytes(view, each) for each in counted}
+        bucket_ids = version_counts.list_counted(view)
+        return {
+            bucket_id: restored_bytes.repeated_bytes(view, bucket_id) for bucket_id in bucket_ids
+        }
 
     def hidden_records(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
         return tuple(
@@ -62,34 +64,37 @@ class VersionCounter:
         if not self._waiting:
             self._rest -= 1
             if self._rest < 0:
-                self._rest, self._waiting = IDLE_STEPS, self._find_uncounted()
+                self._waiting = self._find_uncounted()
+                self._rest = IDLE_STEPS
             return bool(self._waiting)
         bucket_id, must_restart = self._waiting.pop()
 
-        def advance(txn: Transaction, effects: CommitEffects) -> bool:
+        def advance_scan(txn: Transaction, effects: CommitEffects) -> bool:
             count = version_counts.read_count(txn, bucket_id) or VersionCount()
             count = VersionCount(count.hidden) if must_restart else count
             version_counts.advance(txn, bucket_id, count)
             return count.passed is not None
 
-        if await self.records.submit(advance, frees_space=True):
+        if await self.records.submit(advance_scan, frees_space=True):
             self._waiting.append((bucket_id, False))
         return bool(self._waiting)
 
     def _find_uncounted(self) -> list[tuple[bytes, bool]]:
         view = self.records.engine.view()
-        found = list[tuple[bytes, bool]]()
+        scans = list[tuple[bytes, bool]]()
         buckets = self.records.buckets.by_id
-        versioned = {i for i, each in buckets.items() if versioning_of(each.properties)}
-        wanted = versioned.union(version_counts.list_counted(view))
-        sizes = self.records.bucket_sizes() if wanted else {}
-        for bucket_id in sorted(wanted):
+        versioned_ids = {
+            bucket_id for bucket_id, bucket in buckets.items() if versioning_of(bucket.properties)
+        }
+        bucket_ids = versioned_ids.union(version_counts.list_counted(view))
+        sizes = self.records.bucket_sizes() if bucket_ids else {}
+        for bucket_id in sorted(bucket_ids):
             count = version_counts.read_count(view, bucket_id)
-            files = sizes.get(bucket_id, NO_FILES)[0]
-            if files if count is None else count.passed is not None:
-                found.append((bucket_id, False))
-            elif count and count.passed_records != files and bucket_id not in self._rescanned:
+            file_count = sizes.get(bucket_id, NO_FILES)[0]
+            if file_count if count is None else count.passed is not None:
+                scans.append((bucket_id, False))
+            elif count and count.passed_records != file_count and bucket_id not in self._rescanned:
                 # An earlier release has used the store, or records were lost.
                 self._rescanned.add(bucket_id)
-                found.append((bucket_id, True))
-        return found
+                scans.append((bucket_id, True))
+        return scans

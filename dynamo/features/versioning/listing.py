@@ -68,23 +68,30 @@ async def list_file_versions(
     """
     replicas = coordinator.replicas
     (key, version_id) = start_after
-    found = await replicas.find_bucket(bucket)
-    quorum = replicas.quorum_for(found, options, "listing")
+    bucket_info = await replicas.find_bucket(bucket)
+    quorum = replicas.quorum_for(bucket_info, options, "listing")
     query = PageQuery(prefix, delimiter, key, limit, bounded)
-    latest = latest_null(found.properties)
+    null_stamp_max = latest_null(bucket_info.properties)
 
-    async def collect(merge: MergedScan) -> VersionPage:
+    async def collect_page(merge: MergedScan) -> VersionPage:
         order = VersionOrder(
-            resumed.key, resumed.null, is_latest=resumed.is_latest, latest_null=latest
+            resume_point.key,
+            resume_point.null,
+            is_latest=resume_point.is_latest,
+            latest_null=null_stamp_max,
         )
         return await _collect(SkippingScan(merge, TOMBSTONES, bounded), order, query)
 
     with replicas.in_flight.work():
-        resumed = _Resumed(key.encode() + AFTER_COLOCATED if key else b"")
+        resume_point = _Resumed(key.encode() + AFTER_COLOCATED if key else b"")
         if version_id and key.startswith(prefix):
-            resumed = await _resume(replicas, found.bucket_id, quorum, key, version_id, latest)
-        first = replace(query.first_scan(found.bucket_id, resumed.after, quorum), all_versions=True)
-        return await replicas.scanner.scan(quorum, first, collect)
+            resume_point = await _resume(
+                replicas, bucket_info.bucket_id, quorum, key, version_id, null_stamp_max
+            )
+        first_scan = replace(
+            query.first_scan(bucket_info.bucket_id, resume_point.after, quorum), all_versions=True
+        )
+        return await replicas.scanner.scan(quorum, first_scan, collect_page)
 
 
 async def _resume(
@@ -93,56 +100,60 @@ async def _resume(
     quorum: QuorumOptions,
     key: str,
     version_id: str,
-    latest: int,
+    null_stamp_max: int,
 ) -> _Resumed:
     """Compute the state needed to resume a listing after the given key and version ID."""
 
-    async def find(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
+    async def find_null_and_newest(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
         """Return the version `null` and the newest version."""
-        order = VersionOrder(latest_null=latest)
-        null = None
-        ready = list[FileVersion]()
+        order = VersionOrder(latest_null=null_stamp_max)
+        null_version = None
+        versions = list[FileVersion]()
         records = FileScan(merge)
-        while not ready and (found := await records.next()) is not None:
-            ready = order.add(found[0].decode(), found[1])
-            null = null or order.null
-        return null, next(iter(ready or order.finish()), None)
+        while not versions and (entry := await records.next()) is not None:
+            versions = order.add(entry[0].decode(), entry[1])
+            null_version = null_version or order.null
+        return null_version, next(iter(versions or order.finish()), None)
 
-    null, newest = await replicas.scan_file(bucket_id, quorum, key, NEWEST, find)
+    null_version, newest_version = await replicas.scan_file(
+        bucket_id, quorum, key, NEWEST, find_null_and_newest
+    )
     if version_id == NULL:
-        if null is None:
+        if null_version is None:
             # The null version was deleted since the last page. Restart at the file's newest
             # version, because duplicates are safer than omissions.
             return _Resumed(key.encode())
-        after = record_key(key, make_id(null_position(null, latest), SALT_MAX))
+        after = record_key(key, make_id(null_position(null_version, null_stamp_max), SALT_MAX))
         return _Resumed(after.encode(), key, is_latest=False)
-    if null is not None and null_position(null, latest) > stamp_of(version_id):
-        null = None  # It was listed before.
-    is_latest = null is not None
-    if newest is not None and newest.id != NULL:
-        is_latest = newest.id > version_id
-    return _Resumed(record_key(key, version_id).encode(), key, null, is_latest)
+    if null_version is not None and null_position(null_version, null_stamp_max) > stamp_of(
+        version_id
+    ):
+        null_version = None  # It was listed before.
+    is_latest = null_version is not None
+    if newest_version is not None and newest_version.id != NULL:
+        is_latest = newest_version.id > version_id
+    return _Resumed(record_key(key, version_id).encode(), key, null_version, is_latest)
 
 
 async def _collect(scan: SkippingScan, order: VersionOrder, query: PageQuery) -> VersionPage:
     prefix, delimiter, start_key, limit, _ = query
-    versions = VersionScan(scan, order)
-    found: list[FileVersion] = []
+    version_scan = VersionScan(scan, order)
+    versions: list[FileVersion] = []
     prefixes: list[str] = []
-    last = "", ""
-    while (version := await versions.next()) is not None:
-        group = group_of(version.key, prefix, delimiter)
-        if group and group == start_key:
-            versions.skip(group)
+    cursor = "", ""
+    while (version := await version_scan.next()) is not None:
+        common_prefix = group_of(version.key, prefix, delimiter)
+        if common_prefix and common_prefix == start_key:
+            version_scan.skip(common_prefix)
             continue
-        if len(found) + len(prefixes) >= limit:
-            return VersionPage(versions=tuple(found), prefixes=tuple(prefixes), next=last)
+        if len(versions) + len(prefixes) >= limit:
+            return VersionPage(versions=tuple(versions), prefixes=tuple(prefixes), next=cursor)
         scan.note_listed()
-        if group:
-            prefixes.append(group)
-            versions.skip(group)
-            last = group, ""
+        if common_prefix:
+            prefixes.append(common_prefix)
+            version_scan.skip(common_prefix)
+            cursor = common_prefix, ""
         else:
-            found.append(version)
-            last = version.key, version.id
-    return VersionPage(versions=tuple(found), prefixes=tuple(prefixes), next=None)
+            versions.append(version)
+            cursor = version.key, version.id
+    return VersionPage(versions=tuple(versions), prefixes=tuple(prefixes), next=None)

@@ -56,15 +56,15 @@ class VersionScan:
 
     async def next(self) -> FileVersion | None:
         while not self._ready and not self._ended:
-            found = await self._records.next()
-            if found is None:
+            entry = await self._records.next()
+            if entry is None:
                 self._ended = True
                 self._ready.extend(self._order.finish())
             else:
-                self._ready.extend(self._order.add(found[0].decode(), found[1]))
-                file, _, companion = found[0].partition(b"\0")
+                self._ready.extend(self._order.add(entry[0].decode(), entry[1]))
+                file_key, _, companion = entry[0].partition(b"\0")
                 if companion[:1] > VERSION_PREFIX:  # Past the versions: skip multipart records.
-                    self._records.skip(file + b"\0")
+                    self._records.skip(file_key + b"\0")
         return self._ready.popleft() if self._ready else None
 
     def skip(self, group: str) -> None:
@@ -79,18 +79,18 @@ class VersionScan:
 
 @attrs.define(eq=False)
 class _AttemptScan:
-    """Wraps a record scan, and collects the versions written by attempts of `write`."""
+    """Wraps a record scan, and collects the versions written by attempts of `write_id`."""
 
     records: RecordScan
     write: bytes
     tries: list[Try] = attrs.field(factory=list)
 
     async def next(self) -> tuple[bytes, Record] | None:
-        found = await self.records.next()
-        version_id = found and version_id_of(found[0].decode())
-        if found and version_id and found[1].has_write(self.write):
-            self.tries.append((version_id, found[1]))
-        return found
+        entry = await self.records.next()
+        version_id = entry and version_id_of(entry[0].decode())
+        if entry and version_id and entry[1].has_write(self.write):
+            self.tries.append((version_id, entry[1]))
+        return entry
 
     def skip(self, group: bytes) -> None:
         self.records.skip(group)
@@ -111,23 +111,23 @@ async def find_newest(
     (`quorum.is_exact`), the records used are first confirmed on a majority. Raises `QuorumNotMet`,
     also if too few owners can read a version that may be the newest. Older ones may be unreadable.
     """
-    latest = latest_null(bucket.properties)
+    null_stamp_max = latest_null(bucket.properties)
 
-    async def find(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
+    async def scan_newest(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
         merge.copies = [] if quorum.is_exact else None
-        newest = await VersionScan(FileScan(merge), VersionOrder(latest_null=latest)).next()
+        newest = await VersionScan(FileScan(merge), VersionOrder(latest_null=null_stamp_max)).next()
         if newest is not None and not newest.version.is_readable:
             merge.require_readable(record_key(key, newest.id).encode())
-        for raw, record, copies in merge.copies or ():
-            if is_changing or not _are_equal(record, copies, quorum):
-                record_id = (bucket.bucket_id, raw)
+        for raw_key, record, copies in merge.copies or ():
+            if is_ring_changing or not _are_equal(record, copies, quorum):
+                record_id = (bucket.bucket_id, raw_key)
                 await replicas.write_back.confirm(record_id, record, copies, quorum, since)
         return newest, merge.nodes
 
-    is_changing = replicas.view.second_ring is not None
+    is_ring_changing = replicas.view.second_ring is not None
     with replicas.in_flight.work() as since:
         return await replicas.scan_file(
-            bucket.bucket_id, quorum, key, NEWEST, find, full=full, with_body=with_body
+            bucket.bucket_id, quorum, key, NEWEST, scan_newest, full=full, with_body=with_body
         )
 
 
@@ -139,65 +139,65 @@ async def read_version_records(
     Adjacent versions take one round trip, and those between the others are skipped. Raises
     `QuorumNotMet`.
     """
-    wanted = sorted(record_key(key, version_id).encode() for version_id in ids)
+    record_keys = sorted(record_key(key, version_id).encode() for version_id in ids)
 
-    async def read(merge: MergedScan) -> dict[str, Record]:
+    async def collect_records(merge: MergedScan) -> dict[str, Record]:
         records = {}
         entry = await merge.next()
-        for raw in wanted:
-            if entry is not None and entry[0] < raw:
-                merge.skip_dead(position_before(raw))
+        for raw_key in record_keys:
+            if entry is not None and entry[0] < raw_key:
+                merge.skip_dead(position_before(raw_key))
                 entry = await merge.next()
-            if entry is not None and entry[0] == raw:
-                records[raw.decode()] = entry[1]
+            if entry is not None and entry[0] == raw_key:
+                records[raw_key.decode()] = entry[1]
         return records
 
-    after = position_before(wanted[0])
-    first = Scan(bucket_id, after, key.encode(), len(wanted), quorum.strict, file=True)
-    return await replicas.scanner.scan(quorum, first, read)
+    after = position_before(record_keys[0])
+    first_scan = Scan(bucket_id, after, key.encode(), len(record_keys), quorum.strict, file=True)
+    return await replicas.scanner.scan(quorum, first_scan, collect_records)
 
 
 async def find_attempts(
-    replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
+    replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write_id: bytes
 ) -> tuple[FileVersion | None, list[Try]]:
-    """Return a file's newest version, and the versions from attempts of `write`, newest first.
+    """Return a file's newest version, and the versions from attempts of `write_id`, newest first.
 
     Concurrent attempts may each have created one. The search stops at the idempotency window.
     """
-    oldest = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
+    oldest_stamp = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
 
-    async def find(merge: MergedScan) -> tuple[FileVersion | None, list[Try]]:
+    async def scan_attempts(merge: MergedScan) -> tuple[FileVersion | None, list[Try]]:
         # The tombstone of an earlier attempt must be found, or the retry would revive it.
-        window_end = record_key(key, make_id(max(oldest, 0), SALT_MAX)).encode()
-        scan = _AttemptScan(FileScan(merge, window_end), write)
+        window_end = record_key(key, make_id(max(oldest_stamp, 0), SALT_MAX)).encode()
+        scan = _AttemptScan(FileScan(merge, window_end), write_id)
         versions = VersionScan(scan)
         newest = None
         for _ in range(RETRIES_MAX):
             version = await versions.next()
             newest = newest or version
-            if version is None or max(version.stamp, version.version.stamp) < oldest:
+            if version is None or max(version.stamp, version.version.stamp) < oldest_stamp:
                 break
         # The version `null` is read first, and is the oldest.
-        return newest, sorted(scan.tries, key=lambda made: made[0] == NULL)
+        return newest, sorted(scan.tries, key=lambda attempt: attempt[0] == NULL)
 
-    return await replicas.scan_file(bucket_id, quorum, key, FETCH, find)
+    return await replicas.scan_file(bucket_id, quorum, key, FETCH, scan_attempts)
 
 
 async def changed_by(
-    replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
+    replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write_id: bytes
 ) -> str:
     """Return the ID of the version whose metadata was changed under this write ID, or ""."""
 
-    async def find(merge: MergedScan) -> str:
+    async def scan_for_write(merge: MergedScan) -> str:
         for _ in range(RETRIES_MAX):
-            found = await merge.next()
-            if found is None:
+            entry = await merge.next()
+            if entry is None:
                 break
-            if found[1].has_write(write):
-                return version_id_of(found[0].decode())
+            if entry[1].has_write(write_id):
+                return version_id_of(entry[0].decode())
         return ""
 
-    return await replicas.scan_file(bucket_id, quorum, key, FETCH, find)
+    return await replicas.scan_file(bucket_id, quorum, key, FETCH, scan_for_write)
 
 
 def _are_equal(record: Record, copies: dict[str, Record], quorum: QuorumOptions) -> bool:

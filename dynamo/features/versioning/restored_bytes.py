@@ -30,30 +30,32 @@ def update_counts(
     txn: Transaction, file: OwnedVersions, version_id: str, old: Record, new: Record
 ) -> None:
     """Update the duplicate byte count after a version record was stored."""
-    before = _live(old)
-    after = _live(new)
-    for version, change in ((before, -1), (after, 1)):
+    old_version = _live(old)
+    new_version = _live(new)
+    for version, delta in ((old_version, -1), (new_version, 1)):
         if version is None or not version.size:
             continue
         origin = version.meta.get(RESTORED)
         if origin or _read(txn, _OF_BUCKET + file.bucket_id)[0]:
-            _count(txn, file, origin or version_id, version.size, change if origin else 0)
+            _count(txn, file, origin or version_id, version.size, delta if origin else 0)
 
 
-def _count(txn: Transaction, file: OwnedVersions, origin: str, size: int, change: int) -> None:
+def _count(txn: Transaction, file: OwnedVersions, origin: str, size: int, delta: int) -> None:
     """Adjust the number of versions restored from one original, and their duplicate bytes."""
-    name = blake2b(b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16).digest()
-    row = _OF_ORIGIN + file.bucket_id + name
+    origin_digest = blake2b(
+        b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16
+    ).digest()
+    row = _OF_ORIGIN + file.bucket_id + origin_digest
     total_row = _OF_BUCKET + file.bucket_id
-    count, repeated = _read(txn, row)
-    if not count and change <= 0:
+    count, old_bytes = _read(txn, row)
+    if not count and delta <= 0:
         return
-    first = _live(file.read(origin))
-    has_origin = first is not None and first.size == size
-    now = max(count + change + has_origin - 1, 0) * size
-    all_count, all_repeated = _read(txn, total_row)
-    _write(txn, row, count + change, now)
-    _write(txn, total_row, all_count + change, max(all_repeated + now - repeated, 0))
+    origin_version = _live(file.read(origin))
+    has_origin = origin_version is not None and origin_version.size == size
+    new_bytes = max(count + delta + has_origin - 1, 0) * size
+    total_count, total_bytes = _read(txn, total_row)
+    _write(txn, row, count + delta, new_bytes)
+    _write(txn, total_row, total_count + delta, max(total_bytes + new_bytes - old_bytes, 0))
 
 
 def _live(record: Record) -> Version | None:
@@ -65,8 +67,8 @@ def _read(view: View, row: bytes) -> tuple[int, int]:
     return _NUMBERS.unpack(read_optional_fact(view, row) or bytes(_NUMBERS.size))
 
 
-def _write(txn: Transaction, row: bytes, count: int, repeated: int) -> None:
+def _write(txn: Transaction, row: bytes, count: int, duplicate_bytes: int) -> None:
     if count > 0:
-        write_fact(txn, row, _NUMBERS.pack(count, repeated))
+        write_fact(txn, row, _NUMBERS.pack(count, duplicate_bytes))
     else:
         txn.delete("meta", row)

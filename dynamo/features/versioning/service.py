@@ -42,17 +42,17 @@ class VersionedFiles:
 
     replicas: Replicas
 
-    async def write(self, bucket: Bucket, key: str, order: WriteRequest) -> WriteResult:
+    async def write(self, bucket: Bucket, key: str, request: WriteRequest) -> WriteResult:
         """Store a new version or delete marker. A retry reuses the earlier attempt's version ID.
 
         Even a first attempt searches for others, because it may have stalled while the client
         retried on another node. An unreadable version does not block the write.
         """
         replicas = self.replicas
-        quorum = order.quorum
-        attempt = order.attempt
-        draft = order.draft or with_author(
-            make_delete_marker(replicas.write_id(attempt)), order.author
+        quorum = request.quorum
+        attempt = request.attempt
+        draft = request.draft or with_author(
+            make_delete_marker(replicas.write_id(attempt)), request.author
         )
         is_enabled = versioning_of(bucket.properties) == "Enabled"
         attempts = list[Try]()
@@ -62,16 +62,18 @@ class VersionedFiles:
             )
         else:
             newest = await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST, _first_version)
-        after = 0 if newest is None else max(newest.stamp, newest.version.stamp)
+        newest_stamp = 0 if newest is None else max(newest.stamp, newest.version.stamp)
         if is_enabled and not attempts:
-            version_id = make_id(replicas.stamp(after), replicas.rng.getrandbits(32))
-            order = replace(order, context={}, attempt=None, is_new_key=True)
+            version_id = make_id(replicas.stamp(newest_stamp), replicas.rng.getrandbits(32))
+            request = replace(request, context={}, attempt=None, is_new_key=True)
         else:
             version_id = attempts[0][0] if attempts else NULL
-            order = replace(order, attempt=attempt and replace(attempt, first=False))
-        raw = record_key(key, version_id).encode()
-        order = replace(order, key=raw, draft=with_history(draft, newest), after=after)
-        return replace(await replicas.write(order), version_id=version_id)
+            request = replace(request, attempt=attempt and replace(attempt, first=False))
+        raw_key = record_key(key, version_id).encode()
+        request = replace(
+            request, key=raw_key, draft=with_history(draft, newest), after=newest_stamp
+        )
+        return replace(await replicas.write(request), version_id=version_id)
 
     async def read(self, bucket: Bucket, key: str, options: RequestOptions) -> ReadResult:
         """Return the newest version. If that is a delete marker, it is shown as deleted."""
@@ -93,12 +95,14 @@ class VersionedFiles:
                     clocks={},
                     version_id=newest.id,
                 )
-            present = await replicas.find_bucket(bucket.name)
-            found = await replicas.read(present, key, options, newest.id if newest else NULL)
-            if newest is None or found.record.siblings():
+            current_bucket = await replicas.find_bucket(bucket.name)
+            read_result = await replicas.read(
+                current_bucket, key, options, newest.id if newest else NULL
+            )
+            if newest is None or read_result.record.siblings():
                 # The version `null` may have become a delete marker.
-                shown = tuple(map(_as_shown, found.record.versions))
-                return replace(found, record=replace(found.record, versions=shown))
+                versions = tuple(map(_as_shown, read_result.record.versions))
+                return replace(read_result, record=replace(read_result.record, versions=versions))
             # The version was deleted concurrently. Find the next one.
 
     async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions, write: bytes) -> Record:
@@ -114,20 +118,20 @@ class VersionedFiles:
             newest, _ = await find_newest(self.replicas, bucket, quorum, key)
         except QuorumNotMet:
             # Fall back to R=1: operators need to locate replicas most when nodes are down.
-            alone = self.replicas.quorum_for(bucket, RequestOptions(r=1), "look-up")
-            newest, _ = await find_newest(self.replicas, bucket, alone, key)
+            single_replica = self.replicas.quorum_for(bucket, RequestOptions(r=1), "look-up")
+            newest, _ = await find_newest(self.replicas, bucket, single_replica, key)
         return record_key(key, newest.id if newest else NULL)
 
     async def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Page:
-        async def collect(merge: MergedScan) -> Page:
+        async def collect_current(merge: MergedScan) -> Page:
             order = VersionOrder(latest_null=latest_null(bucket.properties))
             return await collect_page(
                 merge, query, lambda scan: _CurrentFiles(VersionScan(scan, order))
             )
 
         after = query.start_after.encode() + AFTER_COLOCATED if query.start_after else b""
-        first = query.first_scan(bucket.bucket_id, after, quorum)
-        return await self.replicas.scanner.scan(quorum, first, collect)
+        first_scan = query.first_scan(bucket.bucket_id, after, quorum)
+        return await self.replicas.scanner.scan(quorum, first_scan, collect_current)
 
 
 @attrs.define(eq=False)
@@ -138,10 +142,10 @@ class _CurrentFiles:
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next file that is not deleted, None at the end."""
-        while (found := await self.versions.next()) is not None:
-            self.versions.skip(f"{found.key}\0")
-            if not found.is_delete_marker:
-                return found.key.encode(), Record({}, (found.version,))
+        while (file_version := await self.versions.next()) is not None:
+            self.versions.skip(f"{file_version.key}\0")
+            if not file_version.is_delete_marker:
+                return file_version.key.encode(), Record({}, (file_version.version,))
         return None
 
     def skip(self, group: bytes) -> None:

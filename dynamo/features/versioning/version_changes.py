@@ -60,21 +60,23 @@ async def update_attributes(
     """
     replicas = coordinator.replicas
     if attempt is not None and not version_id:
-        known = await replicas.find_bucket(bucket)
-        if has_versions(known.properties):
-            quorum = replicas.quorum_for(known, options, "read")
-            version_id = await changed_by(replicas, known.bucket_id, quorum, key, attempt.write)
+        bucket_info = await replicas.find_bucket(bucket)
+        if has_versions(bucket_info.properties):
+            quorum = replicas.quorum_for(bucket_info, options, "read")
+            version_id = await changed_by(
+                replicas, bucket_info.bucket_id, quorum, key, attempt.write
+            )
     version_id = version_id or current_id
     try:
-        names = (bucket, key, version_id)
-        return await _write_change(coordinator, names, edit, options, attempt, client_left)
+        version_ref = (bucket, key, version_id)
+        return await _write_change(coordinator, version_ref, edit, options, attempt, client_left)
     except Replaced:
         return version_id
 
 
 async def _write_change(
     coordinator: Coordinator,
-    names: tuple[str, str, str],
+    version_ref: tuple[str, str, str],
     edit: Callable[[Version], Mapping[str, str]],
     options: RequestOptions,
     attempt: Attempt | None,
@@ -82,127 +84,137 @@ async def _write_change(
 ) -> str:
     """Edit the version (bucket, key, version ID). Raise `Replaced` for a superseded retry."""
     clock = coordinator.clock
-    write = coordinator.replicas.write_id(attempt)
+    write_id = coordinator.replicas.write_id(attempt)
     with coordinator.replicas.in_flight.work():
-        began = clock.seconds()
-        found, draft = await _read_change(coordinator, names, edit, write, options)
-        kept = await _keep_chunks(coordinator, found, draft, options)
+        read_at = clock.seconds()
+        read_result, draft = await _read_change(coordinator, version_ref, edit, write_id, options)
+        pinned_body = await _keep_chunks(coordinator, read_result, draft, options)
         try:
-            if clock.seconds() > began + SOON_S / 2:
+            if clock.seconds() > read_at + SOON_S / 2:
                 # Pinning the chunks was slow, so reread the version in case it changed.
-                began = clock.seconds()
-                names = (*names[:2], found.version_id)
-                found, draft = await _read_change(coordinator, names, edit, write, options)
-                if draft.chunks != kept.draft.chunks:
+                read_at = clock.seconds()
+                version_ref = (*version_ref[:2], read_result.version_id)
+                read_result, draft = await _read_change(
+                    coordinator, version_ref, edit, write_id, options
+                )
+                if draft.chunks != pinned_body.draft.chunks:
                     raise NotReady("The file was replaced during this change. Try again.")
             await replace_version(
                 coordinator,
-                found,
+                read_result,
                 draft,
                 options=options,
                 attempt=attempt,
-                client_left=require_recent_read(clock, client_left, began),
+                client_left=require_recent_read(clock, client_left, read_at),
             )
         except BaseException:
-            coordinator.bodies.discard(kept)
+            coordinator.bodies.discard(pinned_body)
             raise
-        quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
-        coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), quorum)
-    return found.version_id
+        quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
+        coordinator.contents.release_fallbacks(
+            pinned_body, read_result.bucket, _record_of(read_result), quorum
+        )
+    return read_result.version_id
 
 
 async def _read_change(
     coordinator: Coordinator,
-    names: tuple[str, str, str],
+    version_ref: tuple[str, str, str],
     edit: Callable[[Version], Mapping[str, str]],
-    write: bytes,
+    write_id: bytes,
     options: RequestOptions,
 ) -> tuple[ReadResult, Version]:
     """Read the version (bucket, key, version ID), and return it with its edited revision."""
-    bucket, key, version_id = names
-    found = await coordinator.get(bucket, key, options=options, version_id=version_id)
-    if found.version_id and not version_id:
-        found = await coordinator.get(bucket, key, options=options, version_id=found.version_id)
-    live = found.record.siblings()
-    if found.record.has_write(write):
-        for version in live:
-            if version.write == write:
+    bucket, key, version_id = version_ref
+    read_result = await coordinator.get(bucket, key, options=options, version_id=version_id)
+    if read_result.version_id and not version_id:
+        read_result = await coordinator.get(
+            bucket, key, options=options, version_id=read_result.version_id
+        )
+    siblings = read_result.record.siblings()
+    if read_result.record.has_write(write_id):
+        for version in siblings:
+            if version.write == write_id:
                 # The earlier attempt may have missed its quorum, so it is replicated again. Its
                 # context must not cover siblings that were written since.
-                return replace(found, record=Record()), version.change(write, ())
+                return replace(read_result, record=Record()), version.change(write_id, ())
         raise Replaced
-    if not live:
+    if not siblings:
         raise NoSuchFile(bucket, key)
-    if len(live) > 1:
-        raise ConcurrentVersions(bucket, key, len(live))
-    notes = _updated_attributes(live[0], edit(live[0]), coordinator.replicas.stamp())
-    return found, live[0].change(write, notes)
+    if len(siblings) > 1:
+        raise ConcurrentVersions(bucket, key, len(siblings))
+    notes = _updated_attributes(siblings[0], edit(siblings[0]), coordinator.replicas.stamp())
+    return read_result, siblings[0].change(write_id, notes)
 
 
 async def _keep_chunks(
-    coordinator: Coordinator, found: ReadResult, draft: Version, options: RequestOptions
+    coordinator: Coordinator, read_result: ReadResult, draft: Version, options: RequestOptions
 ) -> ReceivedBody:
     """Pin the chunks that `draft` references on the replicas until it is stored."""
     if not draft.chunks or draft.coded:  # Fragments are not purged during this request.
         return ReceivedBody(draft)
-    quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
-    targets = coordinator.contents.targets(found.bucket, _record_of(found), quorum)
-    stored = coordinator.contents.stored(found, draft)
-    return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
+    quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
+    targets = coordinator.contents.targets(read_result.bucket, _record_of(read_result), quorum)
+    stored_body = coordinator.contents.stored(read_result, draft)
+    return await coordinator.bodies.share(
+        stored_body, Upload(body=stored_body), targets, draft.write
+    )
 
 
-def _updated_attributes(version: Version, texts: Mapping[str, str], now: int) -> Documents:
+def _updated_attributes(version: Version, new_values: Mapping[str, str], stamp: int) -> Documents:
     """Return updated attributes, each with a higher timestamp than the value it replaces."""
-    held = {note.name: note.stamp for note in version.notes}
+    old_stamps = {note.name: note.stamp for note in version.notes}
     return join_documents(
-        Document(name, max(now, held.get(name, 0) + 1, least_stamp(name, text)), text)
-        for name, text in texts.items()
+        Document(name, max(stamp, old_stamps.get(name, 0) + 1, least_stamp(name, text)), text)
+        for name, text in new_values.items()
     )
 
 
 async def remove_version(
     coordinator: Coordinator,
-    found: ReadResult,
+    read_result: ReadResult,
     version: Version,
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,
     client_left: Callable[[], bool] = never_disconnects,
 ) -> None:
-    """Permanently delete `version`, as returned by the read `found`.
+    """Permanently delete `version`, one of those in `read_result`.
 
     The version survives if its locks changed after that read, even if replicas receive the delete
     first. A newer write to the same record also survives.
     """
     draft = None
     replicas = coordinator.replicas
-    if found.bucket.properties.conflicts == "latest":
+    if read_result.bucket.properties.conflicts == "latest":
         draft = version.removal(replicas.write_id(attempt), replicas.stamp())
-    shown = replace(found, record=Record({version.actor: version.counter}))
+    removal_base = replace(read_result, record=Record({version.actor: version.counter}))
     await replace_version(
-        coordinator, shown, draft, options=options, attempt=attempt, client_left=client_left
+        coordinator, removal_base, draft, options=options, attempt=attempt, client_left=client_left
     )
 
 
 async def replace_version(
     coordinator: Coordinator,
-    found: ReadResult,
+    read_result: ReadResult,
     draft: Version | None,
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,
     client_left: Callable[[], bool] = never_disconnects,
 ) -> None:
-    """Overwrite the versions read in `found` with `draft`, or delete them if it is None.
+    """Overwrite the versions in `read_result` with `draft`, or delete them if it is None.
 
     The replicas must already have the content of `draft`.
     """
-    quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
-    bucket_id = found.bucket.bucket_id
-    context = found.record.context
-    order = WriteRequest(bucket_id, _record_of(found), draft, context, quorum, attempt, client_left)
-    await coordinator.replicas.write(order)
+    quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
+    bucket_id = read_result.bucket.bucket_id
+    context = read_result.record.context
+    request = WriteRequest(
+        bucket_id, _record_of(read_result), draft, context, quorum, attempt, client_left
+    )
+    await coordinator.replicas.write(request)
 
 
-def _record_of(found: ReadResult) -> bytes:
-    return record_key(found.key, found.version_id or NULL).encode()
+def _record_of(read_result: ReadResult) -> bytes:
+    return record_key(read_result.key, read_result.version_id or NULL).encode()

@@ -65,17 +65,17 @@ class OwnedVersions:
 
     def walk(self, after: bytes = b"") -> Iterator[tuple[str, Record]]:
         """Yield the ids and the records of the versions other than `null`, the newest first."""
-        start = self.key_of("")
-        first = max(start, after + b"\0")
-        for key, data in row_keys.walk(self.view, RECORDS, self.bucket_id, first):
-            if not key.startswith(start):
+        prefix = self.key_of("")
+        start_key = max(prefix, after + b"\0")
+        for key, data in row_keys.walk(self.view, RECORDS, self.bucket_id, start_key):
+            if not key.startswith(prefix):
                 return
-            yield key[len(start) :].decode(), decode_owned(row_keys.row(self.bucket_id, key), data)
+            yield key[len(prefix) :].decode(), decode_owned(row_keys.row(self.bucket_id, key), data)
 
 
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
-    held = read_optional_fact(view, _ROW + bucket_id)
-    return _decode(held) if held else None
+    encoded_count = read_optional_fact(view, _ROW + bucket_id)
+    return _decode(encoded_count) if encoded_count else None
 
 
 def list_counted(view: View) -> list[bytes]:
@@ -96,22 +96,26 @@ def update_counts(
         return
     is_new = count is None
     count = count or VersionCount()
-    others, last, read = _find_newest_other(file, version_id, runs)
-    run = (file.key_of(""), last) if read >= REMEMBERED_MIN else None
+    other_versions, run_end, skipped_count = _find_newest_other(file, version_id, runs)
+    run = (file.key_of(""), run_end) if skipped_count >= REMEMBERED_MIN else None
     runs.note_change(txn, (file.bucket_id, file.key_of(version_id), old, new), run)
-    if read > DELETED_MAX:
+    if skipped_count > DELETED_MAX:
         count = VersionCount(count.hidden)
     if version_id != NULL:
-        others.append((NULL, file.read(NULL)))
-    records = bool(new.siblings()) - bool(old.siblings())
-    hidden = records - _exists([*others, (version_id, new)]) + _exists([*others, (version_id, old)])
-    count.hidden += hidden
+        other_versions.append((NULL, file.read(NULL)))
+    record_delta = bool(new.siblings()) - bool(old.siblings())
+    hidden_delta = (
+        record_delta
+        - _exists([*other_versions, (version_id, new)])
+        + _exists([*other_versions, (version_id, old)])
+    )
+    count.hidden += hidden_delta
     if count.passed is None or file.name <= count.passed:
-        count.passed_records += records
-        count.passed_hidden += hidden
+        count.passed_records += record_delta
+        count.passed_hidden += hidden_delta
     if is_new:
         advance(txn, file.bucket_id, count)  # One step covers a new bucket.
-    elif records or hidden or count.passed == b"":
+    elif record_delta or hidden_delta or count.passed == b"":
         _store(txn, file.bucket_id, count)
 
 
@@ -122,51 +126,59 @@ def _find_newest_other(
 
     Return a list with it or nothing, the last position before it, and the number of records passed.
     """
-    last = runs.skip(file.bucket_id, file.key_of(""))
-    versions = file.walk(last)
-    read = 0
-    while read <= DELETED_MAX and (version := next(versions, None)):
+    position = runs.skip(file.bucket_id, file.key_of(""))
+    versions = file.walk(position)
+    skipped_count = 0
+    while skipped_count <= DELETED_MAX and (version := next(versions, None)):
         if version[0] != version_id and version[1].siblings():
-            return [version], last, read
-        read += 1
+            return [version], position, skipped_count
+        skipped_count += 1
         key = file.key_of(version[0])
-        last = runs.skip(file.bucket_id, key)
-        if last != key:
-            versions = file.walk(last)
-    return [], last, read
+        position = runs.skip(file.bucket_id, key)
+        if position != key:
+            versions = file.walk(position)
+    return [], position, skipped_count
 
 
 def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
     """Run one step of the full scan, and store the count."""
-    scanned = 0
-    while count.passed is not None and scanned < SCANNED_MAX:
+    scanned_count = 0
+    while count.passed is not None and scanned_count < SCANNED_MAX:
         key, _ = next(row_keys.walk(txn, RECORDS, bucket_id, count.passed + b"\1"), (None, None))
         if key is None:
-            count.passed, count.hidden = None, count.passed_hidden
+            count.passed = None
+            count.hidden = count.passed_hidden
             break
         count.passed = key.partition(b"\0")[0]
         file = OwnedVersions(txn, bucket_id, count.passed)
-        newest = [(NULL, file.read(NULL))]
-        records = len(newest[0][1].siblings()[:1])
+        newest_versions = [(NULL, file.read(NULL))]
+        record_count = len(newest_versions[0][1].siblings()[:1])
         for version_id, record in file.walk():
-            scanned += 1
+            scanned_count += 1
             if record.siblings():
-                records += 1
-                newest[1:] = newest[1:] or [(version_id, record)]
-        scanned += 1
-        count.passed_records += records
-        count.passed_hidden += records - _exists(newest)
+                record_count += 1
+                newest_versions[1:] = newest_versions[1:] or [(version_id, record)]
+        scanned_count += 1
+        count.passed_records += record_count
+        count.passed_hidden += record_count - _exists(newest_versions)
     _store(txn, bucket_id, count)
 
 
 def _exists(versions: list[tuple[str, Record]]) -> bool:
     """Return True if there is a newest live version and it is not a delete marker."""
-    live = [(name, record.siblings()[0]) for name, record in versions if record.siblings()]
-    null = next((version for name, version in live if name == NULL), None)
-    name, current = min(((n, v) for n, v in live if n != NULL), default=("", null))
-    if null is not None and name and null.stamp > stamp_of(name):
-        current = null
-    return current is not None and not is_delete_marker(current)
+    live_versions = [
+        (version_id, record.siblings()[0]) for version_id, record in versions if record.siblings()
+    ]
+    null_version = next(
+        (version for version_id, version in live_versions if version_id == NULL), None
+    )
+    current_id, current_version = min(
+        ((version_id, version) for version_id, version in live_versions if version_id != NULL),
+        default=("", null_version),
+    )
+    if null_version is not None and current_id and null_version.stamp > stamp_of(current_id):
+        current_version = null_version
+    return current_version is not None and not is_delete_marker(current_version)
 
 
 def _store(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:

@@ -56,8 +56,8 @@ class SiteHosts:
 
     def is_visit(self, head: RequestHead) -> bool:
         """Return True if a request is for a website's custom domain."""
-        found = self.find(head)
-        return found is not None and found.is_custom_domain
+        hosted_site = self.find(head)
+        return hosted_site is not None and hosted_site.is_custom_domain
 
 
 def is_presigned(head: RequestHead) -> bool:

@@ -92,40 +92,40 @@ def page_of(site: Website, key: str) -> str:
     return key + site.index if not key or key.endswith("/") else key
 
 
-def find_redirect(site: Website, asked: VisitedUrl, error: int | None) -> tuple[int, str] | None:
+def find_redirect(site: Website, url: VisitedUrl, error: int | None) -> tuple[int, str] | None:
     """Return the status and location of the first matching redirect rule, or None.
 
     `error` is the HTTP status of the failed lookup, or None before the lookup.
     """
     for rule in (RedirectRule(site.moved),) if site.moved else site.rules:
-        if rule.error == error and asked.key.startswith(rule.prefix or ""):
-            return rule.redirect.status or MOVED, location_of(rule, asked)
+        if rule.error == error and url.key.startswith(rule.prefix or ""):
+            return rule.redirect.status or MOVED, location_of(rule, url)
     return None
 
 
-def location_of(rule: RedirectRule, asked: VisitedUrl) -> str:
+def location_of(rule: RedirectRule, url: VisitedUrl) -> str:
     """Build a redirect's Location with the request's query.
 
     Same-host redirects are relative, so that they work behind a proxy.
     """
-    to = rule.redirect
-    if to.key is not None:
-        path = quote_address(to.key)
-    elif to.prefix is not None:
-        path = quote_address(to.prefix) + quote(asked.key.removeprefix(rule.prefix or ""))
+    target = rule.redirect
+    if target.key is not None:
+        path = quote_address(target.key)
+    elif target.prefix is not None:
+        path = quote_address(target.prefix) + quote(url.key.removeprefix(rule.prefix or ""))
     else:
-        path = quote(asked.key)
-    if asked.query and not {"?", "#"} & set(path):
-        path += "?" + quote_address(asked.query)
+        path = quote(url.key)
+    if url.query and not {"?", "#"} & set(path):
+        path += "?" + quote_address(url.query)
     path = "/" + path.lstrip("/")  # A leading // would be an open redirect.
-    if not (to.host or to.protocol):
+    if not (target.host or target.protocol):
         return path
-    return f"{to.protocol or asked.scheme}://{quote_address(to.host or asked.host)}{path}"
+    return f"{target.protocol or url.scheme}://{quote_address(target.host or url.host)}{path}"
 
 
-def folder_location(asked: VisitedUrl) -> str:
+def folder_location(url: VisitedUrl) -> str:
     """Return the Location that adds a trailing slash to the requested path."""
-    folder = msgspec.structs.replace(asked, key=asked.key + "/")
+    folder = msgspec.structs.replace(url, key=url.key + "/")
     return location_of(RedirectRule(Redirect()), folder)
 
 

@@ -63,27 +63,27 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 
 def _read_site(root: ElementTree.Element) -> Website:
-    if (everything := root.find(_ALL)) is not None:
-        moved = _read_redirect(everything)
-        if len(root) > 1 or not moved.host:
+    if (redirect_all := root.find(_ALL)) is not None:
+        redirect = _read_redirect(redirect_all)
+        if len(root) > 1 or not redirect.host:
             raise invalid_argument(f"{_ALL} needs a HostName, and must be the only element.")
-        return Website(moved=moved)
-    index = _page(root, "IndexDocument", "Suffix")
-    error = _page(root, "ErrorDocument", "Key")
-    check_pages(index, error)
-    listed = root.find("RoutingRules")
-    if listed is None:
-        return Website(index, error)
-    if len(listed) > RULES_MAX:
+        return Website(moved=redirect)
+    index_page = _page(root, "IndexDocument", "Suffix")
+    error_page = _page(root, "ErrorDocument", "Key")
+    check_pages(index_page, error_page)
+    routing_rules = root.find("RoutingRules")
+    if routing_rules is None:
+        return Website(index_page, error_page)
+    if len(routing_rules) > RULES_MAX:
         raise invalid_request(f"A site has at most {RULES_MAX} routing rules.")
-    return Website(index, error, tuple(map(_read_rule, listed)))
+    return Website(index_page, error_page, tuple(map(_read_rule, routing_rules)))
 
 
-def _page(root: ElementTree.Element, name: str, child: str) -> str:
-    found = root.find(name)
-    if found is None:
+def _page(root: ElementTree.Element, name: str, child_tag: str) -> str:
+    page_element = root.find(name)
+    if page_element is None:
         return ""
-    return child_text(found, child) or ""
+    return child_text(page_element, child_tag) or ""
 
 
 def _read_rule(rule: ElementTree.Element) -> RedirectRule:
@@ -91,14 +91,14 @@ def _read_rule(rule: ElementTree.Element) -> RedirectRule:
     condition = rule.find("Condition")
     if target is None or not len(target):
         raise malformed_xml("A RoutingRule needs a Redirect that changes something.")
-    replacing = "ReplaceKeyWith", "ReplaceKeyPrefixWith"
+    replace_tags = "ReplaceKeyWith", "ReplaceKeyPrefixWith"
     redirect = _read_redirect(target)
     if redirect.key is not None and redirect.prefix is not None:
-        raise invalid_request("A Redirect has {} or {}, but not both.".format(*replacing))
+        raise invalid_request("A Redirect has {} or {}, but not both.".format(*replace_tags))
     if condition is None:
         return RedirectRule(redirect)
-    error = _read_status(condition, "HttpErrorCodeReturnedEquals", (403, 404), "403 or 404")
-    return RedirectRule(redirect, child_text(condition, "KeyPrefixEquals"), error)
+    error_status = _read_status(condition, "HttpErrorCodeReturnedEquals", (403, 404), "403 or 404")
+    return RedirectRule(redirect, child_text(condition, "KeyPrefixEquals"), error_status)
 
 
 def _read_redirect(target: ElementTree.Element) -> Redirect:
@@ -119,33 +119,35 @@ def _read_redirect(target: ElementTree.Element) -> Redirect:
 
 
 def _read_status(
-    parent: ElementTree.Element, name: str, allowed: Container[int], in_words: str
+    parent: ElementTree.Element, name: str, allowed_statuses: Container[int], description: str
 ) -> int | None:
     text = child_text(parent, name)
     if text is None:
         return None
-    if not re.fullmatch(r"\s*[0-9]{3}\s*", text) or int(text) not in allowed:
-        raise invalid_request(f"{name} must be {in_words}.")
+    if not re.fullmatch(r"\s*[0-9]{3}\s*", text) or int(text) not in allowed_statuses:
+        raise invalid_request(f"{name} must be {description}.")
     return int(text)
 
 
 def _rule_xml(rule: RedirectRule) -> str:
-    when = _group("Condition", KeyPrefixEquals=rule.prefix, HttpErrorCodeReturnedEquals=rule.error)
-    return element("RoutingRule", None, when, _redirect_xml("Redirect", rule.redirect))
+    condition = _group(
+        "Condition", KeyPrefixEquals=rule.prefix, HttpErrorCodeReturnedEquals=rule.error
+    )
+    return element("RoutingRule", None, condition, _redirect_xml("Redirect", rule.redirect))
 
 
-def _redirect_xml(name: str, to: Redirect) -> str:
+def _redirect_xml(name: str, redirect: Redirect) -> str:
     return _group(
         name,
-        HostName=to.host or None,
-        HttpRedirectCode=to.status,
-        Protocol=to.protocol or None,
-        ReplaceKeyPrefixWith=to.prefix,
-        ReplaceKeyWith=to.key,
+        HostName=redirect.host or None,
+        HttpRedirectCode=redirect.status,
+        Protocol=redirect.protocol or None,
+        ReplaceKeyPrefixWith=redirect.prefix,
+        ReplaceKeyWith=redirect.key,
     )
 
 
 def _group(name: str, **children: object) -> str:
     """Return an element with the children that are not None, or "" if all are."""
-    inner = [element(child, value) for child, value in children.items() if value is not None]
-    return element(name, None, *inner) if inner else ""
+    elements = [element(child, value) for child, value in children.items() if value is not None]
+    return element(name, None, *elements) if elements else ""

@@ -53,8 +53,10 @@ class Sites:
     hosts: SiteHosts
 
     def is_visit(self, request: Request) -> bool:
-        found = self.hosts.find(request.head)
-        return found is not None and (found.is_custom_domain or not self._is_logged_in(request))
+        hosted_site = self.hosts.find(request.head)
+        return hosted_site is not None and (
+            hosted_site.is_custom_domain or not self._is_logged_in(request)
+        )
 
     def _is_logged_in(self, request: Request) -> bool:
         """Return True if the request has valid credentials. Invalid ones may be for a proxy."""
@@ -66,12 +68,12 @@ class Sites:
             return False
 
     async def serve(self, request: Request) -> Answer | None:
-        visited = self.hosts.find(request.head)
-        assert visited is not None
-        bucket, site, _ = visited
+        hosted_site = self.hosts.find(request.head)
+        assert hosted_site is not None
+        bucket, site, _ = hosted_site
         if request.method not in (b"GET", b"HEAD", b"OPTIONS") or is_presigned(request.head):
-            why = "This domain serves only a web site. Send S3 requests to the S3 endpoint."
-            raise BadRequest("misdirected", why, 421)
+            message = "This domain serves only a web site. Send S3 requests to the S3 endpoint."
+            raise BadRequest("misdirected", message, 421)
         request.head.fields.pop(b"authorization", None)  # Visitors are always anonymous.
         request.foreground = True
         try:
@@ -93,8 +95,8 @@ class Sites:
     async def _answer(self, call: S3Call, site: Website) -> Answer | None:
         request = call.request
         scheme, _, host = request.source.origin.partition("://")
-        asked = VisitedUrl(scheme, host, call.key, request.head.query.decode("latin-1"))
-        if redirect := rules.find_redirect(site, asked, None):
+        url = VisitedUrl(scheme, host, call.key, request.head.query.decode("latin-1"))
+        if redirect := rules.find_redirect(site, url, None):
             return _redirect(*redirect)
         key = rules.page_of(site, call.key)
         page = await self._find(call, key)
@@ -103,22 +105,22 @@ class Sites:
                 return _redirect(rules.MOVED, rules.quote_address(location))
             return await self._send(call, page, 200)
         if key == call.key and not isinstance(await self._find(call, f"{key}/{site.index}"), int):
-            return _redirect(rules.FOUND, rules.folder_location(asked))
-        if redirect := rules.find_redirect(site, asked, page):
+            return _redirect(rules.FOUND, rules.folder_location(url))
+        if redirect := rules.find_redirect(site, url, page):
             return _redirect(*redirect)
-        instead = await self._find(call, site.error) if site.error else page
-        if isinstance(instead, int) and site.error.startswith("/"):  # A URL path, not a key.
-            instead = await self._find(call, site.error.lstrip("/"))
-        if isinstance(instead, int):
+        error_page = await self._find(call, site.error) if site.error else page
+        if isinstance(error_page, int) and site.error.startswith("/"):  # A URL path, not a key.
+            error_page = await self._find(call, site.error.lstrip("/"))
+        if isinstance(error_page, int):
             return _plain_page(page, [])
         for name in (b"range", *OF_READS):  # These do not apply to the error document.
             call.fields.pop(name, None)
-        return await self._send(call, instead, page)
+        return await self._send(call, error_page, page)
 
     async def _find(self, call: S3Call, key: str) -> Page | int:
         """Return a readable file, or else status 403 or 404. A 404 requires read permission."""
         try:
-            found, version = await self.store.find(call.bucket, check_key(key), brief=True)
+            read_result, version = await self.store.find(call.bucket, check_key(key), brief=True)
         except (NoSuchFile, S3Error, BadRequest):
             return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403
         try:
@@ -126,19 +128,21 @@ class Sites:
             check_customer_key(self.store, call, version)
         except (AccessDenied, S3Error):
             return 403
-        return found, version
+        return read_result, version
 
     async def _send(self, call: S3Call, page: Page, status: int) -> Answer | None:
-        found, version = page
-        shown = Presentation(
+        read_result, version = page
+        overrides = Presentation(
             etag=etag_of(version.etag),
             stored=meta_headers(version, META),
             is_sandboxed=False,
             status=status,
         )
-        kind = version.content_type or DEFAULT_TYPE
+        content_type = version.content_type or DEFAULT_TYPE
         coordinator = self.store.coordinator
-        return await serve_version(call.request, coordinator, found, version, kind, [], shown)
+        return await serve_version(
+            call.request, coordinator, read_result, version, content_type, [], overrides
+        )
 
 
 def _redirect(status: int, location: str) -> Answer:

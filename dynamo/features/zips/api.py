@@ -91,8 +91,8 @@ class ZipsApi:
         access = access_of(request)
         await self.coordinator.find_bucket(name)
         path = f"/v1/buckets/{encode_segment(name)}/zip"
-        asked = [(b"prefix", _read_prefix(request).encode())]
-        query = access.presign(b"POST", path.encode(), asked, LINK_S)[0].decode()
+        params = [(b"prefix", _read_prefix(request).encode())]
+        query = access.presign(b"POST", path.encode(), params, LINK_S)[0].decode()
         return json_answer(_ZipLink(f"{path}?{query}"), headers=[(b"Cache-Control", b"no-store")])
 
     async def _send(
@@ -106,15 +106,15 @@ class ZipsApi:
             return
         if self._running >= ZIPS_MAX:
             raise Overloaded("pool of zip downloads")
-        zipper = Zipper(self.coordinator, response, bucket, prefix)
+        streamer = Zipper(self.coordinator, response, bucket, prefix)
         self._running += 1
         try:
-            await zipper.send(names)
+            await streamer.send(names)
         except DynamoError as error:
             if request.startedWriting:  # Too late to send an error response.
                 log.warn(
                     "A zip download was aborted at {file!r}. {reason}",
-                    file=f"{bucket}/{zipper.key}",
+                    file=f"{bucket}/{streamer.key}",
                     reason=str(error),
                 )
             raise

@@ -70,9 +70,11 @@ class Zipper:
             if not self._entries and not self._notes.size:
                 raise NoSuchFile(self._bucket, f"{self._prefix}…")
             await self._add_notes()
-            start = self._response.size
+            directory_offset = self._response.size
             await self._directory.pass_to(self._response.write)
-            await self._response.write(end_of_directory(self._entries, start, self._directory.size))
+            await self._response.write(
+                end_of_directory(self._entries, directory_offset, self._directory.size)
+            )
             await self._response.end()
         finally:
             self._directory.free()
@@ -94,49 +96,53 @@ class Zipper:
         await self._add_files(keys)
 
     async def _add_folder(self, prefix: str) -> None:
-        after: str | None = ""
-        while after is not None:
+        start_after: str | None = ""
+        while start_after is not None:
             self._access.require("list", self._bucket, prefix)
             page = await self._coordinator.list(
                 self._bucket,
                 prefix=prefix,
                 delimiter="",
-                start_after=after,
+                start_after=start_after,
                 limit=PAGE,
                 options=RequestOptions(),
             )
-            keys = [listed.key for listed in page.objects]
-            after = page.next
+            keys = [entry.key for entry in page.objects]
+            start_after = page.next
             del page  # Free the metadata, since the download may take hours.
             await self._add_files(keys)
 
     async def _add_files(self, keys: Sequence[str]) -> None:
-        for at in range(0, len(keys), CONCURRENCY):
+        for start in range(0, len(keys), CONCURRENCY):
             # Local reads can complete synchronously, so yield to the reactor.
             await deferLater(self._coordinator.clock, 0)
-            for found in await all_results(map(self._read, keys[at : at + CONCURRENCY])):
-                await self._add_file(found)
+            for read_result in await all_results(
+                map(self._read, keys[start : start + CONCURRENCY])
+            ):
+                await self._add_file(read_result)
 
     async def _read(self, key: str) -> ReadResult:
         return await self._coordinator.get(self._bucket, key, options=_BRIEF)
 
-    async def _add_file(self, found: ReadResult) -> None:
+    async def _add_file(self, read_result: ReadResult) -> None:
         """Add a file to the archive, rereading it if it was overwritten since the lookup."""
-        self.key, before = found.key, self._response.size
+        self.key = read_result.key
+        start_offset = self._response.size
         for _ in range(READ_ATTEMPTS_MAX - 1):
             try:
-                return await self._add_versions(found)
+                return await self._add_versions(read_result)
             except MissingChunks:
-                if self._response.size > before:
+                if self._response.size > start_offset:
                     raise
-            found = await self._read(found.key)
-        return await self._add_versions(found)
+            read_result = await self._read(read_result.key)
+        return await self._add_versions(read_result)
 
-    async def _add_versions(self, found: ReadResult) -> None:
+    async def _add_versions(self, read_result: ReadResult) -> None:
         self._access.confirm()
-        self._coordinator.buckets.require_kept(found.bucket)  # A deleted bucket has no policy.
-        key = found.key
-        versions = found.record.siblings()
+        # A deleted bucket has no policy.
+        self._coordinator.buckets.require_kept(read_result.bucket)
+        key = read_result.key
+        versions = read_result.record.siblings()
         name = key[self._prefix.rfind("/") + 1 :]
         if not versions:
             await self._note(f"Left out, because it does not exist any more: {name!r}")
@@ -150,19 +156,19 @@ class Zipper:
             else:
                 sibling = "" if version is versions[0] else version.id
                 path = self._paths.path_of(name, is_empty=not version.size, sibling=sibling)
-                await self._add_content(found, version, path)
+                await self._add_content(read_result, version, path)
                 if sibling:
                     await self._note(f"A sibling of {name!r} is in {path!r}")
                 elif path != name:
                     await self._note(f"Renamed, so that it can be unpacked: {name!r} is {path!r}")
 
-    async def _add_content(self, found: ReadResult, version: Version, path: str) -> None:
+    async def _add_content(self, read_result: ReadResult, version: Version, path: str) -> None:
         modified_s = wall_ms_of(version.stamp) // 1000
         response = self._response
         entry = ZipEntry(f"{self._folder}/{path}", version.size, modified_s, response.size)
         header = entry.header()  # Sent with the first piece, in case the read fails.
         if version.size:
-            pieces = self._coordinator.stream(found, version, 0, version.size)
+            pieces = self._coordinator.stream(read_result, version, 0, version.size)
             assert isinstance(pieces, AsyncGenerator)
             async with aclosing(pieces):
                 async for piece in pieces:

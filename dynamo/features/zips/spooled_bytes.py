@@ -34,7 +34,7 @@ class SpooledBytes:
             self._rest = bytearray()
             slot = None if self.spool is None else await self.spool.put([block])
             self._blocks.append(slot or block)
-            if sum(isinstance(each, bytes) for each in self._blocks) > IN_MEMORY_MAX:
+            if sum(isinstance(block, bytes) for block in self._blocks) > IN_MEMORY_MAX:
                 raise Overloaded("space for temporary files")
         self._rest += data
         self.size += len(data)

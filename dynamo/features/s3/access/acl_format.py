@@ -56,26 +56,28 @@ def acl_answer(acl: Acl, users: Users) -> Answer:
 
 def _grantee(name: str, users: Users) -> str:
     if name in GROUPS:
-        kind = "Group"
+        grantee_type = "Group"
         content = element("URI", _URIS[name])
     else:
-        kind = "CanonicalUser"
+        grantee_type = "CanonicalUser"
         content = user_parts(users, name)
-    return f'<Grantee xmlns:xsi="{_SCHEMA}" xsi:type="{kind}">{content}</Grantee>'
+    return f'<Grantee xmlns:xsi="{_SCHEMA}" xsi:type="{grantee_type}">{content}</Grantee>'
 
 
-def describe_acl(sent: Arguments, acl: Acl) -> Arguments:
+def describe_acl(arguments: Arguments, acl: Acl) -> Arguments:
     """Add the headers to which explicit grants amount, so that conditions on those apply too."""
-    sent = replace(sent, grantees=acl.grantees - {acl.owner})
-    if sent.canned_acl is not None:
-        return sent
+    arguments = replace(arguments, grantees=acl.grantees - {acl.owner})
+    if arguments.canned_acl is not None:
+        return arguments
     grantees: dict[Permission, list[str]] = {}
     for grant in acl.grants:
         if (name := grant.grantee) != acl.owner:
-            text = f"uri={_URIS[name]}" if name in GROUPS else f"id={name}"
-            grantees.setdefault(grant.permission, []).append(text)
-    grants = {permission: ", ".join(texts) for permission, texts in grantees.items()}
-    return replace(sent, canned_acl=name_public_acl(acl), grants=sent.grants or grants)
+            header_value = f"uri={_URIS[name]}" if name in GROUPS else f"id={name}"
+            grantees.setdefault(grant.permission, []).append(header_value)
+    grants = {
+        permission: ", ".join(header_values) for permission, header_values in grantees.items()
+    }
+    return replace(arguments, canned_acl=name_public_acl(acl), grants=arguments.grants or grants)
 
 
 def has_acl_headers(call: S3Call) -> bool:
@@ -84,51 +86,57 @@ def has_acl_headers(call: S3Call) -> bool:
 
 def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:
     """Parse `x-amz-acl` or `x-amz-grant-*`. Return None if neither is present."""
-    canned = call.header(CANNED)
-    named = [(call.header(name), permission) for name, permission in GRANTS.items()]
-    grants = [(text, permission) for text, permission in named if text is not None]
-    if canned is not None and grants:
+    canned_name = call.header(CANNED)
+    grant_headers = [(call.header(name), permission) for name, permission in GRANTS.items()]
+    grants = [
+        (header_value, permission)
+        for header_value, permission in grant_headers
+        if header_value is not None
+    ]
+    if canned_name is not None and grants:
         raise invalid_request("Send either x-amz-acl or the x-amz-grant-* headers, not both.")
-    if canned is not None:
-        acl = canned_acl(canned, owner, bucket_owner)
+    if canned_name is not None:
+        acl = canned_acl(canned_name, owner, bucket_owner)
         if acl is None:
-            raise invalid_argument(f"There is no canned ACL {canned!r}.")
+            raise invalid_argument(f"There is no canned ACL {canned_name!r}.")
         return acl
     if not grants:
         return None
     return _checked(
         owner,
         [
-            Grant(_header_grantee(each, users), permission)
-            for text, permission in grants
-            for each in text.split(",")
+            Grant(_header_grantee(grantee, users), permission)
+            for header_value, permission in grants
+            for grantee in header_value.split(",")
         ],
     )
 
 
 def _header_grantee(text: str, users: Users) -> str:
     # A regular expression that allows whitespace everywhere could backtrack for hours.
-    kind, _, quoted = text.partition("=")
-    kind = kind.strip().lower()
-    value = quoted.strip().removeprefix('"').removesuffix('"')
-    if kind not in ("id", "uri", "emailaddress") or '"' in value:
+    grantee_type, _, quoted_id = text.partition("=")
+    grantee_type = grantee_type.strip().lower()
+    identifier = quoted_id.strip().removeprefix('"').removesuffix('"')
+    if grantee_type not in ("id", "uri", "emailaddress") or '"' in identifier:
         raise invalid_argument('A grantee must be id="…", uri="…" or emailAddress="…".')
-    if kind == "uri":
-        return _group(value)
-    return find_user(users, value) if kind == "id" else find_by_email(users, value)
+    if grantee_type == "uri":
+        return _group(identifier)
+    return (
+        find_user(users, identifier) if grantee_type == "id" else find_by_email(users, identifier)
+    )
 
 
-def acl_of_body(call: S3Call, data: bytes, owner: str, users: Users) -> Acl:
+def acl_of_body(call: S3Call, body: bytes, owner: str, users: Users) -> Acl:
     """Parse an AccessControlPolicy document. Raise `S3Error` if it is invalid."""
-    root = parse(data, "AccessControlPolicy", call, error="MalformedACLError")
-    listed = root.find("AccessControlList")
-    named = root.find("Owner")
-    if listed is None or named is None:
+    root = parse(body, "AccessControlPolicy", call, error="MalformedACLError")
+    grant_list = root.find("AccessControlList")
+    owner_element = root.find("Owner")
+    if grant_list is None or owner_element is None:
         raise _malformed("The ACL needs an Owner and an AccessControlList.")
-    if find_user(users, child_text(named, "ID") or "") != owner:
+    if find_user(users, child_text(owner_element, "ID") or "") != owner:
         raise S3Error(403, "AccessDenied", "An ACL cannot change the owner.")
     grants = []
-    for grant in listed:
+    for grant in grant_list:
         grantee = grant.find("Grantee")
         permission = child_text(grant, "Permission")
         if grantee is None or permission not in PERMISSIONS:
@@ -138,10 +146,10 @@ def acl_of_body(call: S3Call, data: bytes, owner: str, users: Users) -> Acl:
 
 
 def _xml_grantee(grantee: ElementTree.Element, users: Users) -> str:
-    for name, find in (("ID", find_user), ("EmailAddress", find_by_email)):
-        text = child_text(grantee, name)
-        if text is not None:
-            return find(users, text)
+    for tag, resolve_user in (("ID", find_user), ("EmailAddress", find_by_email)):
+        identifier = child_text(grantee, tag)
+        if identifier is not None:
+            return resolve_user(users, identifier)
     uri = child_text(grantee, "URI")
     if uri is None:
         raise _malformed("A Grantee needs an ID, a URI or an EmailAddress.")
@@ -155,10 +163,10 @@ def _group(uri: str) -> str:
 
 
 def _checked(owner: str, grants: Iterable[Grant]) -> Acl:
-    found = tuple(dict.fromkeys(grants))
-    if len(found) > GRANTS_MAX:
+    unique_grants = tuple(dict.fromkeys(grants))
+    if len(unique_grants) > GRANTS_MAX:
         raise _malformed(f"An ACL has at most {GRANTS_MAX} grants.")
-    return Acl(owner, found)
+    return Acl(owner, unique_grants)
 
 
 def _malformed(detail: str) -> S3Error:

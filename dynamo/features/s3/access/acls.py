@@ -74,25 +74,25 @@ def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[st
     """Return the ACL and ownership configuration from the headers of CreateBucket."""
     if call.access.ignores_acl_headers:
         return {}
-    found = {}
+    documents = {}
     ownership = call.header("x-amz-object-ownership")
     if ownership is not None:
-        found[OWNERSHIP] = check_ownership(ownership, "InvalidArgument")
+        documents[OWNERSHIP] = check_ownership(ownership, "InvalidArgument")
     acl = acl_of_headers(call, owner, owner, store.users)
     if acl is not None and not acl.is_private:
         reject_acl_grants(ownership == "BucketOwnerEnforced")
         call.access.require_create_bucket(call.bucket)  # The caller checks the other spelling.
         call.access.set_arguments(describe_acl(call.access.arguments, acl))
-        found[ACL] = encode_acl(acl)
-    return found
+        documents[ACL] = encode_acl(acl)
+    return documents
 
 
 async def _requested(store: S3Store, call: S3Call, owner: str, bucket_owner: str) -> Acl:
     """Return the ACL that a request sets, from its headers or its body."""
-    data = await read_document(store, call)
+    body = await read_document(store, call)
     if not has_acl_headers(call):
-        return acl_of_body(call, data, owner, store.users)
-    if data:
+        return acl_of_body(call, body, owner, store.users)
+    if body:
         raise S3Error(400, "UnexpectedContent", "Send the ACL in headers or in the body, not both.")
     acl = acl_of_headers(call, owner, bucket_owner, store.users)
     assert acl is not None
@@ -101,8 +101,10 @@ async def _requested(store: S3Store, call: S3Call, owner: str, bucket_owner: str
 
 def _require_acls(rules: BucketRules, call: S3Call, acl: Acl) -> None:
     """If ACLs are disabled, reject any ACL other than full control for the bucket owner."""
-    canned = call.header(CANNED)
-    if not rules.has_acls and not (acl.is_private if canned is None else canned == _OWNERS_ONLY):
+    canned_name = call.header(CANNED)
+    if not rules.has_acls and not (
+        acl.is_private if canned_name is None else canned_name == _OWNERS_ONLY
+    ):
         raise S3Error(
             400,
             "AccessControlListNotSupported",
@@ -117,29 +119,33 @@ def _require_no_block(rules: BucketRules, acl: Acl) -> None:
 
 @operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)
 async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
-    found, version = await find_allowed(store, call)
-    rights = object_permissions(version)
-    rules = rules_of(found.bucket)
-    acl = None if rights is None or not rules.has_acls else rights.acl
-    answer = acl_answer(acl or private_acl(found.bucket.properties.owner), store.users)
-    answer.headers.extend(version_headers(found.version_id))
-    return answer
+    read_result, version = await find_allowed(store, call)
+    permissions = object_permissions(version)
+    rules = rules_of(read_result.bucket)
+    acl = None if permissions is None or not rules.has_acls else permissions.acl
+    response = acl_answer(acl or private_acl(read_result.bucket.properties.owner), store.users)
+    response.headers.extend(version_headers(read_result.version_id))
+    return response
 
 
 @operations.route("PUT /bucket/key?acl", "PutObjectAcl", takes_version=True)
 async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace an object's ACL without changing its owner."""
-    found, version = await find_allowed(store, call)
-    rules = rules_of(found.bucket)
-    bucket_owner = found.bucket.properties.owner
-    rights = object_permissions(version)
-    owner = bucket_owner if rights is None or rights.acl is None else rights.acl.owner
+    read_result, version = await find_allowed(store, call)
+    rules = rules_of(read_result.bucket)
+    bucket_owner = read_result.bucket.properties.owner
+    permissions = object_permissions(version)
+    owner = (
+        bucket_owner if permissions is None or permissions.acl is None else permissions.acl.owner
+    )
     acl = await _requested(store, call, owner, bucket_owner)
-    call.access.require("", call.bucket, call.key, rights, describe_acl(call.access.arguments, acl))
+    call.access.require(
+        "", call.bucket, call.key, permissions, describe_acl(call.access.arguments, acl)
+    )
     _require_acls(rules, call, acl)
     _require_no_block(rules, acl)
-    text = _encoded(acl, bucket_owner) if rules.has_acls else ""
-    version_id = await change_stored(store, call, found, lambda _: {ACL: text})
+    encoded_acl = _encoded(acl, bucket_owner) if rules.has_acls else ""
+    version_id = await change_stored(store, call, read_result, lambda _: {ACL: encoded_acl})
     return Answer(200, version_headers(version_id))
 
 
@@ -162,8 +168,8 @@ def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str
         call.access.set_arguments(describe_acl(call.access.arguments, acl))
         call.access.require("write", call.bucket, call.key)
         require_on_upload(call, "PutObjectAcl")
-    text = _encoded(acl, bucket_owner) if rules.has_acls else ""
-    return {ACL: text} if text else {}
+    encoded_acl = _encoded(acl, bucket_owner) if rules.has_acls else ""
+    return {ACL: encoded_acl} if encoded_acl else {}
 
 
 def require_on_upload(call: S3Call, action: str) -> None:

@@ -47,8 +47,10 @@ _PAGE_SIZES = {
 _NONE: frozenset[bytes] = frozenset()
 
 
-def read_arguments(call: S3Call, inherited: Mapping[bytes, bytes] | None = None) -> Arguments:
-    """Parse a call's arguments. `inherited` are the headers that created its multipart upload."""
+def read_arguments(
+    call: S3Call, inherited_headers: Mapping[bytes, bytes] | None = None
+) -> Arguments:
+    """Parse a call's arguments. `inherited_headers` are those of CreateMultipartUpload."""
     operation = call.request.operation
     if operation in _PAGE_SIZES:
         return Arguments(
@@ -57,30 +59,32 @@ def read_arguments(call: S3Call, inherited: Mapping[bytes, bytes] | None = None)
             max_keys=normalize_count(call.query.get(_PAGE_SIZES[operation])),
         )
     names = _HEADERS.get(operation, _NONE).intersection(call.fields)
-    if not (names or inherited or "versionId" in call.query):
+    if not (names or inherited_headers or "versionId" in call.query):
         return NO_ARGUMENTS
-    fields = {name: call.fields[name] for name in names} | dict(inherited or {})
+    fields = {name: call.fields[name] for name in names} | dict(inherited_headers or {})
 
-    def header(name: bytes) -> str | None:
+    def get_header(name: bytes) -> str | None:
         return decode_value(fields.get(name) or None)
 
     return Arguments(
         version_id=call.query.get("versionId") or None,
         if_match=normalize_etags(fields.get(b"if-match")),
         if_none_match=normalize_etags(fields.get(b"if-none-match")),
-        metadata_directive=(header(b"x-amz-metadata-directive") or "").upper() or None,
-        tags=_read_tags(header(b"x-amz-tagging") or ""),
-        canned_acl=header(CANNED.encode()),
-        grants={GRANTS[name]: text for name in GRANTS if (text := header(name.encode()))},
-        object_ownership=header(b"x-amz-object-ownership"),
-        storage_class=header(b"x-amz-storage-class"),
-        redirect_location=header(b"x-amz-website-redirect-location"),
-        encryption=header(_ENCRYPTION),
-        kms_key_id=header(_ENCRYPTION + b"-aws-kms-key-id"),
-        customer_algorithm=header(_ENCRYPTION + b"-customer-algorithm"),
-        lock_mode=header(b"x-amz-object-lock-mode"),
-        retain_until_ms=_read_date(header(b"x-amz-object-lock-retain-until-date")),
-        legal_hold=header(b"x-amz-object-lock-legal-hold"),
+        metadata_directive=(get_header(b"x-amz-metadata-directive") or "").upper() or None,
+        tags=_read_tags(get_header(b"x-amz-tagging") or ""),
+        canned_acl=get_header(CANNED.encode()),
+        grants={
+            GRANTS[name]: grantees for name in GRANTS if (grantees := get_header(name.encode()))
+        },
+        object_ownership=get_header(b"x-amz-object-ownership"),
+        storage_class=get_header(b"x-amz-storage-class"),
+        redirect_location=get_header(b"x-amz-website-redirect-location"),
+        encryption=get_header(_ENCRYPTION),
+        kms_key_id=get_header(_ENCRYPTION + b"-aws-kms-key-id"),
+        customer_algorithm=get_header(_ENCRYPTION + b"-customer-algorithm"),
+        lock_mode=get_header(b"x-amz-object-lock-mode"),
+        retain_until_ms=_read_date(get_header(b"x-amz-object-lock-retain-until-date")),
+        legal_hold=get_header(b"x-amz-object-lock-legal-hold"),
     )
 
 

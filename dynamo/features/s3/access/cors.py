@@ -36,8 +36,8 @@ async def preflight(store: S3Store, call: S3Call) -> Answer:
         raise _incomplete("The Origin header is missing.")
     if method is None:
         raise _incomplete("The Access-Control-Request-Method header is missing.")
-    asked = call.header("access-control-request-headers") or ""
-    headers = [name.strip() for name in asked.split(",") if name.strip()]
+    requested_headers = call.header("access-control-request-headers") or ""
+    headers = [name.strip() for name in requested_headers.split(",") if name.strip()]
     if len(headers) > FIELDS_MAX:
         # Matching thousands of header names against the rules would take seconds.
         raise _forbidden(f"A request has at most {FIELDS_MAX} headers.")
@@ -47,10 +47,12 @@ async def preflight(store: S3Store, call: S3Call) -> Answer:
     rule = find_rule(rules, origin, method, headers)
     if rule is None:
         raise _forbidden("No CORS rule of this bucket allows this origin, method and headers.")
-    allowed = _encoded(rule, origin)
+    response_headers = _encoded(rule, origin)
     if headers:
-        allowed.append((b"Access-Control-Allow-Headers", ", ".join(headers).lower().encode()))
-    return Answer(200, allowed)
+        response_headers.append(
+            (b"Access-Control-Allow-Headers", ", ".join(headers).lower().encode())
+        )
+    return Answer(200, response_headers)
 
 
 async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
@@ -90,7 +92,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 @operations.route("PUT /bucket?cors", "PutBucketCORS")
 async def put(store: S3Store, call: S3Call) -> Answer:
     root = parse(await read_document(store, call), "CORSConfiguration", call)
-    rules = [_read_rule(each) for each in root]
+    rules = [_read_rule(child) for child in root]
     try:
         check_rules(rules)
     except InvalidCors as error:
@@ -116,33 +118,33 @@ async def _rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
 
 
 def _read_rule(rule: ElementTree.Element) -> CorsRule:
-    known = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
-    texts = {name: tuple(each.text or "" for each in rule.findall(name)) for name in known}
-    age = child_text(rule, "MaxAgeSeconds")
-    if age is not None and not (age.isascii() and age.isdigit() and len(age) < 20):
+    tags = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
+    texts = {name: tuple(child.text or "" for child in rule.findall(name)) for name in tags}
+    max_age = child_text(rule, "MaxAgeSeconds")
+    if max_age is not None and not (max_age.isascii() and max_age.isdigit() and len(max_age) < 20):
         raise malformed_xml("MaxAgeSeconds must be a number.")
     return CorsRule(
         origins=texts["AllowedOrigin"],
         methods=texts["AllowedMethod"],
         headers=texts["AllowedHeader"],
         exposed=texts["ExposeHeader"],
-        max_age_s=None if age is None else int(age),
+        max_age_s=None if max_age is None else int(max_age),
         id="".join(texts["ID"]),
     )
 
 
 def _rule_xml(rule: CorsRule) -> str:
-    parts = [element("ID", rule.id)] if rule.id else []
+    elements = [element("ID", rule.id)] if rule.id else []
     for name, values in (
         ("AllowedMethod", rule.methods),
         ("AllowedOrigin", rule.origins),
         ("AllowedHeader", rule.headers),
         ("ExposeHeader", rule.exposed),
     ):
-        parts += [element(name, value) for value in values]
+        elements += [element(name, value) for value in values]
     if rule.max_age_s is not None:
-        parts.append(element("MaxAgeSeconds", rule.max_age_s))
-    return element("CORSRule", None, *parts)
+        elements.append(element("MaxAgeSeconds", rule.max_age_s))
+    return element("CORSRule", None, *elements)
 
 
 def _encoded(rule: CorsRule, origin: str) -> Headers:

@@ -44,10 +44,10 @@ operations = Operations()
 @operations.route("GET /bucket?policy", "GetBucketPolicy")
 async def get_policy(store: S3Store, call: S3Call) -> Answer:
     """Return the policy of a bucket as it was sent."""
-    text = read_configuration(call, POLICY)
-    if not text:
+    policy_json = read_configuration(call, POLICY)
+    if not policy_json:
         raise S3Error(404, "NoSuchBucketPolicy", "The bucket has no policy.")
-    return Answer(200, [(b"Content-Type", b"application/json")], text.encode())
+    return Answer(200, [(b"Content-Type", b"application/json")], policy_json.encode())
 
 
 @operations.route("PUT /bucket?policy", "PutBucketPolicy")
@@ -55,30 +55,35 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
     """Replace a bucket's policy. Unsupported elements are rejected."""
     call.access.require("PutBucketPolicy", call.bucket)
     try:
-        text = decode_text(await read_document(store, call))
+        policy_json = decode_text(await read_document(store, call))
     except BadText as error:
         raise S3Error(400, "MalformedPolicy", f"The policy {error}.") from None
-    if (size := len(text.encode())) > POLICY_BYTES_MAX:
+    if (size := len(policy_json.encode())) > POLICY_BYTES_MAX:
         raise S3Error(
             400, "MalformedPolicy", f"A policy has at most {POLICY_BYTES_MAX} bytes, not {size}."
         )
-    policy = parse_policy(text, call.bucket)
-    if any(each.effect == "allow" and each.principals.is_negated for each in policy.statements):
+    policy = parse_policy(policy_json, call.bucket)
+    if any(
+        statement.effect == "allow" and statement.principals.is_negated
+        for statement in policy.statements
+    ):
         raise S3Error(
             400,
             "MalformedPolicy",
             "NotPrincipal requires the Effect Deny. With Allow it would grant access to everyone "
             "else, including anonymous clients.",
         )
-    unknown = sorted(policy.key_ids - store.users.keys()) or [
+    unknown_principals = sorted(policy.key_ids - store.users.keys()) or [
         arn
         for statement in policy.statements
         for arn in sorted(statement.session_arns)
         if not any(is_session_arn(arn, key_id, key.name) for key_id, key in store.users.items())
     ]
-    if unknown:
+    if unknown_principals:
         raise S3Error(
-            400, "MalformedPolicy", f"Invalid principal in policy: there is no user {unknown[0]!r}."
+            400,
+            "MalformedPolicy",
+            f"Invalid principal in policy: there is no user {unknown_principals[0]!r}.",
         )
     if policy.needs_release_0_6:
         store.coordinator.buckets.require_version(RELEASE_0_6, "This policy needs release 0.6")
@@ -90,7 +95,7 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
             raise S3Error(
                 403, "AccessDenied", "The bucket's public access block forbids public policies."
             )
-        return {POLICY: text}
+        return {POLICY: policy_json}
 
     await change_configuration(store, call, edit)
     return Answer(204, [])
@@ -113,12 +118,12 @@ async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?publicAccessBlock", "GetBucketPublicAccessBlock")
 async def get_block(store: S3Store, call: S3Call) -> Answer:
-    text = read_configuration(call, BLOCK)
-    if not text:
+    block_json = read_configuration(call, BLOCK)
+    if not block_json:
         raise S3Error(
             404, "NoSuchPublicAccessBlockConfiguration", "The bucket has no public access block."
         )
-    block = msgspec.json.decode(text, type=PublicAccessBlock)
+    block = msgspec.json.decode(block_json, type=PublicAccessBlock)
     elements = [element(name, getattr(block, field)) for name, field in _OPTIONS.items()]
     return xml_answer("PublicAccessBlockConfiguration", elements)
 
@@ -127,14 +132,14 @@ async def get_block(store: S3Store, call: S3Call) -> Answer:
 async def put_block(store: S3Store, call: S3Call) -> Answer:
     body = await read_document(store, call)
     root = parse(body, "PublicAccessBlockConfiguration", call)
-    found = {}
+    options = {}
     for child in root:
         value = (child.text or "").strip().lower()
         if child.tag not in _OPTIONS or value not in ("true", "false"):
             raise malformed_xml(f"The element {child.tag} is not valid.")
-        found[_OPTIONS[child.tag]] = value == "true"
-    text = msgspec.json.encode(PublicAccessBlock(**found)).decode()
-    await change_configuration(store, call, {BLOCK: text})
+        options[_OPTIONS[child.tag]] = value == "true"
+    block_json = msgspec.json.encode(PublicAccessBlock(**options)).decode()
+    await change_configuration(store, call, {BLOCK: block_json})
     return Answer(200, [])
 
 
@@ -146,12 +151,12 @@ async def delete_block(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?ownershipControls", "GetBucketOwnershipControls")
 async def get_ownership(store: S3Store, call: S3Call) -> Answer:
-    text = read_configuration(call, OWNERSHIP)
-    if not text:
+    ownership = read_configuration(call, OWNERSHIP)
+    if not ownership:
         raise S3Error(
             404, "OwnershipControlsNotFoundError", "The bucket has no ownership controls."
         )
-    rule = element("Rule", None, element("ObjectOwnership", text))
+    rule = element("Rule", None, element("ObjectOwnership", ownership))
     return xml_answer("OwnershipControls", (rule,))
 
 
@@ -162,13 +167,13 @@ async def put_ownership(store: S3Store, call: S3Call) -> Answer:
     rules = root.findall("Rule")
     if len(rules) != 1:
         raise malformed_xml("Send one Rule.")
-    wanted = check_ownership(child_text(rules[0], "ObjectOwnership") or "")
-    call.access.set_arguments(Arguments(object_ownership=wanted))
+    ownership = check_ownership(child_text(rules[0], "ObjectOwnership") or "")
+    call.access.set_arguments(Arguments(object_ownership=ownership))
 
     def edit(properties: BucketProperties) -> dict[str, str]:
-        if wanted == "BucketOwnerEnforced":
+        if ownership == "BucketOwnerEnforced":
             reject_acl_grants(not rules_with(call.bucket, properties).acl.is_private)
-        return {OWNERSHIP: wanted}
+        return {OWNERSHIP: ownership}
 
     await change_configuration(store, call, edit)
     return Answer(200, [])
@@ -181,11 +186,11 @@ async def delete_ownership(store: S3Store, call: S3Call) -> Answer:
     return Answer(204, [])
 
 
-def check_ownership(text: str, error: str = "MalformedXML") -> str:
-    """Return a valid `Ownership`. Raise `S3Error` with the code `error` for any other text."""
-    if text not in get_args(Ownership):
-        raise S3Error(400, error, f"There is no ObjectOwnership {text!r}.")
-    return text
+def check_ownership(ownership: str, error_code: str = "MalformedXML") -> str:
+    """Return a valid `Ownership`. Raise `S3Error` with the code `error_code` for any other text."""
+    if ownership not in get_args(Ownership):
+        raise S3Error(400, error_code, f"There is no ObjectOwnership {ownership!r}.")
+    return ownership
 
 
 def reject_acl_grants(has_grants: bool) -> None:

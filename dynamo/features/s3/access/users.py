@@ -23,8 +23,8 @@ NOBODY = "dynamo"
 
 def user_parts(users: Users, key_id: str) -> str:
     """Return a user's ID and DisplayName elements."""
-    known = users.get(key_id)
-    name = known.name if known is not None and known.name else key_id or NOBODY
+    user = users.get(key_id)
+    name = user.name if user is not None and user.name else key_id or NOBODY
     return element("ID", key_id or NOBODY) + element("DisplayName", name)
 
 
@@ -45,37 +45,37 @@ def find_user(users: Users, user_id: str) -> str:
 
 def find_by_email(users: Users, email: str) -> str:
     """Return the key ID with this email address. Raise `S3Error` unless exactly one matches."""
-    found = [key_id for key_id, user in users.items() if user.email.lower() == email.lower()]
-    if not email or not found:
+    key_ids = [key_id for key_id, user in users.items() if user.email.lower() == email.lower()]
+    if not email or not key_ids:
         raise S3Error(
             400, "UnresolvableGrantByEmailAddress", f"There is no user with the address {email!r}."
         )
-    if len(found) > 1:
+    if len(key_ids) > 1:
         raise S3Error(
             400,
             "AmbiguousGrantByEmailAddress",
             f"Several users have the address {email!r}. Name one by its id.",
         )
-    return found[0]
+    return key_ids[0]
 
 
 OwnerOf = Callable[[Documents], str]
 """Builds an object's Owner element from its mutable metadata."""
 
 
-def owners_in(store: S3Store, bucket: Bucket, name: str = "Owner") -> OwnerOf:
-    """Return a function that renders each object's owner as the XML element `name`."""
-    usual = element(name, None, user_parts(store.users, bucket.properties.owner))
+def owners_in(store: S3Store, bucket: Bucket, tag: str = "Owner") -> OwnerOf:
+    """Return a function that renders each object's owner as the XML element `tag`."""
+    default_owner = element(tag, None, user_parts(store.users, bucket.properties.owner))
     if not rules_of(bucket).has_acls:
-        return lambda _: usual
+        return lambda _: default_owner
 
-    def owner_of(notes: Documents) -> str:
+    def render_owner(notes: Documents) -> str:
         acl = text_of(notes, ACL) if notes else ""
         if not acl:
-            return usual
-        return element(name, None, user_parts(store.users, decode_acl(acl).owner))
+            return default_owner
+        return element(tag, None, user_parts(store.users, decode_acl(acl).owner))
 
-    return owner_of
+    return render_owner
 
 
 def require_owner(call: S3Call, bucket: Bucket, header: str) -> None:

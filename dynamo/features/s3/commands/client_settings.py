@@ -9,7 +9,8 @@ from urllib.parse import urlsplit
 REGION = "us-east-1"
 """The store's only region."""
 
-KEY_ID, SECRET = "YOUR-KEY-ID", "YOUR-SECRET"
+KEY_ID = "YOUR-KEY-ID"
+SECRET = "YOUR-SECRET"
 """Placeholders for the access key."""
 
 
@@ -32,12 +33,12 @@ def settings_for(
         "secret": secret,
         "token": token,
     }
-    text = S3_CLIENTS[client]
+    template = S3_CLIENTS[client]
     if token and client == "mc":
-        text = _MC_WITH_TOKEN
+        template = _MC_WITH_TOKEN
     elif token:
-        text = re.sub(r"""\$secret['"]?""", lambda end: end[0] + _TOKENS[client], text)
-    return Template(text).substitute(values)
+        template = re.sub(r"""\$secret['"]?""", lambda match: match[0] + _TOKENS[client], template)
+    return Template(template).substitute(values)
 
 
 S3_CLIENTS = {

@@ -73,12 +73,12 @@ def command(session: Session, client: str, s3: str | None, resolver: str) -> Non
 
 
 def _print_balancer(session: Session, program: str, resolver: str) -> None:
-    answer = session.client().cluster()
+    response = session.client().cluster()
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
     is_https = session.nodes.current.startswith("https:")
-    upstreams = find_upstreams(answer.json()["members"], is_https=is_https)
+    upstreams = find_upstreams(response.json()["members"], is_https=is_https)
     if program == "nginx" and upstreams.host_names:
         upstreams = upstreams._replace(resolver=resolver) if resolver else _pin_names(upstreams)
     click.echo(BALANCERS[program](upstreams), nl=False)
@@ -104,11 +104,11 @@ def _print_balancer(session: Session, program: str, resolver: str) -> None:
 def _pin_names(upstreams: Upstreams) -> Upstreams:
     """Resolve the host names if nginx runs on this machine. Elsewhere they may differ."""
     is_local = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-    resolved = resolve_names(upstreams.host_names) if is_local else {}
-    if resolved:
+    ip_addresses = resolve_names(upstreams.host_names) if is_local else {}
+    if ip_addresses:
         advice = "The file therefore has their IP addresses. Print it again when one changes."
-        if missing := sorted(upstreams.host_names - resolved.keys()):
-            advice += f" It leaves out what does not resolve now: {', '.join(missing)}."
+        if unresolved_names := sorted(upstreams.host_names - ip_addresses.keys()):
+            advice += f" It leaves out what does not resolve now: {', '.join(unresolved_names)}."
     else:
         advice = "It also needs a reload when an address changes."
     click.echo(
@@ -116,16 +116,16 @@ def _pin_names(upstreams: Upstreams) -> Upstreams:
         "With nginx 1.27.3 or later, use --resolver instead.",
         err=True,
     )
-    return upstreams._replace(resolved=resolved or None)
+    return upstreams._replace(resolved=ip_addresses or None)
 
 
 def _print_client(session: Session, client: str, s3: str | None) -> None:
     if s3 is not None:
         url = node_url(s3 if "://" in s3 else f"http://{s3}")
     else:
-        answer, address = _find_s3(session.client())
+        response, address = _find_s3(session.client())
         if session.as_json:
-            session.print_answer(answer)
+            session.print_answer(response)
             return
         url = _choose_s3_url(session, address)
     key_id, _, secret = session.login.key.partition(".")
@@ -153,20 +153,20 @@ def _choose_s3_url(session: Session, address: str) -> str:
 
     If the certificate covers only the host name that the user gave, use that name.
     """
-    given = urlsplit(session.nodes.current)
-    advertised = f"{given.scheme}://{address}"
-    if given.scheme == "http":
-        return advertised
-    host = given.netloc.removesuffix(f":{given.port}")
-    for url in dict.fromkeys((advertised, f"https://{host}:{urlsplit(advertised).port}")):
+    node_url_parts = urlsplit(session.nodes.current)
+    advertised_url = f"{node_url_parts.scheme}://{address}"
+    if node_url_parts.scheme == "http":
+        return advertised_url
+    host = node_url_parts.netloc.removesuffix(f":{node_url_parts.port}")
+    for url in dict.fromkeys((advertised_url, f"https://{host}:{urlsplit(advertised_url).port}")):
         if _has_valid_certificate(session, url):
             return url
     click.echo(
-        f"{advertised} is unreachable from here, or its certificate does not cover that address. "
-        "If clients use another address, such as a load balancer's, give it with --s3.",
+        f"{advertised_url} is unreachable from here, or its certificate does not cover that "
+        "address. If clients use another address, such as a load balancer's, give it with --s3.",
         err=True,
     )
-    return advertised
+    return advertised_url
 
 
 def _has_valid_certificate(session: Session, url: str) -> bool:
@@ -186,32 +186,32 @@ def _has_valid_certificate(session: Session, url: str) -> bool:
 def _find_s3(client: NodeClient) -> tuple[NodeAnswer, str]:
     """Discover an S3 endpoint. Return the node's response and the address."""
     try:
-        answer = client.cluster()
-        return answer, _s3_address(answer.json())
+        response = client.cluster()
+        return response, _s3_address(response.json())
     except Failure as failure:
         if failure.exit_code != NOT_ALLOWED:
             raise
         # Without the admin token, `/v1/access` still reports this node's endpoint.
-        answer = client.ask("GET", "/v1/access")
-        found = answer.json()
-        if found["client"] == "nobody":
+        response = client.ask("GET", "/v1/access")
+        access_info = response.json()
+        if access_info["client"] == "nobody":
             raise
-    if not found["s3"]:
+    if not access_info["s3"]:
         raise Failure(f"{short(client.nodes.current)} does not serve S3. Name another with --node.")
-    return answer, str(found["s3"])
+    return response, str(access_info["s3"])
 
 
 def _s3_address(cluster: Mapping[str, Any]) -> str:
     """Return the S3 endpoint of the queried node, or else of another live member."""
-    serving = [
+    s3_members = [
         member
         for member in cluster["members"]
         if member.get("s3") and member["liveness"] in ("alive", "suspect")
     ]
-    if not serving:
+    if not s3_members:
         raise Failure(
             "No node serves S3. Add `s3: 127.0.0.1:9001` or another address to the section "
             "`listen` of their configurations, and restart them."
         )
-    own = [member for member in serving if member["name"] == cluster["node"]]
-    return str((own or serving)[0]["s3"])
+    queried_members = [member for member in s3_members if member["name"] == cluster["node"]]
+    return str((queried_members or s3_members)[0]["s3"])

@@ -48,10 +48,10 @@ class ClusterHealth:
         """Return a verdict that is recent and reflects the current membership."""
         clock = self.coordinator.clock
         view = self.redundancy.view
-        asked_at = clock.seconds()
+        requested_at = clock.seconds()
         async with self._lock:
-            reuse_s = REUSE_S if self._revision == view.revision else 0
-            if asked_at >= self._checked_at + reuse_s:
+            ttl_s = REUSE_S if self._revision == view.revision else 0
+            if requested_at >= self._checked_at + ttl_s:
                 self._verdict = self._judge(await self.redundancy.survey())
                 self._checked_at = clock.seconds()
                 self._revision = view.revision
@@ -62,22 +62,33 @@ class ClusterHealth:
         cache = self.redundancy.availability
         if not ring.members:
             return HealthVerdict()
-        default = cache.resolve_needs(BucketSettings(BucketProperties()), STRICT)
-        needs = {default, *(cache.resolve_needs(each, STRICT) for each in cache.group_buckets())}
+        default_needs = cache.resolve_needs(BucketSettings(BucketProperties()), STRICT)
+        needs = {
+            default_needs,
+            *(cache.resolve_needs(settings, STRICT) for settings in cache.group_buckets()),
+        }
 
-        def judge(absent: frozenset[str]) -> Iterator[Prospect]:
-            return map(RingOutage(ring, self.redundancy.view.second_ring, absent).judge, needs)
+        def assess_outage(absent_members: frozenset[str]) -> Iterator[Prospect]:
+            return map(
+                RingOutage(ring, self.redundancy.view.second_ring, absent_members).judge, needs
+            )
 
-        absent = survey.down | survey.silent
+        absent_members = survey.down | survey.silent
         reports = survey.reports.items()
-        unwritable = absent | {name for name, report in reports if report.is_failing}
-        host = ring.members_of(host_of(self.coordinator.name))
-        filling = (name for name, report in reports if report.incomplete)
-        unreliable = unwritable.union(host, filling, survey.unverified)
+        unwritable_members = absent_members | {
+            name for name, report in reports if report.is_failing
+        }
+        host_members = ring.members_of(host_of(self.coordinator.name))
+        incomplete_members = (name for name, report in reports if report.incomplete)
+        unreliable_members = unwritable_members.union(
+            host_members, incomplete_members, survey.unverified
+        )
         return HealthVerdict(
-            can_read=not any(prospect.unreadable for prospect in judge(absent)),
-            can_write=not any(prospect.unwritable for prospect in judge(unwritable)),
-            can_stop_host=all(prospect.spare >= 0 for prospect in judge(unreliable))
-            and not survey.describe_loss(host),
-            write_quorum=default.write.w,
+            can_read=not any(prospect.unreadable for prospect in assess_outage(absent_members)),
+            can_write=not any(
+                prospect.unwritable for prospect in assess_outage(unwritable_members)
+            ),
+            can_stop_host=all(prospect.spare >= 0 for prospect in assess_outage(unreliable_members))
+            and not survey.describe_loss(host_members),
+            write_quorum=default_needs.write.w,
         )

@@ -25,46 +25,50 @@ _ENCRYPTION = {
 
 
 def metadata_elements(
-    call: S3Call, key: str, listed: Version | ListEntry, *, old_version_id: str | None = None
+    call: S3Call, key: str, entry: Version | ListEntry, *, old_version_id: str | None = None
 ) -> str:
     """Return the elements `UserMetadata` and `UserTags` of a listed version.
 
     What the client may not read is omitted, as in MinIO. But a client takes their absence for an
     object without tags, so the listing fails if that client could delete the object.
     """
-    if not listed.is_readable:
+    if not entry.is_readable:
         raise S3Error(503, "SlowDown", f"No replica can read the metadata of {key!r}.")
     # Permissions and encryption depend only on the fields that a listing entry has too.
-    version = Version("", 0, 0, b"", 0, "", meta=dict(listed.meta), notes=listed.notes)
-    read = "GetObject" if old_version_id is None else "GetObjectVersion"
+    version = Version("", 0, 0, b"", 0, "", meta=dict(entry.meta), notes=entry.notes)
+    read_action = "GetObject" if old_version_id is None else "GetObjectVersion"
     arguments = Arguments(version_id=old_version_id)
-    rights = object_permissions(version)
+    permissions = object_permissions(version)
 
-    def is_visible(action: str, *, has_content: bool) -> bool:
-        if call.access.is_allowed(action, call.bucket, key, rights, arguments):
+    def check_visible(action: str, *, has_content: bool) -> bool:
+        if call.access.is_allowed(action, call.bucket, key, permissions, arguments):
             return True
-        if has_content and _may_delete(call, key, rights):
-            call.access.require(action, call.bucket, key, rights, arguments)
+        if has_content and _may_delete(call, key, permissions):
+            call.access.require(action, call.bucket, key, permissions, arguments)
         return False
 
     elements = ""
-    if is_visible(read, has_content=bool(shown_meta(version.meta))):
-        elements += _user_metadata(version, listed.content_type)
-    if (tags := text_of(version.notes, TAGS)) and is_visible(f"{read}Tagging", has_content=True):
+    if check_visible(read_action, has_content=bool(shown_meta(version.meta))):
+        elements += _user_metadata(version, entry.content_type)
+    if (tags := text_of(version.notes, TAGS)) and check_visible(
+        f"{read_action}Tagging", has_content=True
+    ):
         elements += element("UserTags", tags)
     return elements
 
 
-def _may_delete(call: S3Call, key: str, rights: ObjectPermissions | None) -> bool:
+def _may_delete(call: S3Call, key: str, permissions: ObjectPermissions | None) -> bool:
     actions = ("DeleteObject", "DeleteObjectVersion")
-    return any(call.access.is_allowed(action, call.bucket, key, rights) for action in actions)
+    return any(call.access.is_allowed(action, call.bucket, key, permissions) for action in actions)
 
 
 def _user_metadata(version: Version, content_type: str) -> str:
     headers = [element("content-type", content_type or DEFAULT_TYPE)]
-    headers += [element(_element_name(n), value) for n, value in shown_meta(version.meta).items()]
-    if kind := key_kind(version):
-        headers.append(element(_ENCRYPTION[kind], "AES256"))
+    headers += [
+        element(_element_name(name), value) for name, value in shown_meta(version.meta).items()
+    ]
+    if key_type := key_kind(version):
+        headers.append(element(_ENCRYPTION[key_type], "AES256"))
     return element("UserMetadata", None, *headers)
 
 
@@ -74,4 +78,4 @@ def _element_name(name: str) -> str:
         header = name.removeprefix(HTTP_HEADER_PREFIX)
     else:
         header = "X-Amz-Meta-" + "-".join(map(str.capitalize, name.split("-")))
-    return _NOT_IN_XML_NAMES.sub(lambda found: f"_x{ord(found[0]):04X}_", header)
+    return _NOT_IN_XML_NAMES.sub(lambda match: f"_x{ord(match[0]):04X}_", header)

@@ -38,10 +38,10 @@ class MinioRoutes:
     async def answer(self, call: S3Call) -> Answer | None:
         """Return the response to a call below `/minio/`, or None if it addresses the bucket."""
         is_signed = b"authorization" in call.fields or b"Signature=" in call.request.head.query
-        check = _HEALTH.fullmatch(call.key)
-        if check and call.is_read and not (is_signed and await self._has_bucket()):
+        health_match = _HEALTH.fullmatch(call.key)
+        if health_match and call.is_read and not (is_signed and await self._has_bucket()):
             call.request.operation = "HealthCheck"
-            return await self._check_health(call, check[1])
+            return await self._check_health(call, health_match[1])
         if _ADMIN.match(call.key):
             is_admin_client = b"madmin-go" in call.fields.get(b"user-agent", b"")
             if is_admin_client or not await self._has_bucket():
@@ -52,17 +52,17 @@ class MinioRoutes:
             )
         return None
 
-    async def _check_health(self, call: S3Call, check: str) -> Answer:
+    async def _check_health(self, call: S3Call, check_name: str) -> Answer:
         headers = [(b"Cache-Control", b"no-store")]
-        if check != "live" and self.self_check.why_host_not_ready() is not None:
+        if check_name != "live" and self.self_check.why_host_not_ready() is not None:
             return Answer(503, [*headers, (b"X-Minio-Server-Status", b"offline")])
-        if check in ("live", "ready"):
+        if check_name in ("live", "ready"):
             return Answer(200, headers)
         verdict = await self.health.check()
         headers.append((b"X-Minio-Write-Quorum", b"%d" % verdict.write_quorum))
         if call.is_true("maintenance"):
             return Answer(200 if verdict.can_stop_host else 412, headers)
-        is_available = verdict.can_read and (verdict.can_write or check == "cluster/read")
+        is_available = verdict.can_read and (verdict.can_write or check_name == "cluster/read")
         return Answer(200 if is_available else 503, headers)
 
     async def _has_bucket(self) -> bool:

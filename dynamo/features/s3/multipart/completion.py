@@ -89,40 +89,41 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
         call, partial(_find_upload_or_object, store, call), makes_object=True
     )
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
-    data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
-    return await _completion_answer(store, call, *await run_shielded(_finish(store, call, data)))
+    body = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
+    return await _completion_answer(store, call, *await run_shielded(_finish(store, call, body)))
 
 
-async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, str]:
-    """Create the object from the parts listed in `data`, and delete the upload.
+async def _finish(store: S3Store, call: S3Call, body: bytes) -> tuple[Version, str]:
+    """Create the object from the parts listed in `body`, and delete the upload.
 
     Return the object's version and version id.
     """
-    asked = read_parts(data, call)
-    etag = _joint_etag([each.etag for each in asked])
+    listed_parts = read_parts(body, call)
+    etag = _joint_etag([part.etag for part in listed_parts])
     outcome = _outcome_of(store, call)
     attempt = read_attempt(call.request)
     part_keys = None
     try:
         async with outcome.claiming(etag):
-            written, part_keys = await _join_parts(store, call, asked, outcome)
-        assert written.version is not None
-        made = written.version
-        version_id = written.version_id
+            write_result, part_keys = await _join_parts(store, call, listed_parts, outcome)
+        assert write_result.version is not None
+        version = write_result.version
+        version_id = write_result.version_id
     except (S3Error, PreconditionFailed):
         # Another attempt may already have completed the upload.
-        done = await _find_completed_object(store, call)
-        if done is None and attempt is not None and await outcome.has_receipt(attempt):
-            done = make_draft(write=attempt.write, size=0, etag=etag), ""  # It was overwritten.
-        if done is None:
+        completed_object = await _find_completed_object(store, call)
+        if completed_object is None and attempt is not None and await outcome.has_receipt(attempt):
+            # The object was overwritten.
+            completed_object = make_draft(write=attempt.write, size=0, etag=etag), ""
+        if completed_object is None:
             raise
-        made, version_id = done
-    if made.etag == etag and attempt is not None and attempt.accepts_replaced:
+        version, version_id = completed_object
+    if version.etag == etag and attempt is not None and attempt.accepts_replaced:
         await outcome.store_receipt(attempt)
     await outcome.finish(part_keys)
-    if made.etag != etag:
+    if version.etag != etag:
         raise no_such_upload()
-    return made, version_id
+    return version, version_id
 
 
 def _outcome_of(store: S3Store, call: S3Call) -> UploadOutcome:
@@ -133,31 +134,36 @@ def _outcome_of(store: S3Store, call: S3Call) -> UploadOutcome:
 
 
 async def _join_parts(
-    store: S3Store, call: S3Call, asked: list[_ListedPart], outcome: UploadOutcome
+    store: S3Store, call: S3Call, listed_parts: list[_ListedPart], outcome: UploadOutcome
 ) -> tuple[WriteResult, list[str]]:
     """Validate the listed parts and write the object. Also return the keys left to delete."""
-    reads = chain([find_upload(store, call)], (_read_part(store, call, p.number) for p in asked))
-    found: list[Any] = await results_in_batches(reads)
-    upload, *stored = found
+    reads = chain(
+        [find_upload(store, call)], (_read_part(store, call, part.number) for part in listed_parts)
+    )
+    upload_and_parts: list[Any] = await results_in_batches(reads)
+    upload, *stored_parts = upload_and_parts
     require_customer_key(store, call, upload)
     parts = [
-        _check_part(upload, each, part, is_last=each is asked[-1])
-        for each, part in zip(asked, stored, strict=True)
+        _check_part(upload, listed_part, part, is_last=listed_part is listed_parts[-1])
+        for listed_part, part in zip(listed_parts, stored_parts, strict=True)
     ]
-    listed = [_part_of(upload, each.number, part) for each, part in zip(asked, parts, strict=True)]
-    algorithm, checksum = _joint_checksum(call, upload, listed)
+    part_list = [
+        _part_of(upload, listed_part.number, part)
+        for listed_part, part in zip(listed_parts, parts, strict=True)
+    ]
+    algorithm, checksum = _joint_checksum(call, upload, part_list)
     _check_size(call, sum(part.size for part in parts))
     meta = {CHECKSUM_META_PREFIX + algorithm: checksum}
-    listing = find_part_keys(store.coordinator, upload.bucket, upload.key, upload.id)
+    key_lookup = find_part_keys(store.coordinator, upload.bucket, upload.key, upload.id)
     try:
-        found = await all_results(
-            [_make_object(store, call, upload, parts, listed, meta, outcome), listing]
+        write_and_keys: list[Any] = await all_results(
+            [_make_object(store, call, upload, parts, part_list, meta, outcome), key_lookup]
         )
     except MissingChunks:
         await find_upload(store, call)  # Report a concurrent abort as NoSuchUpload.
         raise
-    written, part_keys = found
-    return written, part_keys
+    write_result, part_keys = write_and_keys
+    return write_result, part_keys
 
 
 async def _make_object(
@@ -165,44 +171,44 @@ async def _make_object(
     call: S3Call,
     upload: PendingUpload,
     parts: list[Version],
-    listed: list[Part],
-    checksum: dict[str, str],
+    part_list: list[Part],
+    checksum_meta: dict[str, str],
     outcome: UploadOutcome,
 ) -> WriteResult:
-    """Write the object's record from its parts. `checksum` is its checksum metadata."""
-    meta = {**upload.version.meta, UPLOAD_META: upload.id, **checksum}
+    """Write the object's record from its parts."""
+    meta = {**upload.version.meta, UPLOAD_META: upload.id, **checksum_meta}
     meta.pop(CHECKSUM_META, None)
     # The part list is stored as the object's last chunk.
-    data, meta[PARTS_META] = encode_parts(listed)
+    encoded_parts, meta[PARTS_META] = encode_parts(part_list)
     etag = _joint_etag([part.etag for part in parts])
     members = tuple(member.name for member in store.coordinator.view.ring.members)
-    joined = Upload(
-        body=join_chunks(parts, data, members),
+    object_upload = Upload(
+        body=join_chunks(parts, encoded_parts, members),
         content_type=upload.version.content_type,
         meta=meta,
         notes={note.name: note.text for note in upload.version.notes},
         describe=lambda: {"etag": etag},
         is_counted=True,
     )
-    return await _claim_and_write(store, call, joined, outcome)
+    return await _claim_and_write(store, call, object_upload, outcome)
 
 
 async def _claim_and_write(
-    store: S3Store, call: S3Call, joined: Upload, outcome: UploadOutcome
+    store: S3Store, call: S3Call, object_upload: Upload, outcome: UploadOutcome
 ) -> WriteResult:
     """Write the object, or raise NoSuchUpload if another request has ended the upload."""
     condition = read_condition(call)
 
-    async def claim() -> None:
+    async def require_claim() -> None:
         if not await outcome.await_claim():
             raise no_such_upload()
 
     try:
-        written = await store.coordinator.put(
+        write_result = await store.coordinator.put(
             call.bucket,
             call.key,
-            joined,
-            before_write=claim,
+            object_upload,
+            before_write=require_claim,
             options=STRICT,
             condition=condition,
             # Each conditional completion must evaluate its condition again.
@@ -215,11 +221,11 @@ async def _claim_and_write(
         if condition is None or not isinstance(error, ClientLeft):
             await outcome.withdraw()
         raise
-    is_overwritten = written.version is not None and not written.version.counter
+    is_overwritten = write_result.version is not None and not write_result.version.counter
     if is_overwritten and outcome.has_overtaken:
         await outcome.finish(None)  # The overwritten object may have been that of the other parts.
         raise no_such_upload()
-    return written
+    return write_result
 
 
 @operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload")
@@ -245,21 +251,21 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
     if not await run_shielded(outcome.abort()):
         raise no_such_upload()
     # Older nodes complete an upload without a claim, and receipts expire.
-    is_proven = is_pending and store.coordinator.view.protocol.all_support(RELEASE_0_6)
-    if not is_proven and await _find_completed_object(store, call):
+    is_confirmed = is_pending and store.coordinator.view.protocol.all_support(RELEASE_0_6)
+    if not is_confirmed and await _find_completed_object(store, call):
         raise no_such_upload()
     return Answer(204, [])
 
 
-def read_parts(data: bytes, call: S3Call | None = None) -> list[_ListedPart]:
+def read_parts(body: bytes, call: S3Call | None = None) -> list[_ListedPart]:
     """Parse and validate the part list of a CompleteMultipartUpload request."""
-    root = parse(data, "CompleteMultipartUpload", call, marks_max=PARTS_MAX * _XML_ITEMS_PER_PART)
-    asked = [_read_listed_part(each) for each in root.findall("Part")]
-    if not asked:
+    root = parse(body, "CompleteMultipartUpload", call, marks_max=PARTS_MAX * _XML_ITEMS_PER_PART)
+    listed_parts = [_read_listed_part(child) for child in root.findall("Part")]
+    if not listed_parts:
         raise malformed_xml("List at least one part.")
-    if any(later.number <= earlier.number for earlier, later in pairwise(asked)):
+    if any(part.number <= previous_part.number for previous_part, part in pairwise(listed_parts)):
         raise S3Error(400, "InvalidPartOrder", "The parts must be listed by ascending numbers.")
-    return asked
+    return listed_parts
 
 
 def _read_listed_part(part: ElementTree.Element) -> _ListedPart:
@@ -280,26 +286,34 @@ async def _read_part(store: S3Store, call: S3Call, number: int) -> Version | Non
 
 
 def _check_part(
-    upload: PendingUpload, asked: _ListedPart, part: Version | None, *, is_last: bool
+    upload: PendingUpload, listed_part: _ListedPart, part: Version | None, *, is_last: bool
 ) -> Version:
     """Validate a stored part's ETag, checksum and size against the request, and return it."""
-    stored = {} if part is None else checksums_of(part)
-    is_other = any(stored.get(name, value) != value for name, value in asked.checksums.items())
-    if part is None or part.etag != asked.etag or is_other:
+    stored_checksums = {} if part is None else checksums_of(part)
+    checksum_differs = any(
+        stored_checksums.get(name, value) != value for name, value in listed_part.checksums.items()
+    )
+    if part is None or part.etag != listed_part.etag or checksum_differs:
         raise S3Error(
-            400, "InvalidPart", f"Part {asked.number} was not uploaded with this ETag or checksum."
+            400,
+            "InvalidPart",
+            f"Part {listed_part.number} was not uploaded with this ETag or checksum.",
         )
-    chosen = upload.chosen_checksum
-    if chosen is not None and chosen[1] == "COMPOSITE" and chosen[0] not in asked.checksums:
+    checksum_choice = upload.chosen_checksum
+    if (
+        checksum_choice is not None
+        and checksum_choice[1] == "COMPOSITE"
+        and checksum_choice[0] not in listed_part.checksums
+    ):
         raise invalid_request(
-            f"The upload was created with checksum {chosen[0]}, so each part must list it. It is "
-            f"missing for part {asked.number}."
+            f"The upload was created with checksum {checksum_choice[0]}, so each part must list "
+            f"it. It is missing for part {listed_part.number}."
         )
     if part.size < PART_BYTES_MIN and not is_last:
         raise S3Error(
             400,
             "EntityTooSmall",
-            f"Part {asked.number} has {part.size} bytes. All parts but the last need "
+            f"Part {listed_part.number} has {part.size} bytes. All parts but the last need "
             f"{PART_BYTES_MIN}.",
         )
     return part
@@ -313,17 +327,21 @@ def _part_of(upload: PendingUpload, number: int, part: Version) -> Part:
 
 def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) -> tuple[str, str]:
     """Combine the parts' checksums, verify the result, and return its algorithm and value."""
-    algorithm, kind = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
-    asked = call.header("x-amz-checksum-type")
-    if asked not in (None, kind):
-        raise invalid_request(f"The upload was created with checksum type {kind}, not {asked}.")
-    made = joint_checksum(algorithm, kind, [(part.checksum, part.size) for part in parts])
+    algorithm, checksum_type = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
+    requested_type = call.header("x-amz-checksum-type")
+    if requested_type not in (None, checksum_type):
+        raise invalid_request(
+            f"The upload was created with checksum type {checksum_type}, not {requested_type}."
+        )
+    checksum = joint_checksum(
+        algorithm, checksum_type, [(part.checksum, part.size) for part in parts]
+    )
     for name, value in claimed_checksums(call.fields).items():
         if name != algorithm:
             raise invalid_request(f"The upload has the checksum {algorithm}, not {name}.")
-        if value.partition("-")[0] != made.partition("-")[0]:
+        if value.partition("-")[0] != checksum.partition("-")[0]:
             raise S3Error(400, "BadDigest", f"The {name.upper()} does not match the object.")
-    return algorithm, made
+    return algorithm, checksum
 
 
 def _check_size(call: S3Call, size: int) -> None:
@@ -340,10 +358,10 @@ async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
     try:
         return (await find_upload(store, call)).version
     except S3Error:
-        done = await _find_completed_object(store, call)
-        if done is None:
+        completed_object = await _find_completed_object(store, call)
+        if completed_object is None:
             raise
-        return done[0]
+        return completed_object[0]
 
 
 async def _find_completed_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:
@@ -358,9 +376,9 @@ async def _find_completed_object(store: S3Store, call: S3Call) -> tuple[Version,
         options=STRICT,
     )
     bucket = await store.coordinator.find_bucket(call.bucket)
-    for found in page.versions:
-        if (found.key, found.version.meta.get(UPLOAD_META)) == (call.key, call.query["uploadId"]):
-            return found.version, found.id if versioning_of(bucket.properties) else ""
+    for file in page.versions:
+        if (file.key, file.version.meta.get(UPLOAD_META)) == (call.key, call.query["uploadId"]):
+            return file.version, file.id if versioning_of(bucket.properties) else ""
     return None
 
 
@@ -370,25 +388,25 @@ def _joint_etag(etags: list[str]) -> str:
     Return "" if any of `etags` is not hexadecimal.
     """
     try:
-        joined = b"".join(map(bytes.fromhex, etags))
+        digests = b"".join(map(bytes.fromhex, etags))
     except ValueError:
         return ""
-    return f"{hashlib.md5(joined, usedforsecurity=False).hexdigest()}-{len(etags)}"
+    return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"
 
 
 async def _completion_answer(
-    store: S3Store, call: S3Call, made: Version, version_id: str
+    store: S3Store, call: S3Call, version: Version, version_id: str
 ) -> Answer:
     bucket = await store.coordinator.find_bucket(call.bucket)
     elements = [
         element("Location", call.request.source.origin + call.request.path.decode("latin-1")),
         element("Bucket", call.bucket),
         element("Key", call.key),
-        element("ETag", f'"{made.etag}"'),
-        *checksum_elements(checksums_of(made)),
+        element("ETag", f'"{version.etag}"'),
+        *checksum_elements(checksums_of(version)),
     ]
-    answer = xml_answer("CompleteMultipartUploadResult", elements)
-    answer.headers.extend(encryption_headers(call, made))
-    answer.headers.extend(new_version_headers(version_id))
-    answer.headers.extend(store.expiry.of_object(bucket.properties, call.key, made))
-    return answer
+    response = xml_answer("CompleteMultipartUploadResult", elements)
+    response.headers.extend(encryption_headers(call, version))
+    response.headers.extend(new_version_headers(version_id))
+    response.headers.extend(store.expiry.of_object(bucket.properties, call.key, version))
+    return response

@@ -34,12 +34,12 @@ operations = Operations()
 async def create(store: S3Store, call: S3Call) -> Answer:
     """Start a multipart upload. A retry of the same request returns the same upload id."""
     meta = authorize_creation(call)
-    key = read_key(call)
-    chosen = _read_choice(call)
+    encryption_key = read_key(call)
+    checksum_choice = _read_choice(call)
     bucket = call.known_bucket
     meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
-    if chosen is not None:
-        meta[CHECKSUM_META] = " ".join(chosen)
+    if checksum_choice is not None:
+        meta[CHECKSUM_META] = " ".join(checksum_choice)
     attempt = read_attempt(call.request)
     may_be_retry = attempt is not None and not attempt.first
     upload = Upload(
@@ -47,17 +47,20 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         content_type=call.header("content-type") or DEFAULT_TYPE,
         meta=meta,
         notes=read_upload_attributes(store, call, bucket),
-        key=default_key(bucket) if key is None else key,
+        key=default_key(bucket) if encryption_key is None else encryption_key,
         is_new_key=not may_be_retry,
     )
-    begun_ms = store.coordinator.wall_ms()
-    unique = store.new_id() if attempt is None else attempt.write.hex()
-    upload_id = make_upload_id(begun_ms, unique)
+    initiated_ms = store.coordinator.wall_ms()
+    id_suffix = store.new_id() if attempt is None else attempt.write.hex()
+    upload_id = make_upload_id(initiated_ms, id_suffix)
     if may_be_retry:
         # All attempts of a request share the id's suffix.
-        begun = await find_upload_ids(store.coordinator, call.bucket, call.key, REPEATS_MAX)
-        upload_id = next((each for each in begun if each.endswith(unique)), upload_id)
-    written = await store.coordinator.put(
+        existing_ids = await find_upload_ids(store.coordinator, call.bucket, call.key, REPEATS_MAX)
+        upload_id = next(
+            (existing_id for existing_id in existing_ids if existing_id.endswith(id_suffix)),
+            upload_id,
+        )
+    write_result = await store.coordinator.put(
         call.bucket,
         marker(call.key, upload_id),
         upload,
@@ -69,30 +72,30 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         element("Key", call.key),
         element("UploadId", upload_id),
     )
-    answer = xml_answer("InitiateMultipartUploadResult", elements)
-    answer.headers.extend(store.expiry.of_upload(bucket.properties, call.key, begun_ms))
-    if chosen is not None:
-        answer.headers.append((b"X-Amz-Checksum-Algorithm", chosen[0].upper().encode()))
-        answer.headers.append((b"X-Amz-Checksum-Type", chosen[1].encode()))
-    assert written.version is not None
-    answer.headers.extend(encryption_headers(call, written.version))
-    return answer
+    response = xml_answer("InitiateMultipartUploadResult", elements)
+    response.headers.extend(store.expiry.of_upload(bucket.properties, call.key, initiated_ms))
+    if checksum_choice is not None:
+        response.headers.append((b"X-Amz-Checksum-Algorithm", checksum_choice[0].upper().encode()))
+        response.headers.append((b"X-Amz-Checksum-Type", checksum_choice[1].encode()))
+    assert write_result.version is not None
+    response.headers.extend(encryption_headers(call, write_result.version))
+    return response
 
 
 def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
     """Return the checksum algorithm and type that the client requests, or None."""
     name = call.header("x-amz-checksum-algorithm")
-    kind = call.header("x-amz-checksum-type")
+    requested_type = call.header("x-amz-checksum-type")
     if name is None:
-        if kind is not None:
+        if requested_type is not None:
             raise invalid_request("x-amz-checksum-type needs x-amz-checksum-algorithm as well.")
         return None
     algorithm = read_algorithm(name)
-    if kind is None:
-        kind = "FULL_OBJECT" if algorithm == DEFAULT else "COMPOSITE"
-    for known in get_args(ChecksumType):
-        if kind == known and can_join(algorithm, known):
-            return algorithm, known
+    if requested_type is None:
+        requested_type = "FULL_OBJECT" if algorithm == DEFAULT else "COMPOSITE"
+    for checksum_type in get_args(ChecksumType):
+        if requested_type == checksum_type and can_join(algorithm, checksum_type):
+            return algorithm, checksum_type
     raise invalid_request(
-        f"The checksum type {kind} cannot be used with the algorithm {algorithm}."
+        f"The checksum type {requested_type} cannot be used with the algorithm {algorithm}."
     )

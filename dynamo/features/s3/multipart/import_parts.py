@@ -37,23 +37,27 @@ class ImportParts:
     async def resume(self, content_name: str, *, checks_quota: bool) -> tuple[str, list[int]]:
         """Find or start the upload for `content_name`. Return its id and stored part numbers."""
         coordinator = self.coordinator
-        name = self.bucket.name
+        bucket_name = self.bucket.name
         key = self.key
         for upload_id in await self.list_uploads():
             if upload_id.endswith(content_name):
-                parts = await find_parts(coordinator, name, key, upload_id)
+                parts = await find_parts(coordinator, bucket_name, key, upload_id)
                 return upload_id, [int(part.key.rpartition("/")[2]) for part in parts]
         upload_id = make_upload_id(coordinator.wall_ms(), content_name)
-        empty = Upload(body=BufferedBody(b""), is_plain=True, is_counted=not checks_quota)
-        await coordinator.put(name, marker(key, upload_id), empty, options=self.options)
+        marker_upload = Upload(body=BufferedBody(b""), is_plain=True, is_counted=not checks_quota)
+        await coordinator.put(
+            bucket_name, marker(key, upload_id), marker_upload, options=self.options
+        )
         return upload_id, []
 
     async def read(self, upload_id: str, count: int) -> list[Version]:
         """Return those of the parts 1 to `count` that exist."""
         keys = (part_key(self.key, upload_id, number + 1) for number in range(count))
         read = self.coordinator.replicas.read
-        found = await results_in_batches(read(self.bucket, key, self.options) for key in keys)
-        return [part for each in found for part in each.record.siblings()[:1]]
+        read_results = await results_in_batches(
+            read(self.bucket, key, self.options) for key in keys
+        )
+        return [part for read_result in read_results for part in read_result.record.siblings()[:1]]
 
     async def join(self, target: VersionImport, parts: list[Version], part_list: bytes) -> Version:
         """Return a new version whose content is the concatenation of `parts`.

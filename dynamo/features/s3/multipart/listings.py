@@ -39,35 +39,35 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
     """List the parts that were uploaded so far."""
     call.access.require("write", call.bucket, call.key)
     upload = await find_upload(store, call)
-    after = call.number("part-number-marker", 0, _NUMBER_MAX)
+    part_marker = call.number("part-number-marker", 0, _NUMBER_MAX)
     limit = call.number("max-parts", _LIST_MAX, _LIST_MAX)
-    found = []
+    parts = []
     if limit:
-        found = await find_parts(
-            store.coordinator, call.bucket, call.key, upload.id, after, limit + 1
+        parts = await find_parts(
+            store.coordinator, call.bucket, call.key, upload.id, part_marker, limit + 1
         )
-    shown = found[:limit]
-    owners = _owners(store, call)
+    page = parts[:limit]
+    render_owners = _owners(store, call)
     elements = [
         element("Bucket", call.bucket),
         element("Key", call.key),
         element("UploadId", upload.id),
-        *owners(upload.version.notes),
+        *render_owners(upload.version.notes),
         element("StorageClass", storage_class_of(upload.version.meta)),
-        element("PartNumberMarker", after),
-        element("NextPartNumberMarker", _number(shown[-1]) if shown else 0),
+        element("PartNumberMarker", part_marker),
+        element("NextPartNumberMarker", _number(page[-1]) if page else 0),
         element("MaxParts", limit),
-        element("IsTruncated", len(found) > limit),
+        element("IsTruncated", len(parts) > limit),
     ]
     if upload.chosen_checksum is not None:
         elements.append(element("ChecksumAlgorithm", upload.chosen_checksum[0].upper()))
         elements.append(element("ChecksumType", upload.chosen_checksum[1]))
-    elements += [_part(each, upload.algorithm) for each in shown]
-    answer = xml_answer("ListPartsResult", elements)
+    elements += [_part(part, upload.algorithm) for part in page]
+    response = xml_answer("ListPartsResult", elements)
     bucket = call.known_bucket
-    begun_ms = wall_ms_of(upload.version.stamp)
-    answer.headers.extend(store.expiry.of_upload(bucket.properties, call.key, begun_ms))
-    return answer
+    initiated_ms = wall_ms_of(upload.version.stamp)
+    response.headers.extend(store.expiry.of_upload(bucket.properties, call.key, initiated_ms))
+    return response
 
 
 def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
@@ -76,9 +76,9 @@ def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, st
     They are identical, because an authorized access key acts for the bucket owner.
     """
     bucket = call.known_bucket
-    initiator_of = owners_in(store, bucket, "Initiator")
-    owner_of = owners_in(store, bucket)
-    return lambda notes: (initiator_of(notes), owner_of(notes))
+    render_initiator = owners_in(store, bucket, "Initiator")
+    render_owner = owners_in(store, bucket)
+    return lambda notes: (render_initiator(notes), render_owner(notes))
 
 
 def _part(part: ListEntry, algorithm: str) -> str:
@@ -108,22 +108,22 @@ async def list_uploads(store: S3Store, call: S3Call) -> Answer:
     upload_id = call.query.get("upload-id-marker", "") if key else ""
     limit = call.number("max-uploads", _LIST_MAX, _LIST_MAX)
     encode = name_encoder(call)
-    groups: list[str] = []
+    common_prefixes: list[str] = []
     uploads: list[str] = []
     is_truncated = False
     next_key = next_id = ""
-    owners = _owners(store, call)
+    render_owners = _owners(store, call)
     async for name, entry in iter_uploads(store, call.bucket, prefix, delimiter, key, upload_id):
-        if len(groups) + len(uploads) >= limit:
+        if len(common_prefixes) + len(uploads) >= limit:
             is_truncated = limit > 0
             break
         next_key = name
         next_id = ""
         if entry is None:
-            groups.append(name)
+            common_prefixes.append(name)
         else:
             next_id = split_marker(entry.key)[1]
-            uploads.append(_upload(encode(name), next_id, entry, owners(entry.notes)))
+            uploads.append(_upload(encode(name), next_id, entry, render_owners(entry.notes)))
     elements = [
         element("Bucket", call.bucket),
         element("KeyMarker", encode(key)),
@@ -136,12 +136,13 @@ async def list_uploads(store: S3Store, call: S3Call) -> Answer:
         elements.append(element("NextKeyMarker", encode(next_key)))
         elements.append(element("NextUploadIdMarker", next_id))
     return xml_answer(
-        "ListMultipartUploadsResult", [*elements, *uploads, *group_elements(groups, encode)]
+        "ListMultipartUploadsResult",
+        [*elements, *uploads, *group_elements(common_prefixes, encode)],
     )
 
 
 def _upload(name: str, upload_id: str, entry: ListEntry, owners: Iterable[str]) -> str:
-    chosen = read_choice(entry.meta.get(CHECKSUM_META))
+    checksum_choice = read_choice(entry.meta.get(CHECKSUM_META))
     elements = [
         element("Key", name),
         element("UploadId", upload_id),
@@ -149,7 +150,7 @@ def _upload(name: str, upload_id: str, entry: ListEntry, owners: Iterable[str]) 
         element("StorageClass", storage_class_of(entry.meta)),
         element("Initiated", timestamp(entry.modified_ms)),
     ]
-    if chosen is not None:
-        elements.append(element("ChecksumAlgorithm", chosen[0].upper()))
-        elements.append(element("ChecksumType", chosen[1]))
+    if checksum_choice is not None:
+        elements.append(element("ChecksumAlgorithm", checksum_choice[0].upper()))
+        elements.append(element("ChecksumType", checksum_choice[1]))
     return element("Upload", None, *elements)

@@ -91,9 +91,9 @@ class UploadOutcome:
         await self._release()
 
     async def _end_claiming(self) -> bool:
-        claiming = self._claiming
+        pending_claim = self._claiming
         self._claiming = None
-        return claiming is not None and await claiming
+        return pending_claim is not None and await pending_claim
 
     async def _acquire(self) -> bool:
         """Get the right to store the object with `_etag`. Return False if the upload has ended.
@@ -102,19 +102,21 @@ class UploadOutcome:
         attempt. Raises `NotReady` while a completion with other parts is in progress.
         """
         prefix = f"{claims_prefix(self.key, self.upload_id)}{self._etag}/"
-        wait = _Backoff(self.coordinator)
+        retry_backoff = _Backoff(self.coordinator)
         try:
             while True:
                 await self._store_claim(prefix)
-                rivals = [c for c in await self._find_claims() if not c.key.startswith(prefix)]
+                rival_claims = [
+                    claim for claim in await self._find_claims() if not claim.key.startswith(prefix)
+                ]
                 is_pending = await self._is_pending()
-                if is_pending and not any(map(self._is_recent, rivals)):
-                    self.has_overtaken = bool(rivals)
+                if is_pending and not any(map(self._is_recent, rival_claims)):
+                    self.has_overtaken = bool(rival_claims)
                     return True
                 await self._release()
                 if not is_pending:
                     return False
-                if not await wait.pause():
+                if not await retry_backoff.pause():
                     raise NotReady("The upload is being completed with other parts. Try again.")
         except DynamoError:
             await self._release()
@@ -132,8 +134,10 @@ class UploadOutcome:
 
         Return once the marker is gone, because no client can see the remaining records.
         """
-        closing = close_upload(self.coordinator, self.bucket, self.key, self.upload_id, part_keys)
-        await all_results([closing, self.store_receipt(self.completion)])
+        close_call = close_upload(
+            self.coordinator, self.bucket, self.key, self.upload_id, part_keys
+        )
+        await all_results([close_call, self.store_receipt(self.completion)])
         Deferred.fromCoroutine(self._delete_leftovers())
 
     async def _delete_leftovers(self) -> None:
@@ -145,9 +149,9 @@ class UploadOutcome:
     async def abort(self) -> bool:
         """Delete the upload. Return False if a completion has stored the object, or still may."""
         await remove_upload(self.coordinator, self.bucket, self.key, self.upload_id)
-        wait = _Backoff(self.coordinator)
+        retry_backoff = _Backoff(self.coordinator)
         while claims := await self._find_claims():
-            if not (any(map(self._is_recent, claims)) and await wait.pause()):
+            if not (any(map(self._is_recent, claims)) and await retry_backoff.pause()):
                 await self.finish([])
                 return False
         return not await self.has_receipt(self.completion)
@@ -159,13 +163,17 @@ class UploadOutcome:
 
     async def has_receipt(self, attempt: Attempt) -> bool:
         key = list_key(self.key, self.upload_id)
-        found = await self.coordinator.get(self.bucket, key, options=STRICT)
-        return found.record.has_write(attempt.write)
+        read_result = await self.coordinator.get(self.bucket, key, options=STRICT)
+        return read_result.record.has_write(attempt.write)
 
     async def _store_claim(self, prefix: str) -> None:
         self._claim = prefix + self.coordinator.replicas.write_id(None).hex()
-        empty = Upload(body=BufferedBody(b""), is_counted=True, is_plain=True, is_new_key=True)
-        await self.coordinator.put(self.bucket, self._claim, empty, context={}, options=STRICT)
+        claim_upload = Upload(
+            body=BufferedBody(b""), is_counted=True, is_plain=True, is_new_key=True
+        )
+        await self.coordinator.put(
+            self.bucket, self._claim, claim_upload, context={}, options=STRICT
+        )
 
     async def _find_claims(self) -> tuple[ListEntry, ...]:
         page = await self.coordinator.list(
@@ -180,8 +188,8 @@ class UploadOutcome:
 
     async def _is_pending(self) -> bool:
         key = marker(self.key, self.upload_id)
-        found = await self.coordinator.get(self.bucket, key, options=STRICT)
-        return bool(found.record.siblings())
+        read_result = await self.coordinator.get(self.bucket, key, options=STRICT)
+        return bool(read_result.record.siblings())
 
     def _is_recent(self, claim: ListEntry) -> bool:
         """Return True if the request that stored a claim has probably not timed out yet."""
@@ -206,6 +214,6 @@ class _Backoff:
         if self._clock.seconds() >= self._until:
             return False
         self._count += 1
-        seconds = self._rng.uniform(0, backoff(self._count, *PAUSE_S))
-        await deferLater(self._clock, seconds)  # type: ignore[arg-type]
+        delay_s = self._rng.uniform(0, backoff(self._count, *PAUSE_S))
+        await deferLater(self._clock, delay_s)  # type: ignore[arg-type]
         return True

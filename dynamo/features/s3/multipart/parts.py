@@ -48,10 +48,10 @@ operations = Operations()
 async def put_part(store: S3Store, call: S3Call) -> Answer:
     """Store one part. A part that is sent again replaces the earlier one."""
 
-    async def find() -> Version:
+    async def find_marker() -> Version:
         return (await find_upload(store, call)).version
 
-    await authorize_continuation(call, find, makes_object=False)
+    await authorize_continuation(call, find_marker, makes_object=False)
     number = call.number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
         raise invalid_argument(f"The part number must be a whole number from 1 to {PARTS_MAX}.")
@@ -59,25 +59,25 @@ async def put_part(store: S3Store, call: S3Call) -> Answer:
     if b"x-amz-copy-source" in call.fields:
         return await _copy_part(store, call, upload, number)
     _require_algorithm(call, upload)
-    key = _customer_key(store, call, upload)
-    body = read_upload(store, call, key, upload.algorithm)
-    made = await _store(store, call, upload, number, body)
-    return Answer(200, written_headers(call, made))
+    customer_key = _customer_key(store, call, upload)
+    body = read_upload(store, call, customer_key, upload.algorithm)
+    version = await _store(store, call, upload, number, body)
+    return Answer(200, written_headers(call, version))
 
 
 async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number: int) -> Answer:
     """Copy a byte range of another object into a part."""
-    key = _customer_key(store, call, upload)
-    found, version = await read_source(store, call)
-    from_key = check_customer_key(store, call, version, SOURCE)
+    customer_key = _customer_key(store, call, upload)
+    source_read, version = await read_source(store, call)
+    source_customer_key = check_customer_key(store, call, version, SOURCE)
     start, stop = _source_range(call, version.size)
-    pieces = store.coordinator.stream(found, version, start, stop, from_key)
+    pieces = store.coordinator.stream(source_read, version, start, stop, source_customer_key)
     source = StreamedBody(_until_disconnect(call, pieces), stop - start)
     body = ObjectBody(source, SentDigests(), upload.algorithm, store.in_thread)
-    part = Upload(body=body, key=key, describe=partial(body.describe, key))
-    answer = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
-    answer.headers.extend(source_headers(found))
-    return answer
+    part = Upload(body=body, key=customer_key, describe=partial(body.describe, customer_key))
+    response = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
+    response.headers.extend(source_headers(source_read))
+    return response
 
 
 async def _until_disconnect(
@@ -116,12 +116,12 @@ async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size:
     """
     if number * _count_chunks(store.coordinator.bodies.max_bytes) < CHUNKS_MAX:
         return
-    find = partial(find_parts, store.coordinator, upload.bucket, upload.key, upload.id)
-    usual_size = max([size, *(first.size for first in await find(limit=1))])
+    list_parts = partial(find_parts, store.coordinator, upload.bucket, upload.key, upload.id)
+    usual_size = max([size, *(part.size for part in await list_parts(limit=1))])
     if number * _count_chunks(usual_size) < CHUNKS_MAX:
         return  # All parts but the last are usually equal in size, and numbered consecutively.
-    others = [each.size for each in await find() if each.key != upload.part(number)]
-    if sum(map(_count_chunks, [size, *others])) >= CHUNKS_MAX:
+    other_sizes = [part.size for part in await list_parts() if part.key != upload.part(number)]
+    if sum(map(_count_chunks, [size, *other_sizes])) >= CHUNKS_MAX:
         raise TooLarge("object", FILE_BYTES_MAX)
 
 
@@ -152,27 +152,28 @@ def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes 
 
 def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
     """Reject a part whose checksum algorithm differs from the upload's."""
-    chosen = upload.chosen_checksum
+    checksum_choice = upload.chosen_checksum
     for algorithm in claimed_checksums(call.fields):
-        if chosen is not None and algorithm != chosen[0]:
+        if checksum_choice is not None and algorithm != checksum_choice[0]:
             raise invalid_request(
-                f"The upload was created with checksum {chosen[0]}, but the part has {algorithm}."
+                f"The upload was created with checksum {checksum_choice[0]}, but the part has "
+                f"{algorithm}."
             )
 
 
 def _source_range(call: S3Call, size: int) -> tuple[int, int]:
     """Parse `x-amz-copy-source-range` into a half-open byte range."""
-    asked = call.header("x-amz-copy-source-range")
-    if asked is None:
+    range_header = call.header("x-amz-copy-source-range")
+    if range_header is None:
         return 0, size
-    found = _RANGE.fullmatch(asked)
-    first, last = (int(found[1]), int(found[2])) if found else (1, 0)
-    if first > last:
+    match = _RANGE.fullmatch(range_header)
+    first_byte, last_byte = (int(match[1]), int(match[2])) if match else (1, 0)
+    if first_byte > last_byte:
         raise invalid_argument("x-amz-copy-source-range must have the form bytes=FIRST-LAST.")
-    if first >= size:
+    if first_byte >= size:
         raise invalid_request(f"The range is outside the source, which has {size} bytes.")
-    if last >= size:
+    if last_byte >= size:
         raise S3Error(
             400, "InvalidRange", f"The range ends outside the source, which has {size} bytes."
         )
-    return first, last + 1
+    return first_byte, last_byte + 1

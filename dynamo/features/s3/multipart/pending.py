@@ -50,20 +50,20 @@ class PendingUpload:
     @property
     def algorithm(self) -> str:
         """The algorithm of the checksum that the object will have."""
-        chosen = self.chosen_checksum
-        return DEFAULT if chosen is None else chosen[0]
+        checksum_choice = self.chosen_checksum
+        return DEFAULT if checksum_choice is None else checksum_choice[0]
 
     def part(self, number: int) -> str:
         """Return the key under which a part is stored."""
         return part_key(self.key, self.id, number)
 
 
-def read_choice(stored: str | None) -> tuple[str, ChecksumType] | None:
+def read_choice(encoded_choice: str | None) -> tuple[str, ChecksumType] | None:
     """Parse a `CHECKSUM_META` value into the checksum algorithm and type."""
-    if stored is None:
+    if encoded_choice is None:
         return None
-    algorithm, _, kind = stored.partition(" ")
-    return algorithm, "COMPOSITE" if kind == "COMPOSITE" else "FULL_OBJECT"
+    algorithm, _, checksum_type = encoded_choice.partition(" ")
+    return algorithm, "COMPOSITE" if checksum_type == "COMPOSITE" else "FULL_OBJECT"
 
 
 async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
@@ -91,8 +91,8 @@ async def store_part_record(
     If not, delete the orphaned part and raise `S3Error`, even if the client has disconnected.
     """
 
-    async def work() -> Version:
-        written = await store.coordinator.put(
+    async def store_and_verify() -> Version:
+        write_result = await store.coordinator.put(
             call.bucket,
             key,
             body,
@@ -100,15 +100,15 @@ async def store_part_record(
             attempt=attempt,
             client_left=call.request.has_client_left,
         )
-        assert written.version is not None
+        assert write_result.version is not None
         try:
             await find_upload(store, call)
         except S3Error:
             await store.coordinator.delete(call.bucket, key, options=STRICT)
             raise
-        return written.version
+        return write_result.version
 
-    return await run_shielded(work())
+    return await run_shielded(store_and_verify())
 
 
 async def iter_uploads(
@@ -118,14 +118,14 @@ async def iter_uploads(
 
     Start after `key` and `upload_id`. With a `delimiter`, yield each common prefix once, with None.
     """
-    start = marker(key, upload_id or _LAST) if key else ""
-    last = ""
+    start_after = marker(key, upload_id or _LAST) if key else ""
+    last_prefix = ""
     while True:
         page = await store.coordinator.list(
             bucket,
             prefix=MARKERS + prefix,
             delimiter="",
-            start_after=start,
+            start_after=start_after,
             limit=_LIST_MAX,
             options=STRICT,
             bounded=True,
@@ -136,13 +136,13 @@ async def iter_uploads(
             if end < 0:
                 yield name, entry
                 continue
-            group = name[: end + len(delimiter)]
-            if group != last and not key.startswith(group):
-                yield group, None
-            last = group
+            common_prefix = name[: end + len(delimiter)]
+            if common_prefix != last_prefix and not key.startswith(common_prefix):
+                yield common_prefix, None
+            last_prefix = common_prefix
         if page.next is None:
             return
-        start = page.next
-        if last and split_marker(start)[0].startswith(last):
-            # Skip the rest of this common prefix. Keys containing `_LAST` may still follow.
-            start = max(start, f"{MARKERS}{last}{_LAST}")
+        start_after = page.next
+        if last_prefix and split_marker(start_after)[0].startswith(last_prefix):
+            # Skip the rest of this common prefix. Keys containing `_LAST_CHAR` may still follow.
+            start_after = max(start_after, f"{MARKERS}{last_prefix}{_LAST}")

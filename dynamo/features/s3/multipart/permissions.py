@@ -29,24 +29,28 @@ def authorize_creation(call: S3Call) -> dict[str, str]:
     """Authorize CreateMultipartUpload, and return the metadata that later policy checks need."""
     call.access.set_arguments(replace(call.access.arguments, creates_object=False))
     call.access.require("write", call.bucket, call.key)
-    kept = [(n, v) for n, v in call.fields.items() if n in OF_NEW_OBJECTS]
-    return {HEADERS_META: urlencode(kept)} if kept and _has_policy(call) else {}
+    headers = [(name, value) for name, value in call.fields.items() if name in OF_NEW_OBJECTS]
+    return {HEADERS_META: urlencode(headers)} if headers and _has_policy(call) else {}
 
 
 async def authorize_continuation(
-    call: S3Call, find: Callable[[], Awaitable[Version]], *, makes_object: bool
+    call: S3Call, find_marker: Callable[[], Awaitable[Version]], *, makes_object: bool
 ) -> None:
     """Raise `AccessDenied` unless the client may add to or complete the request's upload.
 
-    `find` returns the version with the upload's metadata, or raises `S3Error`.
+    `find_marker` returns the version with the upload's metadata, or raises `S3Error`.
     """
-    inherited = {}
+    inherited_headers = {}
     if _has_policy(call):
         with suppress(S3Error):  # Reveal a missing upload only to authorized clients.
-            text = (await find()).meta.get(HEADERS_META, "")
-            for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
-                inherited[name.encode("latin-1")] = value.encode("latin-1")
-    call.access.set_arguments(replace(read_arguments(call, inherited), creates_object=makes_object))
+            encoded_headers = (await find_marker()).meta.get(HEADERS_META, "")
+            for name, value in parse_qsl(
+                encoded_headers, keep_blank_values=True, encoding="latin-1"
+            ):
+                inherited_headers[name.encode("latin-1")] = value.encode("latin-1")
+    call.access.set_arguments(
+        replace(read_arguments(call, inherited_headers), creates_object=makes_object)
+    )
     is_copy = call.request.operation == "UploadPartCopy"  # `read_source` authorizes it in full.
     call.access.require("write", call.bucket, call.key, scope="unread" if is_copy else "one")
     if makes_object:

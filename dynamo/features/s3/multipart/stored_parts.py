@@ -25,23 +25,23 @@ async def find_parts(
     limit: int = PARTS_MAX,
 ) -> list[ListEntry]:
     """Return up to `limit` parts with a number above `after`."""
-    found: list[ListEntry] = []
+    parts: list[ListEntry] = []
     prefix = parts_prefix(key, upload_id)
-    start = f"{prefix}{after:05d}" if after else ""
-    while len(found) < limit:
+    start_after = f"{prefix}{after:05d}" if after else ""
+    while len(parts) < limit:
         page = await coordinator.list(
             bucket,
             prefix=prefix,
             delimiter="",
-            start_after=start,
-            limit=min(limit - len(found), _PAGE_MAX),
+            start_after=start_after,
+            limit=min(limit - len(parts), _PAGE_MAX),
             options=STRICT,
         )
-        found += page.objects
+        parts += page.objects
         if page.next is None:
             break
-        start = page.next
-    return found
+        start_after = page.next
+    return parts
 
 
 async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit: int) -> list[str]:
@@ -54,8 +54,8 @@ async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit
 
 def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
     """Concatenate the parts' chunk lists, followed by the chunk of `part_list` if there is one."""
-    full = [part for part in parts if part.size]
-    sizes = [stop - start for part in full for _, start, stop in part.spans(0, part.size)]
+    nonempty_parts = [part for part in parts if part.size]
+    sizes = [stop - start for part in nonempty_parts for _, start, stop in part.spans(0, part.size)]
     is_uniform = all(size == CHUNK_BYTES for size in sizes[:-1])
     chunks = [digest for part in parts for digest in part.chunks]
     if part_list:
@@ -75,31 +75,45 @@ def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]
 async def remove_upload(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> None:
     """Delete an upload, even if the client disconnects."""
 
-    async def work() -> None:
+    async def delete_records() -> None:
         await close_upload(coordinator, bucket, key, upload_id)
         await delete_parts(coordinator, bucket, key, upload_id)
 
-    await run_shielded(work())
+    await run_shielded(delete_records())
 
 
 async def close_upload(
-    coordinator: Coordinator, bucket: str, key: str, upload_id: str, known: list[str] | None = None
+    coordinator: Coordinator,
+    bucket: str,
+    key: str,
+    upload_id: str,
+    part_keys: list[str] | None = None,
 ) -> None:
     """Delete an upload's parts and then its marker, so that an interrupted call can be repeated.
 
     Call `delete_parts` afterwards for parts that arrived in between. Later ones are deleted by
     their own requests.
     """
-    await delete_parts(coordinator, bucket, key, upload_id, known)
+    await delete_parts(coordinator, bucket, key, upload_id, part_keys)
     await coordinator.delete(bucket, marker(key, upload_id), options=STRICT)
 
 
 async def delete_parts(
-    coordinator: Coordinator, bucket: str, key: str, upload_id: str, known: list[str] | None = None
+    coordinator: Coordinator,
+    bucket: str,
+    key: str,
+    upload_id: str,
+    part_keys: list[str] | None = None,
 ) -> None:
-    """Delete an upload's parts. `known` is a recent result of `find_part_keys`."""
-    keys = await find_part_keys(coordinator, bucket, key, upload_id) if known is None else known
-    await results_in_batches(coordinator.delete(bucket, each, options=STRICT) for each in keys)
+    """Delete an upload's parts. `part_keys` is a recent result of `find_part_keys`."""
+    keys = (
+        await find_part_keys(coordinator, bucket, key, upload_id)
+        if part_keys is None
+        else part_keys
+    )
+    await results_in_batches(
+        coordinator.delete(bucket, part_key, options=STRICT) for part_key in keys
+    )
 
 
 async def find_part_keys(
@@ -107,11 +121,15 @@ async def find_part_keys(
 ) -> list[str]:
     """Return the keys of an upload's parts, and of its part list if an older release stored one."""
 
-    async def parts() -> list[str]:
+    async def list_part_keys() -> list[str]:
         return [part.key for part in await find_parts(coordinator, bucket, key, upload_id)]
 
-    async def part_list() -> list[str]:
-        found = await coordinator.get(bucket, list_key(key, upload_id), options=STRICT)
-        return [found.key] if found.record.siblings() else []
+    async def find_list_key() -> list[str]:
+        read_result = await coordinator.get(bucket, list_key(key, upload_id), options=STRICT)
+        return [read_result.key] if read_result.record.siblings() else []
 
-    return [each for keys in await all_results([parts(), part_list()]) for each in keys]
+    return [
+        part_key
+        for keys in await all_results([list_part_keys(), find_list_key()])
+        for part_key in keys
+    ]

@@ -141,41 +141,47 @@ def check_document(root: Element, code: str) -> list[str]:
 
 
 def _check(parent: Element, schema: Mapping[str, str], code: str) -> Iterator[str]:
-    known = read_children(schema.get(parent.tag, "."))
-    if "" in known and parent.tag in schema and _has_misplaced_text(parent):
+    child_marks = read_children(schema.get(parent.tag, "."))
+    if "" in child_marks and parent.tag in schema and _has_misplaced_text(parent):
         raise S3Error(400, code, f"{parent.tag} can contain elements, but no text.")
-    kept = []
-    first: dict[str, Element] = {}
-    unknown = []
+    valid_children = []
+    first_by_tag: dict[str, Element] = {}
+    unknown_tags = []
     for child in parent:
         name = child.tag
-        mark = known.get(name)
+        mark = child_marks.get(name)
         if mark is None:
-            unknown.append(name)
+            unknown_tags.append(name)
         elif mark == "!":
             if not is_disabled(child):
                 raise not_implemented(f"{name} in {parent.tag} is not supported.")
-        elif first.setdefault(name, child) is child or mark == "*":
-            kept.append(child)
-        elif mark != "?" and not _is_equal(child, first[name]):
+        elif first_by_tag.setdefault(name, child) is child or mark == "*":
+            valid_children.append(child)
+        elif mark != "?" and not _is_equal(child, first_by_tag[name]):
             raise S3Error(400, code, f"{parent.tag} can have the element {name} only once.")
-    if unknown:
-        missing = {name.lower() for name in known if name not in first and known[name] != "?"}
-        for name in unknown:
-            if "" in known or name.lower() in missing:
-                raise _unknown_element(parent.tag, name, known, code)
-        yield from unknown
-    parent[:] = kept
-    for child in kept:
-        if (len(child) or child.tag in schema) and known[child.tag] != "?":
+    if unknown_tags:
+        missing_tags = {
+            name.lower()
+            for name in child_marks
+            if name not in first_by_tag and child_marks[name] != "?"
+        }
+        for name in unknown_tags:
+            if "" in child_marks or name.lower() in missing_tags:
+                raise _unknown_element(parent.tag, name, child_marks, code)
+        yield from unknown_tags
+    parent[:] = valid_children
+    for child in valid_children:
+        if (len(child) or child.tag in schema) and child_marks[child.tag] != "?":
             yield from _check(child, schema, code)
 
 
-def _unknown_element(parent: str, name: str, known: Mapping[str, str], code: str) -> S3Error:
-    if known.get("") == "!":
+def _unknown_element(parent: str, name: str, child_marks: Mapping[str, str], code: str) -> S3Error:
+    if child_marks.get("") == "!":
         return not_implemented(f"{name} in {parent} is not supported.")
-    listed = ", ".join(each for each in known if each and known[each] != "!") or "only text"
-    return S3Error(400, code, f"{parent} has no element {name}. It can have: {listed}.")
+    allowed_tags = (
+        ", ".join(tag for tag in child_marks if tag and child_marks[tag] != "!") or "only text"
+    )
+    return S3Error(400, code, f"{parent} has no element {name}. It can have: {allowed_tags}.")
 
 
 def _has_misplaced_text(parent: Element) -> bool:
@@ -186,11 +192,11 @@ def _has_misplaced_text(parent: Element) -> bool:
     return any(text and text.strip(_SEPARATORS) for text in texts)
 
 
-def _is_equal(one: Element, other: Element) -> bool:
+def _is_equal(left_tree: Element, right_tree: Element) -> bool:
     # Equal child counts at each step imply that both trees end together.
     return all(
         (a.tag, a.text, len(a)) == (b.tag, b.text, len(b))
-        for a, b in zip(one.iter(), other.iter(), strict=True)
+        for a, b in zip(left_tree.iter(), right_tree.iter(), strict=True)
     )
 
 

@@ -28,10 +28,10 @@ _RANGE_FROM_START = re.compile(r"(?:bytes[ =]?)?(?:0-(-?[0-9]{1,18})|\*)/([0-9]{
 
 
 def _is_partial_range(call: S3Call, value: str) -> bool:
-    found = _RANGE_FROM_START.fullmatch(value)
-    if found is None:
+    match = _RANGE_FROM_START.fullmatch(value)
+    if match is None:
         return is_enabled(call, value)
-    return int(found[1] or -1) + 1 < int(found[2])
+    return int(match[1] or -1) + 1 < int(match[2])
 
 
 def _is_inside_zip(call: S3Call, value: str) -> bool:
@@ -91,28 +91,32 @@ _KNOWN = re.compile(
 
 def check_headers(call: S3Call, operation: str) -> None:
     """Raise `S3Error` for a header that the operation with this AWS name must not ignore."""
-    rejections, unknown = _classify(operation, tuple(call.fields))
+    rejections, unknown_headers = _classify(operation, tuple(call.fields))
     for name, rejection in rejections:
         if rejection.applies(call, _value_of(call, name).lower()):
             raise not_implemented(f"The header {name} is not supported in {operation}.")
     if _STORAGE_CLASS.encode() in call.fields and re.fullmatch(CREATING, operation):
         check_storage_class(_value_of(call, _STORAGE_CLASS))
     if operation == "CreateBucket":
-        lock = _value_of(call, _LOCK_ENABLED).lower()
-        if lock != "true" and is_enabled(call, lock):
+        lock_enabled = _value_of(call, _LOCK_ENABLED).lower()
+        if lock_enabled != "true" and is_enabled(call, lock_enabled):
             raise invalid_argument(f"{_LOCK_ENABLED} must be true or false.")
-    for name in unknown:
+    for name in unknown_headers:
         call.record_ignored("header", name)
 
 
 @lru_cache(maxsize=100)  # A client sends the same header names with each request.
 def _classify(
-    operation: str, sent: tuple[bytes, ...]
+    operation: str, raw_names: tuple[bytes, ...]
 ) -> tuple[list[tuple[str, Rejection]], list[str]]:
     """Return the headers that have a rule for this operation, and the unknown extensions."""
-    names = [name.decode("latin-1") for name in sent]
-    rejections = [(n, rule) for n in names for rule in _REJECTIONS if rule.matches(n, operation)]
-    return rejections, [n for n in names if n.startswith(_EXTENSIONS) and not _KNOWN.fullmatch(n)]
+    names = [name.decode("latin-1") for name in raw_names]
+    rejections = [
+        (name, rule) for name in names for rule in _REJECTIONS if rule.matches(name, operation)
+    ]
+    return rejections, [
+        name for name in names if name.startswith(_EXTENSIONS) and not _KNOWN.fullmatch(name)
+    ]
 
 
 def _value_of(call: S3Call, name: str) -> str:

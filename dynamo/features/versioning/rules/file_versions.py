@@ -47,9 +47,9 @@ def versioning_of(properties: BucketProperties) -> Versioning:
 
     Object lock overrides a concurrent suspension; otherwise a write could replace a locked version.
     """
-    text = properties.document(VERSIONING) if properties.documents else ""
-    if text in ("", "Enabled"):
-        return "Enabled" if text else ""
+    state = properties.document(VERSIONING) if properties.documents else ""
+    if state in ("", "Enabled"):
+        return "Enabled" if state else ""
     return "Enabled" if can_lock(properties) else "Suspended"
 
 
@@ -65,19 +65,25 @@ def latest_null(properties: BucketProperties) -> int:
     return STAMP_MAX
 
 
-def null_position(null: Version, latest_null: int) -> int:
+def null_position(null_version: Version, latest_null: int) -> int:
     """Return a null version's ordering timestamp, or the upper bound if it is unreadable."""
-    return _order_stamp(null.meta, null.stamp) if null.is_readable else latest_null
+    return (
+        _order_stamp(null_version.meta, null_version.stamp)
+        if null_version.is_readable
+        else latest_null
+    )
 
 
-def with_position_kept(meta: dict[str, str], stamp: int, raised: int) -> dict[str, str]:
+def with_position_kept(meta: dict[str, str], stamp: int, new_stamp: int) -> dict[str, str]:
     """Return metadata that preserves a null version's position when its timestamp is raised."""
-    return meta if raised == stamp else {**meta, PLACE: f"{raised} {_order_stamp(meta, stamp)}"}
+    return (
+        meta if new_stamp == stamp else {**meta, PLACE: f"{new_stamp} {_order_stamp(meta, stamp)}"}
+    )
 
 
 def _order_stamp(meta: dict[str, str], stamp: int) -> int:
-    found = _PLACE.fullmatch(meta[PLACE]) if PLACE in meta else None
-    return min(int(found[2]), stamp) if found and int(found[1]) == stamp else stamp
+    match = _PLACE.fullmatch(meta[PLACE]) if PLACE in meta else None
+    return min(int(match[2]), stamp) if match and int(match[1]) == stamp else stamp
 
 
 def version_id_after(base: FileVersion | None, ballot: int = 0) -> str:
@@ -86,20 +92,20 @@ def version_id_after(base: FileVersion | None, ballot: int = 0) -> str:
     It is the next lower ordinary ID plus the conditional write's inverted ballot. Without a
     `ballot`, it also precedes all later conditional writes.
     """
-    plain = make_id(0 if base is None else base.stamp, SALT_MAX)
+    base_id = make_id(0 if base is None else base.stamp, SALT_MAX)
     if base is not None and base.id != NULL:
-        plain = base.id
-    head = plain[:ID_LENGTH]
-    tail = plain[ID_LENGTH:]
+        base_id = base.id
+    head = base_id[:ID_LENGTH]
+    tail = base_id[ID_LENGTH:]
     if not tail:
         head = f"{int(head, 16) - 1:0{ID_LENGTH}x}"
     number = ballot or 1 + (STAMP_MAX - int(tail, 16) if tail else 0)
     return f"{head}{STAMP_MAX - number:016x}"
 
 
-def make_delete_marker(write: bytes) -> Version:
-    """Build a delete marker for the request with the write ID `write`."""
-    return make_draft(write=write, size=0, etag="", meta={DELETE_MARKER: ""})
+def make_delete_marker(write_id: bytes) -> Version:
+    """Build a delete marker for the request with `write_id`."""
+    return make_draft(write=write_id, size=0, etag="", meta={DELETE_MARKER: ""})
 
 
 @attrs.frozen
@@ -118,29 +124,21 @@ class FileVersion:
         return is_delete_marker(self.version)
 
 
+@attrs.define(eq=False)
 class VersionOrder:
     """Turns records in key order into versions ordered by name, then newest first.
 
-    A file's null version arrives first, so it is buffered until its position is reached.
+    A file's null version arrives first, so it is buffered until its position is reached. Pass
+    `key` and its pending `null` version to resume in the middle of a file.
     """
 
-    def __init__(
-        self,
-        key: str = "",
-        null: Version | None = None,
-        *,
-        is_latest: bool = True,
-        latest_null: int = 0,
-    ) -> None:
-        """Pass `key` and its pending `null` version to resume in the middle of a file.
+    _key: str = ""
+    _null: Version | None = None
+    _is_latest: bool = attrs.field(default=True, kw_only=True)
+    """False if newer versions were skipped."""
 
-        `is_latest` is False if newer versions were skipped. `latest_null` is the position assumed
-        for an unreadable null version.
-        """
-        self._key = key
-        self._null = null
-        self._is_latest = is_latest
-        self._latest_null = latest_null
+    _latest_null: int = attrs.field(default=0, kw_only=True)
+    """The position assumed for an unreadable null version."""
 
     @property
     def null(self) -> Version | None:
@@ -149,31 +147,31 @@ class VersionOrder:
 
     def add(self, record_key: str, record: Record) -> list[FileVersion]:
         """Consume a record, and return the versions whose position is now known."""
-        key, _, rest = record_key.partition("\0")
-        found = self.finish() if key != self._key else []
+        key, _, suffix = record_key.partition("\0")
+        versions = self.finish() if key != self._key else []
         if key != self._key:
             self._key = key
             self._is_latest = True
         version = next(iter(record.siblings()), None)
-        if not rest:
+        if not suffix:
             self._null = version
-        elif not rest.startswith(_MARK):
-            found += self.finish()  # Other co-located records sort after all versions.
+        elif not suffix.startswith(_MARK):
+            versions += self.finish()  # Other co-located records sort after all versions.
         elif version is not None:
-            version_id = rest[1:]
+            version_id = suffix[1:]
             stamp = stamp_of(version_id)
             if self._null is not None and null_position(self._null, self._latest_null) > stamp:
-                found += self.finish()
-            found.append(FileVersion(key, version_id, stamp, version, self._take_latest()))
-        return found
+                versions += self.finish()
+            versions.append(FileVersion(key, version_id, stamp, version, self._take_latest()))
+        return versions
 
     def finish(self) -> list[FileVersion]:
         """Flush the buffered null version, if any."""
-        null, self._null = self._null, None
-        if null is None:
+        null_version, self._null = self._null, None
+        if null_version is None:
             return []
-        place = null_position(null, self._latest_null)
-        return [FileVersion(self._key, NULL, place, null, self._take_latest())]
+        position = null_position(null_version, self._latest_null)
+        return [FileVersion(self._key, NULL, position, null_version, self._take_latest())]
 
     def skip(self, group: str) -> None:
         """Drop the buffered null version if its NUL-terminated key starts with `group`."""

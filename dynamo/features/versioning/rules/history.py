@@ -34,9 +34,11 @@ class EarlierVersions(NamedTuple):
     """True if the previous version was a delete marker."""
 
 
-def written_ms(found: FileVersion) -> int:
+def written_ms(file_version: FileVersion) -> int:
     """Return a version's write time, or its ordering time if it is unreadable."""
-    return wall_ms_of(found.version.stamp if found.version.is_readable else found.stamp)
+    return wall_ms_of(
+        file_version.version.stamp if file_version.version.is_readable else file_version.stamp
+    )
 
 
 def read_history(version: Version) -> EarlierVersions | None:
@@ -51,12 +53,14 @@ def with_history(draft: Version, newest: FileVersion | None) -> Version:
     """Add the history summary to a new version that follows `newest`."""
     history = EarlierVersions()
     if newest is not None:
-        before = read_history(newest.version)
+        summary = read_history(newest.version)
         previous_ms = written_ms(newest)
-        first_ms = 0 if before is None else before.first_ms if before.previous_ms else previous_ms
+        first_ms = (
+            0 if summary is None else summary.first_ms if summary.previous_ms else previous_ms
+        )
         history = EarlierVersions(first_ms, previous_ms, newest.is_delete_marker)
-        if before is not None and newest.version.write == draft.write:
-            history = before  # A retry of the same write.
+        if summary is not None and newest.version.write == draft.write:
+            history = summary  # A retry of the same write.
     return replace(draft, meta={**draft.meta, HISTORY: "%d %d %d" % history})  # noqa: UP031
 
 

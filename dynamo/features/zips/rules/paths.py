@@ -23,17 +23,19 @@ _ENDING = re.compile(r"\.[A-Za-z0-9]{1,10}\Z")
 _CHANGED = re.compile(r"~[0-9a-f]{8}(\.[A-Za-z0-9]{1,10})?\Z")
 
 
-def safe_name(name: str, clash: str = "") -> str:
-    """Return a safe file name for a key component. A non-empty `clash` forces a distinct name."""
-    plain = "_" * len(name) or "_" if _ONLY_DOTS.fullmatch(name) else _FORBIDDEN.sub("_", name)
-    plain = _DEVICE.sub(r"_\1", plain)
+def safe_name(name: str, salt: str = "") -> str:
+    """Return a safe file name for a key component. A non-empty `salt` forces a distinct name."""
+    sanitized_name = (
+        "_" * len(name) or "_" if _ONLY_DOTS.fullmatch(name) else _FORBIDDEN.sub("_", name)
+    )
+    sanitized_name = _DEVICE.sub(r"_\1", sanitized_name)
     is_short = len(name.encode()) <= NAME_BYTES_MAX
-    if plain == name and is_short and not clash and not _CHANGED.search(name):
+    if sanitized_name == name and is_short and not salt and not _CHANGED.search(name):
         return name
-    ending = found[0] if (found := _ENDING.search(plain)) else ""
-    stem = plain.removesuffix(ending).encode()[:_STEM_BYTES].decode(errors="ignore")
-    mark = hashlib.sha256(f"{name}\0{clash}".encode()).hexdigest()[:8]
-    return f"{stem}~{mark}{ending}"
+    extension = match[0] if (match := _ENDING.search(sanitized_name)) else ""
+    stem = sanitized_name.removesuffix(extension).encode()[:_STEM_BYTES].decode(errors="ignore")
+    digest = hashlib.sha256(f"{name}\0{salt}".encode()).hexdigest()[:8]
+    return f"{stem}~{digest}{extension}"
 
 
 class ZipPaths:

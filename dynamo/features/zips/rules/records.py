@@ -23,7 +23,8 @@ _END_MARK = b"PK\5\6"
 _END_MARKS_CUT_MAX = 16
 """Maximum end-of-archive signatures split per piece. Each costs time and five bytes."""
 
-_PLAIN, _ZIP64 = 20, 45
+_PLAIN = 20
+_ZIP64 = 45
 """Values of the "version needed to extract" field."""
 
 _MADE_ON_UNIX = 3 << 8 | _ZIP64
@@ -35,7 +36,8 @@ _FILE_MODE = 0o100644 << 16
 _FOLDER_MODE = 0o40755 << 16 | 0x10
 _EMPTY_BLOCK = b"\0\0\0\xff\xff"
 _LAST_BLOCK = b"\1\0\0\xff\xff"
-_FIRST_S, _LAST_S = 315_532_800, 2**32 - 1
+_FIRST_S = 315_532_800
+_LAST_S = 2**32 - 1
 """The range that fits both DOS and Unix timestamps: 1980 to 2106."""
 
 
@@ -60,16 +62,16 @@ class ZipEntry:
         name = self.path.encode()
         is_large = self._is_large
         extra = self._extra([0, 0] if is_large else [])
-        unknown = _MAX_32 if is_large else 0
-        sizes = struct.pack("<3I2H", 0, unknown, unknown, len(name), len(extra))
+        size_placeholder = _MAX_32 if is_large else 0
+        sizes = struct.pack("<3I2H", 0, size_placeholder, size_placeholder, len(name), len(extra))
         return b"PK\3\4" + self._description() + sizes + name + extra
 
     def pack(self, piece: bytes) -> bytes:
         """Frame the next piece of content as deflate stored blocks."""
         blocks: list[bytes] = []
         for part in _cut_end_marks(piece):
-            for at in range(0, len(part), _MAX_16):
-                block = part[at : at + _MAX_16]
+            for offset in range(0, len(part), _MAX_16):
+                block = part[offset : offset + _MAX_16]
                 blocks += struct.pack("<BHH", 0, len(block), len(block) ^ _MAX_16), block
         packed = b"".join(blocks)
         if self._is_large:
@@ -84,28 +86,32 @@ class ZipEntry:
         if self._is_folder:
             return b""
         self._packed += len(_LAST_BLOCK)
-        numbers = "<IQQ" if self._is_large else "<III"
-        return _LAST_BLOCK + b"PK\7\x08" + struct.pack(numbers, self._crc, self._packed, self.size)
+        descriptor_format = "<IQQ" if self._is_large else "<III"
+        return (
+            _LAST_BLOCK
+            + b"PK\7\x08"
+            + struct.pack(descriptor_format, self._crc, self._packed, self.size)
+        )
 
     def directory_record(self) -> bytes:
         """Return the entry's central directory record."""
         name = self.path.encode()
-        numbers = [self.size, self._packed, self.offset]
-        extra = self._extra(numbers if self._needs_zip64 else [])
-        size, packed, offset = [_MAX_32] * 3 if self._needs_zip64 else numbers
+        zip64_fields = [self.size, self._packed, self.offset]
+        extra = self._extra(zip64_fields if self._needs_zip64 else [])
+        size, packed_size, offset = [_MAX_32] * 3 if self._needs_zip64 else zip64_fields
         mode = _FOLDER_MODE if self._is_folder else _FILE_MODE
-        start = struct.pack("<4sH", b"PK\1\2", _MADE_ON_UNIX) + self._description()
-        sizes = struct.pack("<3I2H", self._crc, packed, size, len(name), len(extra))
-        return start + sizes + struct.pack("<6x2I", mode, offset) + name + extra
+        prefix = struct.pack("<4sH", b"PK\1\2", _MADE_ON_UNIX) + self._description()
+        sizes = struct.pack("<3I2H", self._crc, packed_size, size, len(name), len(extra))
+        return prefix + sizes + struct.pack("<6x2I", mode, offset) + name + extra
 
-    def _padding(self, read: int, packed: int) -> bytes:
+    def _padding(self, content_bytes: int, packed_bytes: int) -> bytes:
         """Return the empty blocks that make a Zip64 entry exceed 4 GiB by its end.
 
         Some streaming readers choose the trailer's format by the header, and others, such as Java
         17, by the real size. Without padding they would disagree for a file just below 4 GiB.
         """
-        missing = read * (_MAX_32 + 1) // self.size - packed
-        return _EMPTY_BLOCK * (missing // len(_EMPTY_BLOCK))
+        missing_bytes = content_bytes * (_MAX_32 + 1) // self.size - packed_bytes
+        return _EMPTY_BLOCK * (missing_bytes // len(_EMPTY_BLOCK))
 
     @property
     def _is_folder(self) -> bool:
@@ -126,28 +132,34 @@ class ZipEntry:
 
     def _description(self) -> bytes:
         """Return the fields shared by the local header and the central directory record."""
-        at = datetime.fromtimestamp(self._seconds, UTC)
-        time = at.hour << 11 | at.minute << 5 | at.second // 2
-        date = (at.year - 1980) << 9 | at.month << 5 | at.day
+        modified_at = datetime.fromtimestamp(self._seconds, UTC)
+        time = modified_at.hour << 11 | modified_at.minute << 5 | modified_at.second // 2
+        date = (modified_at.year - 1980) << 9 | modified_at.month << 5 | modified_at.day
         flags, method = (_UTF8, _STORED) if self._is_folder else (_UTF8 | _HAS_TRAILER, _DEFLATED)
         return struct.pack(
             "<5H", _ZIP64 if self._needs_zip64 else _PLAIN, flags, method, time, date
         )
 
-    def _extra(self, large: list[int]) -> bytes:
+    def _extra(self, zip64_values: list[int]) -> bytes:
         """Return the Zip64 and extended timestamp extra fields."""
-        zip64 = struct.pack(f"<2H{len(large)}Q", 1, 8 * len(large), *large) if large else b""
+        zip64 = (
+            struct.pack(f"<2H{len(zip64_values)}Q", 1, 8 * len(zip64_values), *zip64_values)
+            if zip64_values
+            else b""
+        )
         return zip64 + struct.pack("<2sHBI", b"UT", 5, 1, self._seconds)
 
 
-def end_of_directory(entries: int, start: int, size: int) -> bytes:
+def end_of_directory(entry_count: int, start: int, size: int) -> bytes:
     """Return the end-of-central-directory records, for a directory of `size` bytes at `start`."""
-    short = [min(entries, _MAX_16)] * 2 + [min(size, _MAX_32), min(start, _MAX_32)]
-    end = _END_MARK + struct.pack("<4x2H2I2x", *short)
-    if entries < _MAX_16 and start + size < _MAX_32:
-        return end
-    numbers = struct.pack("<Q2H8x4Q", 44, _MADE_ON_UNIX, _ZIP64, entries, entries, size, start)
-    return b"PK\6\6" + numbers + b"PK\6\7" + struct.pack("<4xQI", start + size, 1) + end
+    clamped_fields = [min(entry_count, _MAX_16)] * 2 + [min(size, _MAX_32), min(start, _MAX_32)]
+    end_record = _END_MARK + struct.pack("<4x2H2I2x", *clamped_fields)
+    if entry_count < _MAX_16 and start + size < _MAX_32:
+        return end_record
+    zip64_record = struct.pack(
+        "<Q2H8x4Q", 44, _MADE_ON_UNIX, _ZIP64, entry_count, entry_count, size, start
+    )
+    return b"PK\6\6" + zip64_record + b"PK\6\7" + struct.pack("<4xQI", start + size, 1) + end_record
 
 
 def _cut_end_marks(piece: bytes) -> Iterator[bytes]:
@@ -158,8 +170,8 @@ def _cut_end_marks(piece: bytes) -> Iterator[bytes]:
     """
     start = 0
     for _ in range(_END_MARKS_CUT_MAX):
-        if (found := piece.find(_END_MARK, start)) < 0:
+        if (mark_offset := piece.find(_END_MARK, start)) < 0:
             break
-        yield piece[start : found + 2]
-        start = found + 2
+        yield piece[start : mark_offset + 2]
+        start = mark_offset + 2
     yield piece[start:]

@@ -30,17 +30,19 @@ def find_upstreams(members: Iterable[Mapping[str, Any]], *, is_https: bool) -> U
     """
     nodes = _list_nodes(members)
     addresses = [node.api for node in nodes]
-    if not is_https and all(is_loopback(_split_address(each)[0]) for each in addresses):
+    if not is_https and all(is_loopback(_split_address(address)[0]) for address in addresses):
         return Upstreams(nodes)
     with ThreadPoolExecutor(HANDSHAKES_MAX) as threads:
-        reached = [pem for pem in threads.map(_fetch_certificate, addresses) if pem is not None]
-    if not reached:
+        certificates = [
+            pem for pem in threads.map(_fetch_certificate, addresses) if pem is not None
+        ]
+    if not certificates:
         return Upstreams(nodes, UNKNOWN_NAME)
-    if not any(reached):
+    if not any(certificates):
         return Upstreams(nodes)
-    common = set.intersection(*(_read_host_names(pem) for pem in reached if pem))
+    shared_names = set.intersection(*(_read_host_names(pem) for pem in certificates if pem))
     # Generated certificates always cover localhost, so those of future nodes will too.
-    name = "localhost" if "localhost" in common else max(common, default=UNKNOWN_NAME)
+    name = "localhost" if "localhost" in shared_names else max(shared_names, default=UNKNOWN_NAME)
     return Upstreams(nodes, name.replace("*", "node"))
 
 
@@ -61,7 +63,7 @@ def _resolve_name(name: str) -> str:
 
 def _list_nodes(members: Iterable[Mapping[str, Any]]) -> list[Upstream]:
     nodes: dict[str, Upstream] = {}
-    for member in sorted(members, key=lambda each: each["name"]):
+    for member in sorted(members, key=lambda member: member["name"]):
         if not member["api"]:
             continue
         name = re.sub(r"[^A-Za-z0-9._-]", "_", member["name"])

@@ -17,22 +17,22 @@ UNQUEUED_PER_NODE = 12
 def render(upstreams: Upstreams) -> str:
     """Return a complete `haproxy.cfg`."""
     tls = _TLS % {"ca": CA_FILE, "name": upstreams.tls_name} if upstreams.tls_name else ""
-    text = _HEAD % {
+    config = _HEAD % {
         **DURATIONS,
         "tls": tls,
         "connect_timeout": _TLS_CONNECT_TIMEOUT % DURATIONS if tls else DURATIONS["connect_s"],
         "resolvers": _RESOLVERS if upstreams.host_names else "",
     }
-    apis = {node.name: node.api for node in upstreams.nodes}
-    text += _REST % {
-        **_render_parts("nodes", apis, upstreams),
+    api_addresses = {node.name: node.api for node in upstreams.nodes}
+    config += _REST % {
+        **_render_parts("nodes", api_addresses, upstreams),
         "repeatable": _render_acl("is_repeatable", REPEATABLE),
         "slow": _render_acl("is_slow", SLOW),
-        "checked": _render_servers(apis, "check", upstreams),
+        "checked": _render_servers(api_addresses, "check", upstreams),
     }
-    if s3 := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
-        text += _S3 % _render_parts("s3", s3, upstreams)
-    return text
+    if s3_addresses := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
+        config += _S3 % _render_parts("s3", s3_addresses, upstreams)
+    return config
 
 
 def _render_parts(backend: str, addresses: dict[str, str], upstreams: Upstreams) -> dict[str, str]:
@@ -57,20 +57,23 @@ def _render_parts(backend: str, addresses: dict[str, str], upstreams: Upstreams)
 
 
 def _render_acl(name: str, patterns: tuple[str, ...]) -> str:
-    return "\n".join(f"    acl {name} var(txn.route) -m reg '{each}'" for each in patterns)
+    return "\n".join(f"    acl {name} var(txn.route) -m reg '{pattern}'" for pattern in patterns)
 
 
-def _render_servers(addresses: dict[str, str], health: str, upstreams: Upstreams) -> str:
-    named = {node.name for node in upstreams.nodes if find_host_name(node.api)}
+def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Upstreams) -> str:
+    dns_nodes = {node.name for node in upstreams.nodes if find_host_name(node.api)}
     servers = list(addresses.items())
     servers += [
         (f"{name}:dns", f"{address} resolvers dynamo init-addr none")
         if find_host_name(address)
         else (f"{name}:dns", address)
         for name, address in addresses.items()
-        if name in named
+        if name in dns_nodes
     ]
-    lines = [f"    server {name} {address} {health.format(name=name)}" for name, address in servers]
+    lines = [
+        f"    server {name} {address} {check_options.format(name=name)}"
+        for name, address in servers
+    ]
     lines += [f"    server {name}:unchecked {address} backup" for name, address in servers]
     return "\n".join(lines)
 

@@ -13,13 +13,13 @@ def render(upstreams: Upstreams) -> str:
     """Return a file for `/etc/nginx/conf.d`."""
     rules = [f'    "~{pattern}" @slow;' for pattern in SLOW]
     rules += [f'    "~{pattern}" $dynamo_by_size;' for pattern in REPEATABLE]
-    text = _HEAD + _REST % {
+    config = _HEAD + _REST % {
         "rules": "\n".join(rules),
         **_render_parts("dynamo", [node.api for node in upstreams.nodes], upstreams),
     }
     if addresses := [node.s3 for node in upstreams.nodes if node.s3]:
-        text += _S3 % _render_parts("dynamo_s3", addresses, upstreams)
-    return text
+        config += _S3 % _render_parts("dynamo_s3", addresses, upstreams)
+    return config
 
 
 def _render_parts(name: str, addresses: list[str], upstreams: Upstreams) -> dict[str, str]:
