@@ -65,11 +65,11 @@ class Acceptor:
 
     def __attrs_post_init__(self) -> None:
         try:
-            stored = read_fact(self.records.engine.view(), BALLOTS)
+            stored_bound = read_fact(self.records.engine.view(), BALLOTS)
         except Corrupt:
-            stored = None
+            stored_bound = None
             self.has_forgotten = True
-        self._bound = int.from_bytes(stored or b"")
+        self._bound = int.from_bytes(stored_bound or b"")
         self.promises.promise_all(self._bound)
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
@@ -104,8 +104,8 @@ class Acceptor:
                 if proposal.ballot < self.promises.of(record_id):
                     return Outbid(self.promises.of(record_id))
                 self.promises.promise(record_id, proposal.ballot)
-                later = await self.store(proposal)
-                return Outbid(later) if later else Accepted()
+                higher_ballot = await self.store(proposal)
+                return Outbid(higher_ballot) if higher_ballot else Accepted()
 
     async def _get_ready(self, record_id: RecordId, ballot: int) -> None:
         """Wait until this node can vote on a ballot. Raise `NotReady` if it must not vote."""
@@ -142,15 +142,15 @@ class Acceptor:
         def job(txn: Transaction, effects: CommitEffects) -> int:
             if (name := records.buckets.gone.get(bucket_id)) is not None:
                 raise NoSuchBucket(name)
-            old = proposal_rows.read_proposal(txn, bucket_id, key)
-            decided = decided_ballot(load_owned(txn, bucket_id, key))
-            if decided >= proposal.ballot:
-                return decided
-            if old is not None and old.ballot > proposal.ballot:
-                return old.ballot
-            before = EMPTY if old is None else old.record
-            require_chunks(records.chunks, effects, before, proposal.record)
-            proposal_rows.put_proposal(txn, effects, old, proposal)
+            old_proposal = proposal_rows.read_proposal(txn, bucket_id, key)
+            last_ballot = decided_ballot(load_owned(txn, bucket_id, key))
+            if last_ballot >= proposal.ballot:
+                return last_ballot
+            if old_proposal is not None and old_proposal.ballot > proposal.ballot:
+                return old_proposal.ballot
+            old_record = EMPTY if old_proposal is None else old_proposal.record
+            require_chunks(records.chunks, effects, old_record, proposal.record)
+            proposal_rows.put_proposal(txn, effects, old_proposal, proposal)
             return 0
 
         records.watches.key_touched(bucket_id, key)
@@ -182,15 +182,15 @@ class Acceptor:
         if not op.ballot:
             return ProposalsReply(self.promises.highest)
         await self.promise_all(op.ballot)
-        found: list[Proposal] = []
+        proposals: list[Proposal] = []
         size = 0
-        last = b""
+        last_row = b""
         for row, proposal in proposal_rows.walk(self.records.engine.view(), op.after):
             if proposal is None:
                 raise Corrupt("A Paxos proposal on this node is corrupt and awaiting repair.")
             size += size_of(proposal.record)
-            if found and size > RECORD_BYTES_MAX:
-                return ProposalsReply(self.promises.highest, tuple(found), last)
-            found.append(proposal)
-            last = row
-        return ProposalsReply(self.promises.highest, tuple(found))
+            if proposals and size > RECORD_BYTES_MAX:
+                return ProposalsReply(self.promises.highest, tuple(proposals), last_row)
+            proposals.append(proposal)
+            last_row = row
+        return ProposalsReply(self.promises.highest, tuple(proposals))

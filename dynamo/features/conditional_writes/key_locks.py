@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 
+import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Overloaded
@@ -35,36 +36,36 @@ class KeyLocks:
 
     def _acquire(self, record_id: RecordId) -> Deferred[None] | None:
         """Take the lock and return None, or return a Deferred that fires when it is taken."""
-        waiting = self._waiting.get(record_id)
-        if waiting is None:
+        waiters = self._waiting.get(record_id)
+        if waiters is None:
             self._waiting[record_id] = deque()
             return None
-        if len(waiting) >= WAITING_MAX:
+        if len(waiters) >= WAITING_MAX:
             raise Overloaded("queue of conditional writes to this file")
-        waiting.append(Deferred(waiting.remove))
-        return waiting[-1]
+        waiters.append(Deferred(waiters.remove))
+        return waiters[-1]
 
     def _release(self, record_id: RecordId) -> None:
         self._trampoline.call(partial(self._hand_over, record_id))
 
     def _hand_over(self, record_id: RecordId) -> None:
-        if waiting := self._waiting[record_id]:
-            waiting.popleft().callback(None)
+        if waiters := self._waiting[record_id]:
+            waiters.popleft().callback(None)
         else:
             del self._waiting[record_id]
 
 
+@attrs.define(eq=False)
 class _Lock:
-    def __init__(self, locks: KeyLocks, record_id: RecordId) -> None:
-        self._locks = locks
-        self._record_id = record_id
+    _locks: KeyLocks
+    _record_id: RecordId
 
     async def __aenter__(self) -> None:
-        taken = self._locks._acquire(self._record_id)
-        if taken is not None:
-            await taken
+        acquisition = self._locks._acquire(self._record_id)
+        if acquisition is not None:
+            await acquisition
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         # Do not wake waiters while a stopped node's coroutines are being garbage collected.
-        if kind is not GeneratorExit:
+        if exc_type is not GeneratorExit:
             self._locks._release(self._record_id)

@@ -41,10 +41,10 @@ class _Vote(MajorityInquiry):
 
     outbid: Outbid | None = None
 
-    def on_response(self, name: str, answer: PeerReply) -> None:
-        if type(answer) is Outbid:
-            self.outbid = answer
-        MajorityInquiry.on_response(self, name, answer)
+    def on_response(self, name: str, reply: PeerReply) -> None:
+        if type(reply) is Outbid:
+            self.outbid = reply
+        MajorityInquiry.on_response(self, name, reply)
 
     def is_enough(self) -> bool:
         return self.outbid is not None or MajorityInquiry.is_enough(self)
@@ -53,25 +53,24 @@ class _Vote(MajorityInquiry):
 class Round:
     """One Paxos round. Methods raise `RoundLost`, `QuorumNotMet` and `StorageFull`.
 
-    `blank` is an empty proposal with the key and ballot. `since` is the round's `WorkInFlight`
-    marker, and `until` its deadline.
+    `blank_proposal` has only the key and ballot. `epoch` is the round's `WorkInFlight` marker.
     """
 
     def __init__(
         self,
         replicas: Replicas,
-        blank: Proposal,
+        blank_proposal: Proposal,
         quorum: QuorumOptions,
-        since: int,
-        until: float,
+        epoch: int,
+        deadline: float,
     ) -> None:
         self._replication = replication = replicas.replication
         self._preferences = replicas.preferences
-        self._until = until
-        self.blank = blank
+        self._until = deadline
+        self.blank = blank_proposal
         self.quorum = quorum
-        self.since = since
-        self.record_id = (blank.bucket_id, blank.key)
+        self.since = epoch
+        self.record_id = (blank_proposal.bucket_id, blank_proposal.key)
         self._layout = replication.view.layout
         self._owners = self._preferences.preference_list(*self.record_id, quorum.copies, True)
         self._voters: dict[str, PeerReply] = {}
@@ -88,12 +87,12 @@ class Round:
         view = self._replication.view
         op = Prepare(*self.record_id, self.blank.ballot)
         await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
-        accepted = []
+        accepted_proposals = []
         for name, reply in self._voters.items():
             assert isinstance(reply, Promised)
             self.copies[name] = reply.record
             if reply.proposal is not None:
-                accepted.append(reply.proposal)
+                accepted_proposals.append(reply.proposal)
         for name, copy in self._hinted.items():
             self.copies[name] = self.copies.get(name, EMPTY).merge(copy, latest=True)
         for copy in self.copies.values():
@@ -101,7 +100,7 @@ class Round:
         self.known = self.known.newest()
         if decided_ballot(self.known) >= self.blank.ballot:
             raise RoundLost(decided_ballot(self.known))
-        return open_proposal(self.known, accepted)
+        return open_proposal(self.known, accepted_proposals)
 
     def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
         """Delay a promise until the members holding hints for its owner have been read.
@@ -111,7 +110,7 @@ class Round:
         """
         clock = self._replication.clock
 
-        async def read(holders: tuple[str, ...]) -> PeerReply:
+        async def read_hints(holders: tuple[str, ...]) -> PeerReply:
             try:
                 for name in holders:
                     self._hinted[name] = await self._read_hinted(name)
@@ -123,7 +122,7 @@ class Round:
             return reply
 
         if isinstance(reply, Promised) and reply.awaiting:
-            return Deferred.fromCoroutine(read(reply.awaiting))
+            return Deferred.fromCoroutine(read_hints(reply.awaiting))
         return reply
 
     async def _read_hinted(self, name: str) -> Record:
@@ -160,12 +159,12 @@ class Round:
             acks.append(fan_out.acks)
         return acks[0]
 
-    async def _ask(self, ask: Callable[[str], Deferred[PeerReply]]) -> None:
+    async def _ask(self, send: Callable[[str], Deferred[PeerReply]]) -> None:
         """Get the votes of a majority of the owners that the round began with."""
         replication = self._replication
         if replication.view.layout != self._layout:
             raise RoundLost(0)
-        votes = _Vote(replication, ask, self._owners, self.since, first=self._voters)
+        votes = _Vote(replication, send, self._owners, self.since, first=self._voters)
         await votes.run("write", self._until)
         if votes.outbid is not None:
             raise RoundLost(votes.outbid.ballot)
@@ -176,9 +175,9 @@ class Round:
         record_id = (self.blank.bucket_id, key)
         quorum = self.quorum
         preference = self._preferences.preference_list(*record_id, quorum.copies, True)
-        required = max(needed for _, needed in preference.majorities.groups)
-        if quorum.w < required:  # The ring has grown since the request began.
-            quorum = attrs.evolve(quorum, w=required)
+        majority_size = max(needed for _, needed in preference.majorities.groups)
+        if quorum.w < majority_size:  # The ring has grown since the request began.
+            quorum = attrs.evolve(quorum, w=majority_size)
         fan_out = ReplicaFanOut(self._replication, record_id, quorum, preference, self.since)
         fan_out.start(record)
         return fan_out

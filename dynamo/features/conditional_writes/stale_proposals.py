@@ -59,11 +59,11 @@ class StaleProposals(Task):
         proposal = PROPOSAL.read(records.engine.view(), row)
         try:
             if proposal is not None:
-                decided = await self.writer.close(proposal)
+                closing_ballot = await self.writer.close(proposal)
                 record_id = proposal.bucket_id, proposal.key
                 await records.submit(
                     lambda txn, effects: proposal_rows.close_proposal(
-                        txn, effects, *record_id, decided
+                        txn, effects, *record_id, closing_ballot
                     ),
                     frees_space=True,
                 )
@@ -80,9 +80,11 @@ class StaleProposals(Task):
     async def _scan(self) -> None:
         acceptor = self.acceptor
         rows = islice(proposal_rows.walk(acceptor.records.engine.view()), ROWS)
-        found = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}
-        self._failures = {r: self._failures[r] for r, _ in sorted(found) if r in self._failures}
-        if acceptor.has_forgotten or any(not ballot for _, ballot in found):
+        row_ballots = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}
+        self._failures = {
+            r: self._failures[r] for r, _ in sorted(row_ballots) if r in self._failures
+        }
+        if acceptor.has_forgotten or any(not ballot for _, ballot in row_ballots):
             log.error(
                 "The Paxos state for conditional writes is corrupt on disk. This node will vote "
                 "again after it has synchronized with the other owners. If this recurs, check "
@@ -91,5 +93,5 @@ class StaleProposals(Task):
             await self.node_state.start_actor_epoch(random_epoch(self.rng), refill=True)
             await acceptor.drop_damage()
             return
-        self._due = sorted(row for row, _ in found & self._seen)
-        self._seen = found
+        self._due = sorted(row for row, _ in row_ballots & self._seen)
+        self._seen = row_ballots

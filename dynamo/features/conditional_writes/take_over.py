@@ -51,48 +51,48 @@ class ProposalTakeOver:
 
     async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:
         """Copy these members' Paxos state. Return the errors by member."""
-        highest, failed = await self._read_highest(members)
-        ballot = max(highest.values(), default=0)
+        highest_ballots, failures = await self._read_highest(members)
+        ballot = max(highest_ballots.values(), default=0)
         if ballot > 0:
             # Ballots follow the clock, and a higher one may still be in flight.
             ballot = max(ballot, self.agreed_clock.wall_ms() << LOGICAL_BITS) + AHEAD
             await self.acceptor.promise_all(ballot)
-            outcomes = await all_outcomes(self._copy(name, ballot) for name in highest)
-            for name, (ok, result) in zip(highest, outcomes, strict=True):
+            outcomes = await all_outcomes(self._copy(name, ballot) for name in highest_ballots)
+            for name, (ok, result) in zip(highest_ballots, outcomes, strict=True):
                 if not ok:
                     result.trap(DynamoError)
-                    failed[name] = result.value
-        return failed
+                    failures[name] = result.value
+        return failures
 
     async def _read_highest(
         self, members: Sequence[str]
     ) -> tuple[dict[str, int], dict[str, DynamoError]]:
         """Return each member's highest promised ballot, and the errors of those that failed."""
         replies, errors = await ask_members(self.view, self.clock, members, TakeOver(0), PATIENCE_S)
-        highest = {}
-        failed = dict[str, DynamoError]()
+        highest_ballots = {}
+        failures = dict[str, DynamoError]()
         for name in members:
             if name in replies:
-                highest[name] = replies[name].highest
+                highest_ballots[name] = replies[name].highest
             elif not isinstance(error := errors.get(name), DynamoError):
-                failed[name] = PeerUnreachable(name, f"did not respond within {PATIENCE_S:g} s")
+                failures[name] = PeerUnreachable(name, f"did not respond within {PATIENCE_S:g} s")
             elif not isinstance(error, PeerRefused):  # Releases without Paxos refuse the request.
-                failed[name] = error
-        return highest, failed
+                failures[name] = error
+        return highest_ballots, failures
 
     async def _copy(self, name: str, ballot: int) -> None:
         """Have a member promise the ballot, and store its proposals for files that this node
         owns."""
         in_flight = self.acceptor.records.in_flight
-        after = b""
+        cursor = b""
         while True:
             with in_flight.work():
-                reply = await self.view.replica(name).call(TakeOver(ballot, after))
+                reply = await self.view.replica(name).call(TakeOver(ballot, cursor))
                 for proposal in filter(self._is_owned, reply.proposals):
                     await self._store(proposal)
-            if reply.last <= after:
+            if reply.last <= cursor:
                 return
-            after = reply.last
+            cursor = reply.last
 
     def _is_owned(self, proposal: Proposal) -> bool:
         view = self.view
@@ -102,8 +102,8 @@ class ProposalTakeOver:
         return any(view.name in ring.owners(partition, copies) for ring in rings)
 
     async def _store(self, proposal: Proposal) -> None:
-        here = self.view.replica(self.view.name)
+        local_replica = self.view.replica(self.view.name)
         try:
-            await with_chunks(self.view, here, lambda: self.acceptor.store(proposal))
+            await with_chunks(self.view, local_replica, lambda: self.acceptor.store(proposal))
         except (MissingChunks, NoSuchBucket) as error:
             log.debug("Skipping a Paxos proposal that cannot be completed: {why}", why=error)

@@ -101,12 +101,12 @@ class ConditionalWriter:
         quorum = self.replicas.quorum_for(bucket, STRICT, "write")
         return quorum.is_exact and self.replicas.view.protocol.all_support(CONDITIONAL_WRITES)
 
-    async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
+    async def check(self, request: ConditionalOrder, *, is_large: bool) -> None:
         """Validate a write before reading its body. For a large body, test the condition too.
 
         Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
         """
-        bucket, quorum = self._settings(order)
+        bucket, quorum = self._settings(request)
         if not quorum.is_exact:
             raise NotOffered(
                 "Conditional writes need a bucket with conflicts: latest and quorum: strict, and "
@@ -115,33 +115,34 @@ class ConditionalWriter:
             )
         protocol = self.replicas.view.protocol
         if not protocol.all_support(CONDITIONAL_WRITES):
-            older = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
+            outdated_members = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
             raise NotOffered(
-                f"Conditional writes need release 0.2 or later on all nodes. Upgrade {older}."
+                "Conditional writes need release 0.2 or later on all nodes. "
+                f"Upgrade {outdated_members}."
             )
         if is_large:
-            await self._refuse_by_read(order, bucket, quorum)
+            await self._refuse_by_read(request, bucket, quorum)
 
-    async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
+    async def write(self, request: ConditionalOrder, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file if it is None, provided that the condition holds.
 
         `PreconditionFailed` and `NoSuchFile` guarantee that the write never takes effect. After
         other errors the outcome is unknown.
         """
         replicas = self.replicas
-        (bucket, quorum) = self._settings(order)
-        earlier = RETRY_WINDOW_MS << LOGICAL_BITS if order.attempt.is_retry else 0
-        request = _Request(order, draft, replicas.stamp() - earlier)
-        record_id = (bucket.bucket_id, order.key.encode())
-        until = replicas.clock.seconds() + quorum.timeout
+        (bucket, quorum) = self._settings(request)
+        retry_margin = RETRY_WINDOW_MS << LOGICAL_BITS if request.attempt.is_retry else 0
+        pending = _Request(request, draft, replicas.stamp() - retry_margin)
+        record_id = (bucket.bucket_id, request.key.encode())
+        deadline = replicas.clock.seconds() + quorum.timeout
         with suppress(StorageFault):  # The acceptors store it too, so this disk may be full.
             await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         async with self._locks.of(record_id):
-            require_client(order.client_left)
-            if replicas.clock.seconds() < until and self._fails_locally(order, bucket):
-                await self._refuse_by_read(order, bucket, quorum)
+            require_client(request.client_left)
+            if replicas.clock.seconds() < deadline and self._fails_locally(request, bucket):
+                await self._refuse_by_read(request, bucket, quorum)
             return await self._run(
-                record_id, quorum, until, lambda round_: self._evaluate(request, round_)
+                record_id, quorum, deadline, lambda round_: self._evaluate(pending, round_)
             )
 
     async def close(self, proposal: Proposal) -> int:
@@ -165,67 +166,67 @@ class ConditionalWriter:
         record_id = (proposal.bucket_id, proposal.key)
         self._ballots.observe(replicas.wall_ms(), proposal.ballot)
         async with self._locks.of(record_id):
-            until = replicas.clock.seconds() + quorum.timeout
-            return await self._run(record_id, quorum, until, decide_nothing)
+            deadline = replicas.clock.seconds() + quorum.timeout
+            return await self._run(record_id, quorum, deadline, decide_nothing)
 
     async def _run(
         self,
         record_id: RecordId,
         quorum: QuorumOptions,
-        until: float,
+        deadline: float,
         on_prepared: Callable[[Round], Awaitable[T]],
     ) -> T:
         """Run Paxos rounds until the callback succeeds, completing unfinished proposals first."""
         replicas = self.replicas
         in_flight = replicas.in_flight
         contention = Contention(self._last_round_s)
-        while (began := replicas.clock.seconds()) < until:
-            blank = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
-            since = in_flight.enter()
+        while (started_at := replicas.clock.seconds()) < deadline:
+            blank_proposal = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
+            epoch = in_flight.enter()
             try:
-                round_ = Round(replicas, blank, quorum, since, until)
-                unfinished = await round_.prepare()
-                if unfinished is None:
+                round_ = Round(replicas, blank_proposal, quorum, epoch, deadline)
+                open_proposal = await round_.prepare()
+                if open_proposal is None:
                     result = await on_prepared(round_)
-                    self._last_round_s = replicas.clock.seconds() - began
+                    self._last_round_s = replicas.clock.seconds() - started_at
                     return result
-                if not contention.yield_to(unfinished, round_.known):
-                    await round_.decide(replace(unfinished, ballot=blank.ballot))
+                if not contention.yield_to(open_proposal, round_.known):
+                    await round_.decide(replace(open_proposal, ballot=blank_proposal.ballot))
                     continue
-            except RoundLost as lost:
-                self._ballots.observe(replicas.wall_ms(), lost.ballot)
+            except RoundLost as error:
+                self._ballots.observe(replicas.wall_ms(), error.ballot)
             finally:
-                in_flight.leave(since)
+                in_flight.leave(epoch)
             now = replicas.clock.seconds()
-            pause_s = contention.draw_pause_s(replicas.rng, now - began, until - now)
+            pause_s = contention.draw_pause_s(replicas.rng, now - started_at, deadline - now)
             await deferLater(replicas.clock, pause_s)  # type: ignore[arg-type]
         raise NotReady("Too many concurrent writes to this file. Try again.")
 
-    def _settings(self, order: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
+    def _settings(self, request: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
         """Return the bucket's current configuration and the write's quorum options."""
-        bucket = self.replicas.latest_of(order.bucket)
-        return bucket, self.replicas.quorum_for(bucket, order.options, "write")
+        bucket = self.replicas.latest_of(request.bucket)
+        return bucket, self.replicas.quorum_for(bucket, request.options, "write")
 
     def _remembered(self) -> int:
         """Return how many overwritten write ids per file all members retain for deduplication."""
-        is_new = self.replicas.view.protocol.all_support(HOSTS_AND_FEEDS)
-        return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
+        is_upgraded = self.replicas.view.protocol.all_support(HOSTS_AND_FEEDS)
+        return REPLACED_IF_DECIDED_MAX if is_upgraded else REPLACED_MAX
 
-    async def _evaluate(self, request: _Request, round_: Round) -> WriteResult:
+    async def _evaluate(self, pending: _Request, round_: Round) -> WriteResult:
         """Evaluate the condition and finish the request, after a successful prepare phase."""
-        order = request.order
-        known = round_.known
-        bucket, quorum = self._settings(order)
+        request = pending.order
+        record = round_.known
+        bucket, quorum = self._settings(request)
         if not quorum.is_exact or quorum.copies != round_.quorum.copies:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
-        if known.has_write(request.write):
-            return await self._earlier_result(request, bucket, round_)
-        refusal = proposals.earlier_refusal(known, request.write)
+        if record.has_write(pending.write):
+            return await self._earlier_result(pending, bucket, round_)
+        refusal = proposals.earlier_refusal(record, pending.write)
         if refusal is not None:
             await self._confirm(round_)
-            raise _error(refusal, bucket, order)
-        may_have_proposal = request.may_have_proposal
-        if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
+            raise _error(refusal, bucket, request)
+        may_have_proposal = pending.may_have_proposal
+        if may_have_proposal and record.may_have_forgotten(pending.began, self._remembered()):
             raise NotReady(
                 "The outcome of this request is unknown, because the file has been overwritten "
                 "too often since it began. Read the file before you write it again."
@@ -234,56 +235,56 @@ class ConditionalWriter:
         if versioning_of(bucket.properties):
             # The new version gets a separate record, so the main record needs its own write-back.
             await self._confirm(round_)
-            newest = await self._newest(bucket, order.key, quorum)
+            newest = await self._newest(bucket, request.key, quorum)
             current = _current(newest)
         else:
-            current = next(iter(known.siblings()), None)
-        refusal = order.condition(current)
+            current = next(iter(record.siblings()), None)
+        refusal = request.condition(current)
         if refusal is None:
-            return await self._propose(request, bucket, round_, newest)
+            return await self._propose(pending, bucket, round_, newest)
         await self._confirm(round_)
         if may_have_proposal:
-            stamp = self.replicas.stamp(after=known.newest_stamp())
+            stamp = self.replicas.stamp(after=record.newest_stamp())
             await round_.decide(
-                proposals.propose_refusal(round_.blank, request.write, refusal, stamp)
+                proposals.propose_refusal(round_.blank, pending.write, refusal, stamp)
             )
-        raise _error(refusal, bucket, order)
+        raise _error(refusal, bucket, request)
 
     async def _propose(
-        self, request: _Request, bucket: Bucket, round_: Round, newest: FileVersion | None
+        self, pending: _Request, bucket: Bucket, round_: Round, newest: FileVersion | None
     ) -> WriteResult:
         """Propose the version of a request whose condition holds."""
         replicas = self.replicas
-        known = round_.known
+        record = round_.known
         versioning = versioning_of(bucket.properties)
-        if versioning != "Enabled" and not proposals.has_position(known):
+        if versioning != "Enabled" and not proposals.has_position(record):
             raise NotReady(
                 "The file was deleted while its bucket kept siblings. Conditional writes work "
                 "once its tombstone is purged, which requires all members to be up. Try again "
                 "later."
             )
-        draft = request.draft
+        draft = pending.draft
         if draft is None:
-            draft = make_delete_marker(request.write)
+            draft = make_delete_marker(pending.write)
             if not versioning:
-                draft = make_draft(write=request.write, size=0, etag="", deleted=True)
-            draft = with_author(draft, request.order.author)
+                draft = make_draft(write=pending.write, size=0, etag="", deleted=True)
+            draft = with_author(draft, pending.order.author)
         if bucket.bucket_id in replicas.buckets.table.doubtful:
             draft = isolated_writes.mark(draft)
-        after = known.newest_stamp()
+        newest_stamp = record.newest_stamp()
         if newest is not None:
-            after = max(after, newest.stamp, newest.version.stamp)
-        stamp = replicas.stamp(after=after)
-        proposal = proposals.propose_version(round_.blank, draft, stamp, known, versioning, newest)
-        require_client(request.order.client_left)
-        if not request.may_have_proposal:
-            request.began = stamp - 1
-        request.has_proposed = True
+            newest_stamp = max(newest_stamp, newest.stamp, newest.version.stamp)
+        stamp = replicas.stamp(after=newest_stamp)
+        proposal = proposals.propose_version(round_.blank, draft, stamp, record, versioning, newest)
+        require_client(pending.order.client_left)
+        if not pending.may_have_proposal:
+            pending.began = stamp - 1
+        pending.has_proposed = True
         acks = await round_.decide(proposal)
-        return self._result(request, proposal.record, acks, proposal.version_id)
+        return self._result(pending, proposal.record, acks, proposal.version_id)
 
     async def _earlier_result(
-        self, request: _Request, bucket: Bucket, round_: Round
+        self, pending: _Request, bucket: Bucket, round_: Round
     ) -> WriteResult:
         """Return the result of a request that an earlier round has committed."""
         await self._confirm(round_)
@@ -292,28 +293,28 @@ class ConditionalWriter:
         if versioning_of(bucket.properties):
             quorum = self._for_reads(round_.quorum)
             _, attempts = await find_attempts(
-                self.replicas, bucket.bucket_id, quorum, request.order.key, request.write
+                self.replicas, bucket.bucket_id, quorum, pending.order.key, pending.write
             )
             version_id, record = attempts[0] if attempts else ("", record)
         acks = {name: copy.context for name, copy in round_.copies.items()}
-        return replace(self._result(request, record, acks, version_id), is_repeated=True)
+        return replace(self._result(pending, record, acks, version_id), is_repeated=True)
 
     def _result(
-        self, request: _Request, record: Record, acks: Mapping[str, Context], version_id: str
+        self, pending: _Request, record: Record, acks: Mapping[str, Context], version_id: str
     ) -> WriteResult:
         """Build the client's result, even if its version has since been overwritten."""
-        made = record.version_of(request.write)
-        if request.draft is None:
-            made = None
-        elif made is None or made.deleted:
-            stamp = record.replaced.get(request.write, request.began)
-            made = request.draft.named(ACTOR, 0, stamp).strip()
+        version = record.version_of(pending.write)
+        if pending.draft is None:
+            version = None
+        elif version is None or version.deleted:
+            stamp = record.replaced.get(pending.write, pending.began)
+            version = pending.draft.named(ACTOR, 0, stamp).strip()
         return WriteResult(
             coordinator=self.replicas.view.name,
             clocks=acks,
             replicas=tuple(acks),
             context=record.context,
-            version=made,
+            version=version,
             version_id=version_id,
         )
 
@@ -325,44 +326,49 @@ class ConditionalWriter:
 
     # Rejection by a quorum read, which does not preempt other nodes' rounds.
 
-    def _fails_locally(self, order: ConditionalOrder, bucket: Bucket) -> bool:
+    def _fails_locally(self, request: ConditionalOrder, bucket: Bucket) -> bool:
         """Return True if the local replica suggests that the condition will fail."""
         if versioning_of(bucket.properties):
             return True  # Only a quorum read can find the current version.
         records = self.replicas.replication.records
         try:
-            mine = records.read_if_loaded(bucket.bucket_id, order.key.encode())
+            local_record = records.read_if_loaded(bucket.bucket_id, request.key.encode())
         except Corrupt:
             return False
-        return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None
+        return (
+            local_record.has_history()
+            and request.condition(next(iter(local_record.siblings()), None)) is not None
+        )
 
     async def _refuse_by_read(
-        self, order: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
+        self, request: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
     ) -> None:
         """Raise if a quorum read shows that the condition fails.
 
         A proxy may have resent even a first attempt, which must not fail because of its own write.
         """
-        if not order.attempt.first:
+        if not request.attempt.first:
             return  # An earlier attempt may have sent a proposal.
         if versioning_of(bucket.properties):
-            newest = await self._newest(bucket, order.key, quorum)
-            if newest is not None and newest.version.write == order.attempt.write:
+            newest = await self._newest(bucket, request.key, quorum)
+            if newest is not None and newest.version.write == request.attempt.write:
                 return
-            refusal = order.condition(_current(newest))
+            refusal = request.condition(_current(newest))
         else:
-            record_id = (bucket.bucket_id, order.key.encode())
-            with self.replicas.in_flight.work() as since:
-                found = await self.replicas.reader.read(*record_id, self._for_reads(quorum), False)
-                if found.record.has_write(order.attempt.write):
+            record_id = (bucket.bucket_id, request.key.encode())
+            with self.replicas.in_flight.work() as epoch:
+                read_result = await self.replicas.reader.read(
+                    *record_id, self._for_reads(quorum), False
+                )
+                if read_result.record.has_write(request.attempt.write):
                     return
-                refusal = order.condition(next(iter(found.record.siblings()), None))
+                refusal = request.condition(next(iter(read_result.record.siblings()), None))
                 if refusal is not None:
                     await self.replicas.write_back.confirm(
-                        record_id, found.record, found.records, quorum, since
+                        record_id, read_result.record, read_result.records, quorum, epoch
                     )
         if refusal is not None:
-            raise _error(refusal, bucket, order)
+            raise _error(refusal, bucket, request)
 
     async def _newest(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> FileVersion | None:
         return (await find_newest(self.replicas, bucket, self._for_reads(quorum), key))[0]
@@ -377,11 +383,11 @@ def _current(newest: FileVersion | None) -> Version | None:
     return None if newest is None or newest.is_delete_marker else newest.version
 
 
-def _error(refusal: Refusal, bucket: Bucket, order: ConditionalOrder) -> Exception:
-    if isinstance(order.condition, Guard):
-        return order.condition.error()
+def _error(refusal: Refusal, bucket: Bucket, request: ConditionalOrder) -> Exception:
+    if isinstance(request.condition, Guard):
+        return request.condition.error()
     if refusal == "missing":
-        return NoSuchFile(bucket.name, order.key)
+        return NoSuchFile(bucket.name, request.key)
     return PreconditionFailed(
         "The precondition failed, so nothing was changed. Read the file again before retrying."
     )

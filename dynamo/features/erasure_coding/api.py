@@ -73,17 +73,17 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
 
     def apply_to(self, properties: BucketProperties, default_copies: int) -> Setting:
         """Return the new setting. Raises `BadRequest`."""
-        old = setting_of(properties)
+        old_setting = setting_of(properties)
         copies = properties.n or default_copies
-        after_s = old.after_s if self.after_s is UNSET else self.after_s
-        new = read_code(old.code if self.code is UNSET else self.code, after_s)
-        if new.k == 1 and self.after_s is not UNSET:
+        after_s = old_setting.after_s if self.after_s is UNSET else self.after_s
+        new_setting = read_code(old_setting.code if self.code is UNSET else self.code, after_s)
+        if new_setting.k == 1 and self.after_s is not UNSET:
             raise BadRequest(
                 "bad_code", "A minimum age needs an erasure coding scheme. Set one too."
             )
-        if new.code != old.code:
-            _require_fitting(new, copies)
-        return new
+        if new_setting.code != old_setting.code:
+            _require_fitting(new_setting, copies)
+        return new_setting
 
 
 class _Code(msgspec.Struct):
@@ -211,15 +211,15 @@ class ErasureCodingApi:
     @describe("Buckets", needs="see bucket", query=_TRIAL, answers={200: _Code})
     async def get_code(self, request: Request, bucket: str) -> Answer:
         """Get a bucket's erasure coding scheme, or preview another scheme."""
-        given = read_query(request, _TRIAL)
-        found = await self.coordinator.find_bucket(decode_bucket(bucket))
-        if "code" not in given:
-            return json_answer((await self._describe([found]))[0])
-        plan = self.plans.make(found)
+        params = read_query(request, _TRIAL)
+        bucket_config = await self.coordinator.find_bucket(decode_bucket(bucket))
+        if "code" not in params:
+            return json_answer((await self._describe([bucket_config]))[0])
+        plan = self.plans.make(bucket_config)
         # An unescaped plus arrives as a space.
-        setting = read_code(given["code"].replace(" ", "+"), plan.setting.after_s)
+        setting = read_code(params["code"].replace(" ", "+"), plan.setting.after_s)
         _require_fitting(setting, plan.copies)
-        return json_answer(_code_json(self._preview(found, setting)))
+        return json_answer(_code_json(self._preview(bucket_config, setting)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["PUT"])
     @describe(
@@ -235,25 +235,30 @@ class ErasureCodingApi:
         name = decode_bucket(bucket)
         protocol = self.plans.view.protocol
         change = await read_json(request, _CodeChange, code="bad_code", what="code")
-        found = await self.coordinator.find_bucket(name)
+        bucket_config = await self.coordinator.find_bucket(name)
         copies = self.plans.records.buckets.default_copies
-        wanted = change.apply_to(found.properties, copies)
-        if wanted.code != setting_of(found.properties).code and not change.force:
-            await self._require_safe(self._preview(found, wanted))
+        setting = change.apply_to(bucket_config.properties, copies)
+        if setting.code != setting_of(bucket_config.properties).code and not change.force:
+            await self._require_safe(self._preview(bucket_config, setting))
 
         def edit(properties: BucketProperties) -> dict[str, str]:
-            new = change.apply_to(properties, copies)
-            if new.k > 1 and not protocol.all_support(CODED_FILES):
-                old = format_names(hosts_of(protocol.members_before(CODED_FILES)))
+            new_setting = change.apply_to(properties, copies)
+            if new_setting.k > 1 and not protocol.all_support(CODED_FILES):
+                outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
                 raise Refused(
-                    _TOO_OLD.code, f"Upgrade {old} first. Erasure coding needs release 0.4."
+                    _TOO_OLD.code,
+                    f"Upgrade {outdated_hosts} first. Erasure coding needs release 0.4.",
                 )
-            return {} if new.text == (properties.document(CODE) or OFF) else {CODE: new.text}
+            return (
+                {}
+                if new_setting.text == (properties.document(CODE) or OFF)
+                else {CODE: new_setting.text}
+            )
 
-        changed = await self.coordinator.change_documents(
+        updated_bucket = await self.coordinator.change_documents(
             name, edit, attempt=read_attempt(request), client_left=request.has_client_left
         )
-        return json_answer((await self._describe([changed]))[0])
+        return json_answer((await self._describe([updated_bucket]))[0])
 
     @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
     @describe("Cluster", needs="read", query=_OF_VERSION, answers={200: _Fragments})
@@ -264,22 +269,24 @@ class ErasureCodingApi:
         version_id = read_query(request, _OF_VERSION).get("version_id", "")
         if version_id and not is_id(version_id):
             raise BadRequest("bad_parameter", "version_id must be the id of a version.")
-        found = await coordinator.find_bucket(decode_bucket(bucket))
-        await permissions_of(request).require_readable(found.name, path, version_id)
+        bucket_config = await coordinator.find_bucket(decode_bucket(bucket))
+        await permissions_of(request).require_readable(bucket_config.name, path, version_id)
         if version_id:
-            stored = record_key(path, version_id)
+            stored_key = record_key(path, version_id)
         else:
-            quorum = coordinator.replicas.quorum_for(found, RequestOptions(), "look-up")
-            stored = await coordinator.files_of(found, path).locate(found, path, quorum)
-        plan = self.plans.make(found)
-        replies = await self.status.find_fragments(plan, stored.encode())
-        if not replies.keys() & self.plans.owners(plan, stored.encode()):
+            quorum = coordinator.replicas.quorum_for(bucket_config, RequestOptions(), "look-up")
+            stored_key = await coordinator.files_of(bucket_config, path).locate(
+                bucket_config, path, quorum
+            )
+        plan = self.plans.make(bucket_config)
+        replies = await self.status.find_fragments(plan, stored_key.encode())
+        if not replies.keys() & self.plans.owners(plan, stored_key.encode()):
             raise NotReady("No owner of the file has answered.")
-        contents = sorted({each[1] for reply in replies.values() for each in reply.versions})
-        files = [FileRef(plan.bucket_id, stored.encode(), content) for content in contents]
-        located = await self.forecasts.redundancy.locator.locate(files, TIMEOUT_S)
+        contents = sorted({version[1] for reply in replies.values() for version in reply.versions})
+        files = [FileRef(plan.bucket_id, stored_key.encode(), content) for content in contents]
+        locations = await self.forecasts.redundancy.locator.locate(files, TIMEOUT_S)
         versions = _versions_json(
-            plan, stored.encode(), replies, dict(zip(contents, located, strict=True))
+            plan, stored_key.encode(), replies, dict(zip(contents, locations, strict=True))
         )
         return json_answer(_Fragments(plan.in_use, versions))
 
@@ -292,16 +299,20 @@ class ErasureCodingApi:
         """Raise `Refused` if a plan is less fault-tolerant than replication, or would fill a
         disk."""
         if plan.is_less_safe:
-            why = f"{describe_risk(plan)} If that is what you want, ask again with force."
-            raise Refused(_LESS_SAFE.code, why)
+            reason = f"{describe_risk(plan)} If that is what you want, ask again with force."
+            raise Refused(_LESS_SAFE.code, reason)
         forecast = await self.forecasts.forecast()
-        if forecast and (why := await self.forecasts.in_thread(partial(forecast.overflow, plan))):
-            raise Refused(_NO_SPACE.code, f"{why} Free some space first, or ask again with force.")
+        if forecast and (
+            reason := await self.forecasts.in_thread(partial(forecast.overflow, plan))
+        ):
+            raise Refused(
+                _NO_SPACE.code, f"{reason} Free some space first, or ask again with force."
+            )
 
     async def _describe(self, buckets: list[Bucket], *, measures: bool = True) -> list[_Code]:
         plans = [self.plans.make(bucket) for bucket in buckets]
-        coded = [plan for plan in plans if plan.bucket.properties.document(CODE)]
-        totals = await self.status.totals(coded, measures=measures) if coded else {}
+        coded_plans = [plan for plan in plans if plan.bucket.properties.document(CODE)]
+        totals = await self.status.totals(coded_plans, measures=measures) if coded_plans else {}
         return [_code_json(plan, totals.get(plan.bucket_id)) for plan in plans]
 
 
@@ -344,31 +355,35 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
 
 
 def _versions_json(
-    plan: CodePlan, key: bytes, replies: dict[str, FragmentsReply], located: dict[bytes, Location]
+    plan: CodePlan, key: bytes, replies: dict[str, FragmentsReply], locations: dict[bytes, Location]
 ) -> list[_CodedVersion]:
     versions: dict[tuple[str, bytes], _CodedVersion] = {}
     for name, reply in sorted(replies.items()):
         for version_id, content, is_coded in reply.versions:
-            shown = versions.setdefault(
+            version = versions.setdefault(
                 (version_id, content), _CodedVersion(version_id, False, [], [])
             )
-            shown.coded |= is_coded
-            shown.copies += [] if is_coded else [name]
-    for (_, content), shown in versions.items():
-        held = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
-        replicas = {(name, 1, 0) for name in shown.copies}
-        shown.spare = count_spare(group_shards(held | replicas), replies)
-        location = located[content]
+            version.coded |= is_coded
+            version.copies += [] if is_coded else [name]
+    for (_, content), version in versions.items():
+        shards = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
+        replicas = {(name, 1, 0) for name in version.copies}
+        version.spare = count_spare(group_shards(shards | replicas), replies)
+        location = locations[content]
         if replies.keys() <= location.holdings.keys():  # Release 0.4.0 reports only rows.
-            shown.spare = location.spare
-        shown.says = describe_file(plan, shown.spare, [k for _, k, _ in held], is_coded=shown.coded)
-        for name, index in plan.holders(key).items() if held or shown.coded else ():
-            there = _Fragment(host_of(name), name, plan.k, index, "there")
-            if (name, plan.k, index) not in held:
-                there.state = "missing" if name in replies else "away"
+            version.spare = location.spare
+        version.says = describe_file(
+            plan, version.spare, [k for _, k, _ in shards], is_coded=version.coded
+        )
+        for name, index in plan.holders(key).items() if shards or version.coded else ():
+            fragment = _Fragment(host_of(name), name, plan.k, index, "there")
+            if (name, plan.k, index) not in shards:
+                fragment.state = "missing" if name in replies else "away"
             elif name in location.damaged_members:
-                there.state = "damaged"
-            held.discard((name, plan.k, index))
-            shown.fragments.append(there)
-        shown.fragments += [_Fragment(host_of(n), n, k, i, "moving") for n, k, i in sorted(held)]
+                fragment.state = "damaged"
+            shards.discard((name, plan.k, index))
+            version.fragments.append(fragment)
+        version.fragments += [
+            _Fragment(host_of(n), n, k, i, "moving") for n, k, i in sorted(shards)
+        ]
     return list(versions.values())

@@ -64,18 +64,20 @@ class ConversionCapacity:
         async with self._forecasting:
             clock = self.builder.readers.clock
             plans = list(filter(None, map(self.plans.of, self.plans.watched)))
-            known, made_at, why = self._forecast
-            if known != plans or clock.seconds() >= made_at + (SHORTAGE_S if why else FITS_S):
+            cached_plans, cached_at, reason = self._forecast
+            if cached_plans != plans or clock.seconds() >= cached_at + (
+                SHORTAGE_S if reason else FITS_S
+            ):
                 totals = await read_totals(self.plans.view, clock, plans)
-                why = self._describe_shortage({plan: totals[plan.bucket_id] for plan in plans})
-                self._forecast = plans, clock.seconds(), why
-            return why
+                reason = self._describe_shortage({plan: totals[plan.bucket_id] for plan in plans})
+                self._forecast = plans, clock.seconds(), reason
+            return reason
 
     def _describe_shortage(self, totals: dict[CodePlan, CodedTotal]) -> str:
         view = self.plans.view
         file_systems = {m.name: m.disk.id for m in view.members() if m.disk and m.disk.id}
         growth = Counter[str]()
-        free: dict[str, int] = {}
+        free_bytes: dict[str, int] = {}
         for plan, total in totals.items():
             is_unmeasured = view.name not in total.usages and view.ring.has_member(view.name)
             if is_unmeasured or not total.is_counted:
@@ -84,32 +86,34 @@ class ConversionCapacity:
             for name, share in shares_of(plan).items():
                 if (usage := total.usages.get(name)) and usage.free is not None:
                     growth[file_systems.get(name, name)] += round(share * size) - usage.stored
-                    free[name] = max(usage.free, free.get(name, 0))
-        for name in sorted(free):
-            if (needed := growth[file_systems.get(name, name)]) > USABLE_PART * free[name]:
+                    free_bytes[name] = max(usage.free, free_bytes.get(name, 0))
+        for name in sorted(free_bytes):
+            if (needed_bytes := growth[file_systems.get(name, name)]) > USABLE_PART * free_bytes[
+                name
+            ]:
                 return (
-                    f"{format_member(name)} needs {format_size(needed)} more for the scheme that "
-                    f"the ring allows, and has only {format_size(free[name])} free."
+                    f"{format_member(name)} needs {format_size(needed_bytes)} more for the scheme "
+                    f"that the ring allows, and has only {format_size(free_bytes[name])} free."
                 )
         return ""
 
-    def has_ample_space(self, fragment: Fragment, free: int | None) -> bool:
+    def has_ample_space(self, fragment: Fragment, free_bytes: int | None) -> bool:
         """Return True if this build and those in progress need at most half the free space.
 
         The other half is left for `low_space_conversion`.
         """
-        return free is None or 2 * self._bytes_with(fragment.stripes) <= free
+        return free_bytes is None or 2 * self._bytes_with(fragment.stripes) <= free_bytes
 
     async def plan_turn(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
         """Return whether a fragment fits on the disk, and whether it may use the disk reserve."""
-        look = partial(self._read_local, plan, fragment)
-        chunks, free, uses_reserve = await self.plans.records.preloader.call(look)
-        fits = free is None or self._bytes_with(chunks) <= free
+        read_local = partial(self._read_local, plan, fragment)
+        chunks, free_bytes, uses_reserve = await self.plans.records.preloader.call(read_local)
+        fits = free_bytes is None or self._bytes_with(chunks) <= free_bytes
         # This follows a rejected request, whose reason must not have expired in between.
         is_refused = self.builder.was_refused(uses_reserve=uses_reserve, grace_s=1.0)
         return fits and not is_refused, uses_reserve
 
-    def _read_local(self, plan: CodePlan, new: Fragment) -> tuple[int, int | None, bool]:
+    def _read_local(self, plan: CodePlan, fragment: Fragment) -> tuple[int, int | None, bool]:
         """Return the number of chunks to write, the free bytes, and whether these include the
         reserve.
 
@@ -117,14 +121,22 @@ class ConversionCapacity:
         """
         records = self.plans.records
         view = records.engine.view()
-        prefix = fragment_rows.prefix_of(plan.bucket_id, new.key, content_id(new.chunks))
-        old = [fragment_rows.split_row(row)[1] for row in fragment_rows.rows_under(view, prefix)]
-        record = record_rows.look(view, record_rows.RECORDS, plan.bucket_id, new.key).record
-        is_repaid = any(k <= new.k for k in old) or new.chunks in record.chunk_lists()
-        present = sum(map(records.chunks.has, new.own_chunks[:-1]))  # The tail may be split.
-        return new.stripes - present, records.chunks.free_bytes(uses_reserve=is_repaid), is_repaid
+        prefix = fragment_rows.prefix_of(plan.bucket_id, fragment.key, content_id(fragment.chunks))
+        old_ks = [fragment_rows.split_row(row)[1] for row in fragment_rows.rows_under(view, prefix)]
+        record = record_rows.look(view, record_rows.RECORDS, plan.bucket_id, fragment.key).record
+        is_repaid = any(k <= fragment.k for k in old_ks) or fragment.chunks in record.chunk_lists()
+        stored_chunks = sum(
+            map(records.chunks.has, fragment.own_chunks[:-1])
+        )  # The tail may be split.
+        return (
+            fragment.stripes - stored_chunks,
+            records.chunks.free_bytes(uses_reserve=is_repaid),
+            is_repaid,
+        )
 
     def _bytes_with(self, chunks: int) -> int:
         """Return an upper bound on the bytes needed for `chunks` and all builds in progress."""
-        left = sum(b.fragment.stripes - len(b.made) for b in self.builder.builds.values())
-        return (chunks + left) * self.bodies.chunk_bytes
+        pending_chunks = sum(
+            build.fragment.stripes - len(build.made) for build in self.builder.builds.values()
+        )
+        return (chunks + pending_chunks) * self.bodies.chunk_bytes

@@ -101,7 +101,9 @@ class Checkpoint:
         downtime_s = max(self.kernel.env.wall_clock() - state.saved_at, 0)
         for task in self._tasks:
             task.restore_scans(state.scans[task.name], downtime_s)
-        self.coding.totals = {each: Counter(state.totals[each]) for each in self.coding.scans}
+        self.coding.totals = {
+            bucket_id: Counter(state.totals[bucket_id]) for bucket_id in self.coding.scans
+        }
         self.coding.epochs.known = state.store_epochs
         self.freeing.candidates = dict.fromkeys(state.candidates, 0)
         self.rebalance.reminders.update(dict.fromkeys(state.reminders))

@@ -43,35 +43,35 @@ class ChunkLookup:
     rebalance: RowRepairer
 
     async def find(self, op: FindChunks) -> FoundReply:
-        corrupt: list[bytes] = []
-        work = partial(self._find, op, self.view.layout.version, corrupt)
-        reply = await self.records.preloader.call(work)
-        for row in corrupt:
+        corrupt_rows: list[bytes] = []
+        find_chunks = partial(self._find, op, self.view.layout.version, corrupt_rows)
+        reply = await self.records.preloader.call(find_chunks)
+        for row in corrupt_rows:
             self.rebalance.look_at(op.bucket_id, row)
         return reply
 
     def describe(self, op: ListFragments) -> Deferred[FragmentsReply]:
         return self.records.preloader.call(partial(self._describe, op))
 
-    def _find(self, op: FindChunks, layout: int, corrupt: list[bytes]) -> FoundReply:
+    def _find(self, op: FindChunks, layout: int, corrupt_rows: list[bytes]) -> FoundReply:
         fragments: dict[tuple[int, int], None] = {}
         chunks: dict[bytes, None] = {}
         stripes: list[Stripe] = []
         cuts: list[Cut] = []
-        for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key, corrupt):
+        for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key, corrupt_rows):
             if op.digest not in fragment.chunks:
                 continue
-            at = fragment.chunks.index(op.digest)
+            chunk_index = fragment.chunks.index(op.digest)
             k = fragment.k
-            first = max(at - K_MAX, 0) // k
-            stop = (at + WINDOW) // k + 1
-            own = fragment.own_chunks[first:stop]
+            first_stripe = max(chunk_index - K_MAX, 0) // k
+            stop_stripe = (chunk_index + WINDOW) // k + 1
+            own_chunks = fragment.own_chunks[first_stripe:stop_stripe]
             fragments[k, fragment.index] = None
             cuts += [fragment.cut] if fragment.cut else []
             if fragment.index < k:
-                chunks |= dict.fromkeys(own)
+                chunks |= dict.fromkeys(own_chunks)
             else:
-                stripes += [_stripe(fragment, first + n) for n in range(len(own))]
+                stripes += [_stripe(fragment, first_stripe + n) for n in range(len(own_chunks))]
         return FoundReply(layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts))
 
     def _describe(self, op: ListFragments) -> FragmentsReply:
@@ -79,8 +79,10 @@ class ChunkLookup:
         record = record_rows.look(view, record_rows.RECORDS, op.bucket_id, op.key).record
         versions = [(v.id, content_id(v.chunks), v.coded) for v in large_versions(op.key, record)]
         rows = fragment_rows.rows_under(view, fragment_rows.prefix_of(op.bucket_id, op.key))
-        sound = [row for row in list(rows) if fragment_rows.read_intact_row(view, row) is not None]
-        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, sound)))
+        intact_rows = [
+            row for row in list(rows) if fragment_rows.read_intact_row(view, row) is not None
+        ]
+        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, intact_rows)))
 
 
 def find_rows(view: View, content: Content) -> list[bytes]:
@@ -88,8 +90,10 @@ def find_rows(view: View, content: Content) -> list[bytes]:
     return list(fragment_rows.rows_under(view, fragment_rows.prefix_of(*content)))
 
 
-def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) -> Iterator[Fragment]:
-    """Yield a key's local fragments (k = 1 for replicas). Append corrupt rows to `corrupt`."""
+def _parts_of(
+    view: View, bucket_id: bytes, key: bytes, corrupt_rows: list[bytes]
+) -> Iterator[Fragment]:
+    """Yield a key's local fragments (k = 1 for replicas). Append corrupt rows to `corrupt_rows`."""
     for table in record_rows.TABLES:
         for chunks in record_rows.look(view, table, bucket_id, key).record.chunk_lists():
             yield Fragment(key, chunks, 1, 0)
@@ -97,11 +101,13 @@ def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) ->
         if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
             yield fragment
         else:
-            corrupt.append(row)
+            corrupt_rows.append(row)
 
 
 def _stripe(fragment: Fragment, number: int) -> Stripe:
     k = fragment.k
-    part = slice(number * k, (number + 1) * k)
+    chunk_range = slice(number * k, (number + 1) * k)
     parity = fragment.parity[number]
-    return Stripe(k, fragment.data_chunks[part], fragment.sizes[part], fragment.index, parity)
+    return Stripe(
+        k, fragment.data_chunks[chunk_range], fragment.sizes[chunk_range], fragment.index, parity
+    )

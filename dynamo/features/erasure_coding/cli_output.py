@@ -68,45 +68,51 @@ def with_code(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def take_code(options: dict[str, Any]) -> dict[str, Any]:
     """Remove the erasure coding options from `options`, and return them as a request body."""
-    code, after, force = (options.pop(name) for name in ("code", "code_after", "force"))
+    code, after_s, force = (options.pop(name) for name in ("code", "code_after", "force"))
     if force and code is None:
         raise click.UsageError("--force only goes with --code.")
-    change = {"code": code, "after_s": after, "force": force or None}
+    change = {"code": code, "after_s": after_s, "force": force or None}
     return {name: value for name, value in change.items() if value is not None}
 
 
-def set_code(client: NodeClient, path: str, change: Json, done: str = "") -> NodeAnswer:
-    """Set the scheme of the bucket at `path`. `done` prefixes errors with earlier changes."""
+def set_code(client: NodeClient, path: str, change: Json, error_prefix: str = "") -> NodeAnswer:
+    """Set the scheme of the bucket at `path`. `error_prefix` names any earlier changes."""
     try:
         return client.ask("PUT", f"{path}/code", body=change)
     except Failure as failure:
-        why = failure.message.replace("ask again with force", "add --force")
+        reason = failure.message.replace("ask again with force", "add --force")
         if failure.code == "no_such_route":
-            why = "This node runs a release without erasure coding. Upgrade all nodes first."
-        text = f"{done} {why}".strip()
-        raise Failure(text, failure.exit_code, failure.code, document=failure.document) from None
+            reason = "This node runs a release without erasure coding. Upgrade all nodes first."
+        message = f"{error_prefix} {reason}".strip()
+        raise Failure(message, failure.exit_code, failure.code, document=failure.document) from None
 
 
 def ask_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
     """Fetch the buckets that use or have used erasure coding. Empty before release 0.4."""
     headers = {} if with_savings else {"Prefer": "return=minimal"}
-    answer = client.ask("GET", "/v1/codes", headers=headers, accept=(404,))
-    return list(answer.json()["buckets"]) if answer.status == 200 else []
+    response = client.ask("GET", "/v1/codes", headers=headers, accept=(404,))
+    return list(response.json()["buckets"]) if response.status == 200 else []
 
 
 def code_name(code: Json) -> str:
     """Format the configured scheme, and the effective one if it differs."""
-    asked = str(code["code"])
-    in_use = code["in_use"]
-    return asked if asked == in_use else f"{asked}, for now {in_use}"
+    configured_code = str(code["code"])
+    effective_code = code["in_use"]
+    return (
+        configured_code
+        if configured_code == effective_code
+        else f"{configured_code}, for now {effective_code}"
+    )
 
 
 def code_sentences(code: Json) -> Iterator[str]:
     """Yield sentences on the effect and progress of a bucket's erasure coding."""
     yield code["says"]
     if code["in_use"] != "off":
-        when = f"when they are {span(code['after_s'])} old" if code["after_s"] else "immediately"
-        yield f"Files above 1 MiB are erasure-coded {when}."
+        age_clause = (
+            f"when they are {span(code['after_s'])} old" if code["after_s"] else "immediately"
+        )
+        yield f"Files above 1 MiB are erasure-coded {age_clause}."
     elif code["checking"]:
         yield "Erasure-coded files are being converted to replicas. `dynamo wait` waits for that."
     if code["waits_for"]:
@@ -115,15 +121,16 @@ def code_sentences(code: Json) -> Iterator[str]:
 
 def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
     """Print a table of the erasure-coded buckets, largest first."""
-    wanted = [c for c in codes if c["code"] != "off" or c["checking"] or c["waits_for"]]
-    wanted.sort(key=lambda code: -code["coded_bytes"] - code["waiting_bytes"])
-    shown = wanted if everything else wanted[:ROWS_MAX]
-    if shown:
-        head = ("BUCKET", "CODE", "SURVIVES", "CODED", "WAITING", "SAVED")
-        print_table(head, list(map(_row, shown)), right="CODED WAITING SAVED")
-    if more := len(wanted) - len(shown):
+    active_codes = [c for c in codes if c["code"] != "off" or c["checking"] or c["waits_for"]]
+    active_codes.sort(key=lambda code: -code["coded_bytes"] - code["waiting_bytes"])
+    visible_codes = active_codes if everything else active_codes[:ROWS_MAX]
+    if visible_codes:
+        header = ("BUCKET", "CODE", "SURVIVES", "CODED", "WAITING", "SAVED")
+        print_table(header, list(map(_row, visible_codes)), right="CODED WAITING SAVED")
+    if hidden_count := len(active_codes) - len(visible_codes):
         print_text(
-            f"{format_count(more, 'more bucket has', 'more buckets have')} a scheme (--all)."
+            f"{format_count(hidden_count, 'more bucket has', 'more buckets have')} "
+            "a scheme (--all)."
         )
     if sentence := unfinished_fragments(codes):
         print_text(sentence)
@@ -140,19 +147,19 @@ def _row(code: Json) -> tuple[str, ...]:
 
 
 def _sizes(code: Json) -> dict[str, str]:
-    about = "" if code["exact"] else "~"
-    sizes = {name: about + size(code[f"{name}_bytes"]) for name in ("coded", "waiting")}
-    saved = "-" * (code["saved_bytes"] < 0) + size(abs(code["saved_bytes"]))
-    return sizes | {"saved": (about if code.get("saved_exact", True) else "~") + saved}
+    approx_sign = "" if code["exact"] else "~"
+    sizes = {name: approx_sign + size(code[f"{name}_bytes"]) for name in ("coded", "waiting")}
+    savings = "-" * (code["saved_bytes"] < 0) + size(abs(code["saved_bytes"]))
+    return sizes | {"saved": (approx_sign if code.get("saved_exact", True) else "~") + savings}
 
 
 def unfinished_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:
     """Return a message if erasure-coded files may still lack fragments, or ""."""
-    if not (unchecked := [code for code in codes if code["checking"]]):
+    if not (pending_codes := [code for code in codes if code["checking"]]):
         return ""
-    buckets = names([code["bucket"] for code in unchecked])
-    why = unchecked[0]["waits_for"] if with_reason else ""
-    return f"Fragments in {buckets} are still being checked, rebuilt or moved. {why}".strip()
+    buckets = names([code["bucket"] for code in pending_codes])
+    reason = pending_codes[0]["waits_for"] if with_reason else ""
+    return f"Fragments in {buckets} are still being checked, rebuilt or moved. {reason}".strip()
 
 
 def print_fragments(versions: Sequence[Json]) -> None:

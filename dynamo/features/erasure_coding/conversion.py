@@ -56,7 +56,7 @@ class Conversion(ScanningTask):
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Update the totals for a committed record, and schedule its versions for encoding."""
         scan = self.scans.get(plan.bucket_id)
-        after = large_versions(key, new)
+        new_versions = large_versions(key, new)
         if scan is None:
             return
         totals = [self.totals.get(plan.bucket_id)]
@@ -64,11 +64,11 @@ class Conversion(ScanningTask):
             totals.append(self._counted[plan.bucket_id])
         for total in totals:
             if total is not None:
-                total.update(_count(scan.plan, after))
+                total.update(_count(scan.plan, new_versions))
                 total.subtract(_count(scan.plan, large_versions(key, old)))
         self.queue.discard((plan.bucket_id, key))
         self.retries.pop((plan.bucket_id, key), None)
-        self._schedule(plan, key, after)
+        self._schedule(plan, key, new_versions)
 
     def scans_first(self) -> bool:
         return True  # The status needs the totals early.
@@ -85,74 +85,80 @@ class Conversion(ScanningTask):
         plan = scan.plan
         await records.load_range(plan.bucket_id, start, PAGE_ROWS)
         # Reading in a commit job orders the page with the changes that `record_changed` counts.
-        found, following = await records.submit(
+        page, next_key = await records.submit(
             lambda txn, _: read_page(txn, plan.bucket_id, start), frees_space=True
         )
-        for key, versions in found:
+        for key, versions in page:
             self._counted[plan.bucket_id].update(_count(plan, versions))
             self._schedule(plan, key, versions)
-        if following is None:
+        if next_key is None:
             self.totals[plan.bucket_id] = self._counted.pop(plan.bucket_id)
-        return following
+        return next_key
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
         protocol = self.plans.view.protocol
         keys = [key for key in keys if plan.k > 1 and plans.view.name in plans.owners(plan, key)]
         if keys and not protocol.all_support(CODED_FILES):
-            old = format_names(hosts_of(protocol.members_before(CODED_FILES)))
-            return dict.fromkeys(keys, Verdict("failed", f"{old} must run release 0.4 or later."))
-        verdicts = {key: found for key in keys if (found := self._find_blocker(plan, key))}
+            outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
+            return dict.fromkeys(
+                keys, Verdict("failed", f"{outdated_hosts} must run release 0.4 or later.")
+            )
+        verdicts = {key: blocker for key in keys if (blocker := self._find_blocker(plan, key))}
         keys = [key for key in keys if key not in verdicts]
         if not keys:
             return verdicts
         await protocol.raise_oldest(CODED_FILES)
         records = plans.records
-        read = await records.preloader.call(
+        versions_by_key = await records.preloader.call(
             lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
         )
-        verdicts |= {key: Verdict("later") for key in keys if key not in read}
+        verdicts |= {key: Verdict("later") for key in keys if key not in versions_by_key}
         now_ms = self.agreed_clock.wall_ms()
-        due = []
-        for key, versions in read.items():
-            due += [(key, v) for v in versions if not v.coded and _due_ms(plan, v) <= now_ms]
+        due_versions = []
+        for key, versions in versions_by_key.items():
+            due_versions += [
+                (key, v) for v in versions if not v.coded and _due_ms(plan, v) <= now_ms
+            ]
             self._schedule(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])
-        return verdicts | await self._code(plan, due)
+        return verdicts | await self._code(plan, due_versions)
 
     def _find_blocker(self, plan: CodePlan, key: bytes) -> Verdict | None:
         """Return why a key cannot be encoded now (a holder is down or joining), or None."""
         holders = plan.holders(key)
-        if away := self.plans.down(holders):
-            return wait_for(away)
+        if down_holders := self.plans.down(holders):
+            return wait_for(down_holders)
         return None if self.plans.are_members(holders) else Verdict("away", "The ring is changing.")
 
-    async def _code(self, plan: CodePlan, due: list[tuple[bytes, Version]]) -> dict[bytes, Verdict]:
+    async def _code(
+        self, plan: CodePlan, due_versions: list[tuple[bytes, Version]]
+    ) -> dict[bytes, Verdict]:
         """Have the holders build these versions' fragments, and free the confirmed replicas."""
-        files = [CodedFile(key, content_id(v.chunks), v.chunks) for key, v in due]
+        files = [CodedFile(key, content_id(v.chunks), v.chunks) for key, v in due_versions]
         verdicts: dict[bytes, list[Verdict]] = {}
-        kept: dict[bytes, list[str]] = {}
+        confirmed_ids: dict[bytes, list[str]] = {}
         for (key, version), verdict in zip(
-            due, await convert(self.client, plan, files), strict=True
+            due_versions, await convert(self.client, plan, files), strict=True
         ):
             verdicts.setdefault(key, []).append(verdict)
             if verdict.outcome == "kept":
-                kept.setdefault(key, []).append(version.id)
+                confirmed_ids.setdefault(key, []).append(version.id)
         if not self.plans.are_current(plan.bucket_id, plan.terms):
             return {}  # The placement change triggers a scan, which finds them again.
-        if kept:
+        if confirmed_ids:
             self._is_freeing = True
-            job = partial(_mark_all, plan.bucket_id, kept)
+            job = partial(_mark_all, plan.bucket_id, confirmed_ids)
             for key, old, new in await self.plans.records.submit(job, frees_space=True):
                 self.record_changed(plan, key, old, new)
             self._is_freeing = False
-        return {key: worst(each) for key, each in verdicts.items()}
+        return {key: worst(key_verdicts) for key, key_verdicts in verdicts.items()}
 
     def _schedule(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
         """Queue a key for the time when its oldest replicated version is due for encoding."""
-        due_ms = [_due_ms(plan, version) for version in versions if not version.coded]
-        if due_ms and plan.k > 1:
-            left_s = (min(due_ms) + 1 - self.agreed_clock.wall_ms()) / 1000
-            self.add((plan.bucket_id, key), self.clock.seconds() + left_s)
+        due_times_ms = [_due_ms(plan, version) for version in versions if not version.coded]
+        if due_times_ms and plan.k > 1:
+            delay_s = (min(due_times_ms) + 1 - self.agreed_clock.wall_ms()) / 1000
+            self.add((plan.bucket_id, key), self.clock.seconds() + delay_s)
 
 
 def _due_ms(plan: CodePlan, version: Version) -> int:
@@ -168,6 +174,8 @@ def _count(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
 
 
 def _mark_all(
-    bucket_id: bytes, ids: dict[bytes, list[str]], txn: Transaction, effects: CommitEffects
+    bucket_id: bytes, version_ids: dict[bytes, list[str]], txn: Transaction, effects: CommitEffects
 ) -> list[tuple[bytes, Record, Record]]:
-    return [(key, *mark_coded(txn, effects, bucket_id, key, ids[key])) for key in ids]
+    return [
+        (key, *mark_coded(txn, effects, bucket_id, key, version_ids[key])) for key in version_ids
+    ]

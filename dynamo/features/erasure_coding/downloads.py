@@ -41,16 +41,18 @@ class CodedDownloads:
             return _Replicas(copies, reader, None), ()
         holders = list(plan.holders(record_id[1]))
         is_in_place = self.is_in_place(plan)
-        keepers = holders if is_in_place else plans.near(*record_id)
-        count = -(-version.size // version.chunk_size)
-        cuts = None
-        if count <= STRIPES_MAX * K_MAX:
-            up = self.readers.selector.rank([*filter(plans.view.is_healthy, holders)])
-            cuts = _CutSearch(reader, up[0] if up and is_in_place else None)
+        lease_holders = holders if is_in_place else plans.near(*record_id)
+        chunk_count = -(-version.size // version.chunk_size)
+        cut_search = None
+        if chunk_count <= STRIPES_MAX * K_MAX:
+            healthy_holders = self.readers.selector.rank([*filter(plans.view.is_healthy, holders)])
+            cut_search = _CutSearch(
+                reader, healthy_holders[0] if healthy_holders and is_in_place else None
+            )
         if plan.k == 1:
-            return _Replicas(copies, reader, cuts), keepers
-        last = (count - 1) // plan.k * plan.k
-        return _Fragments(copies, reader, cuts, holders[: plan.k], last), keepers
+            return _Replicas(copies, reader, cut_search), lease_holders
+        last_stripe = (chunk_count - 1) // plan.k * plan.k
+        return _Fragments(copies, reader, cut_search, holders[: plan.k], last_stripe), lease_holders
 
 
 @attrs.frozen
@@ -125,23 +127,23 @@ class _Fragments(_Replicas):
         for cut in await self.cuts.find(span.digest) if self.cuts and is_last else ():
             if span.digest in cut.chunks:
                 spans = locate(cut, span.digest, span.start, span.stop)
-                found = await all_results(map(self._ask_holder, spans))
-                return None if None in found else b"".join(filter(None, found))
+                pieces = await all_results(map(self._ask_holder, spans))
+                return None if None in pieces else b"".join(filter(None, pieces))
         return await self._ask_holder(span)
 
     async def _ask_holder(self, span: ChunkSpan) -> bytes | None:
-        shared = self.reader.shared
+        context = self.reader.shared
         name = self.holders[span.number % len(self.holders)]
-        view = shared.plans.view
+        view = context.plans.view
         stop = span.stop
         if not view.is_healthy(name):
             return None
-        read = view.replica(name).read_chunk
-        asked = HedgedRequest(
-            lambda _: read(span.digest, span.start, stop), [name], 1, shared.silence
+        read_chunk = view.replica(name).read_chunk
+        request = HedgedRequest(
+            lambda _: read_chunk(span.digest, span.start, stop), [name], 1, context.silence
         )
-        await asked.start(SILENT_S)
-        if asked.open:
+        await request.start(SILENT_S)
+        if request.open:
             self.reader.avoid(name)
-        data = asked.answers.get(name)
+        data = request.answers.get(name)
         return data if data is not None and len(data) == span.stop - span.start else None

@@ -30,28 +30,31 @@ class Forecasts(CodeForecasts):
         totals = await self.status.totals(plans, measures=False)
         grades = (await self.redundancy.survey()).coded_buckets
         # An unverified bucket may still be readable, so assume zero redundancy rather than loss.
-        verified = {
-            i: g.spare if g.state == "unavailable" else max(g.spare, 0) for i, g in grades.items()
+        verified_spare = {
+            bucket_id: grade.spare if grade.state == "unavailable" else max(grade.spare, 0)
+            for bucket_id, grade in grades.items()
         }
         sizes = {}
-        owned = Counter[str]()
+        owned_bytes = Counter[str]()
         for plan in plans:
             total = totals[plan.bucket_id]
             if total.coded or not total.is_exact:  # An unresponsive member may own some.
                 sizes[plan] = total.coded
-            owned.update(total.owned)
-        free = {
+            owned_bytes.update(total.owned)
+        free_space = {
             member.name: Free(member.disk.id or member.name, usable_bytes(member.disk))
             for member in self.status.plans.view.members()
             if member.disk is not None
         }
-        return CodedFilesForecast(sizes, owned, verified, free)
+        return CodedFilesForecast(sizes, owned_bytes, verified_spare, free_space)
 
     async def shares(self) -> Mapping[str, Mapping[str, float]]:
-        by_code = {plan.in_use: plan for plan in self._plans() if plan.k > 1}
-        if not by_code:
+        plans_by_code = {plan.in_use: plan for plan in self._plans() if plan.k > 1}
+        if not plans_by_code:
             return {}
-        return await self.in_thread(lambda: {c: shares_of(by_code[c]) for c in sorted(by_code)})
+        return await self.in_thread(
+            lambda: {c: shares_of(plans_by_code[c]) for c in sorted(plans_by_code)}
+        )
 
     def _plans(self) -> list[CodePlan]:
         plans = self.status.plans

@@ -118,38 +118,38 @@ class Builder:
             raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
         self._begun += 1
         reader = FragmentReader(self.readers, (plan.bucket_id, fragment.key))
-        upload = OWN_WORK + b"%d" % self._begun
-        build = self.builds[row] = Build(plan, row, fragment, reader, upload, uses_reserve)
+        upload_id = OWN_WORK + b"%d" % self._begun
+        build = self.builds[row] = Build(plan, row, fragment, reader, upload_id, uses_reserve)
         return build
 
-    async def advance(self, builds: Sequence[Build], seconds: float) -> None:
+    async def advance(self, builds: Sequence[Build], slice_s: float) -> None:
         """Work on builds for one time slice, then commit all complete ones together.
 
         A commit costs the same syncs for any number of fragments. So the rest of the slice is spent
         waiting for the builds of concurrent requests.
         """
         clock = self.readers.clock
-        until = clock.seconds() + seconds
-        writing, others, storing = (Poll[bytes, None](clock) for _ in range(3))
+        deadline = clock.seconds() + slice_s
+        writes, other_builds, commits = (Poll[bytes, None](clock) for _ in range(3))
         for build in dict.fromkeys(builds):
             build.asked_at = clock.seconds()
-            writing.ask(build.row, Deferred.fromCoroutine(self._write_chunks(build, until)))
-        await writing.wait(seconds)
+            writes.ask(build.row, Deferred.fromCoroutine(self._write_chunks(build, deadline)))
+        await writes.wait(slice_s)
         if not any(build.is_complete for build in builds):
             return
         for build in list(self.builds.values()):
-            others.ask(build.row, build.turn.run(lambda: None))
-        await others.wait(max(until - clock.seconds(), 0))
-        for build in [each for each in self.builds.values() if each.is_complete]:
-            storing.ask(build.row, Deferred.fromCoroutine(self._finish(build)))
-        await storing.wait(seconds)
+            other_builds.ask(build.row, build.turn.run(lambda: None))
+        await other_builds.wait(max(deadline - clock.seconds(), 0))
+        for build in [build for build in self.builds.values() if build.is_complete]:
+            commits.ask(build.row, Deferred.fromCoroutine(self._finish(build)))
+        await commits.wait(slice_s)
 
-    async def _write_chunks(self, build: Build, until: float) -> None:
+    async def _write_chunks(self, build: Build, deadline: float) -> None:
         async with build.turn, self._slots:
             with self._recording_errors(build):
                 while (
                     not (build.is_over or build.is_complete)
-                    and self.readers.clock.seconds() < until
+                    and self.readers.clock.seconds() < deadline
                 ):
                     build.error = None
                     await self._make_next(build)
@@ -178,34 +178,36 @@ class Builder:
 
     def drop_unwanted(self) -> None:
         """Abort idle builds, and those whose fragment now belongs on another member."""
-        oldest = self.readers.clock.seconds() - IDLE_S
+        idle_cutoff = self.readers.clock.seconds() - IDLE_S
         plans = self.readers.plans
         for build in list(self.builds.values()):
             plan = plans.of(build.plan.bucket_id)
-            each = build.fragment
-            is_own = plan is not None and plan.is_own(plans.view.name, each.key, each.k, each.index)
-            if not build.turn.locked and (build.asked_at < oldest or not is_own):
+            fragment = build.fragment
+            is_own = plan is not None and plan.is_own(
+                plans.view.name, fragment.key, fragment.k, fragment.index
+            )
+            if not build.turn.locked and (build.asked_at < idle_cutoff or not is_own):
                 self._end(build)
 
     async def _make_next(self, build: Build) -> None:
-        numbers = range(len(build.made), build.fragment.stripes)[:STRIPES_AT_ONCE]
-        build.made += await all_results(self._make(build, number) for number in numbers)
+        stripe_numbers = range(len(build.made), build.fragment.stripes)[:STRIPES_AT_ONCE]
+        build.made += await all_results(self._make(build, number) for number in stripe_numbers)
 
     async def _make(self, build: Build, number: int) -> StripeChunk:
         """Compute or fetch the fragment's chunk of one stripe, and write it to disk."""
         view = self.readers.plans.view
-        made = await self.stripes.make(build.reader, build.fragment, number)
-        if made.data:
-            build.written.append(made.digest)
-            with view.transfers.hold(len(made.data)):
+        chunk = await self.stripes.make(build.reader, build.fragment, number)
+        if chunk.data:
+            build.written.append(chunk.digest)
+            with view.transfers.hold(len(chunk.data)):
                 await self.local.write_chunk(
-                    made.digest,
-                    made.data,
+                    chunk.digest,
+                    chunk.data,
                     build.upload,
                     is_verified=True,
                     uses_reserve=build.uses_reserve,
                 )
-        return made._replace(data=b"")
+        return chunk._replace(data=b"")
 
     async def _store(self, build: Build) -> None:
         """Commit the row of a fragment whose chunks are all on this disk."""
@@ -213,8 +215,10 @@ class Builder:
         plans = self.readers.plans
         fragment = replace(build.fragment, cut=build.made[-1].cut)
         if fragment.index >= fragment.k:
-            sizes = tuple([size for each in build.made for size in each.sizes])
-            fragment = replace(fragment, parity=tuple([m.digest for m in build.made]), sizes=sizes)
+            sizes = tuple([size for chunk in build.made for size in chunk.sizes])
+            fragment = replace(
+                fragment, parity=tuple([chunk.digest for chunk in build.made]), sizes=sizes
+            )
         record = fragment.as_record()
 
         def job(txn: Transaction, effects: CommitEffects) -> None:

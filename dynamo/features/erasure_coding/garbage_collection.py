@@ -95,29 +95,34 @@ class FragmentCollector(Task):
     def why_waiting(self) -> str:
         """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
         records = self.plans.records
-        deleted = filter(records.buckets.gone.includes, self.plans.watched.keys() - self._unneeded)
-        if any(any(fragment_rows.rows_under(records.engine.view(), each)) for each in deleted) and (
-            why := self.rounds.why_waiting(self.plans.all_members(), needs_steady_ring=False)
+        deleted_buckets = filter(
+            records.buckets.gone.includes, self.plans.watched.keys() - self._unneeded
+        )
+        if any(
+            any(fragment_rows.rows_under(records.engine.view(), bucket_id))
+            for bucket_id in deleted_buckets
+        ) and (
+            reason := self.rounds.why_waiting(self.plans.all_members(), needs_steady_ring=False)
         ):
-            return why
+            return reason
         return self._why_no_round(self.rounds.names()) if self.candidates else ""
 
-    def _why_no_round(self, names: list[str]) -> str:
-        if self._skips_member(names) and self.candidates.keys().isdisjoint(self.superseded):
+    def _why_no_round(self, members: list[str]) -> str:
+        if self._skips_member(members) and self.candidates.keys().isdisjoint(self.superseded):
             return "the removal must end first, because the removed node may still need them"
         is_mixed = not self.plans.view.protocol.all_support(FULL_CLUSTERS)
-        return self.rounds.why_waiting(names, needs_steady_ring=is_mixed)
+        return self.rounds.why_waiting(members, needs_steady_ring=is_mixed)
 
-    def _skips_member(self, names: list[str]) -> bool:
-        return not set(names).issuperset(self.plans.view.layout.removed)
+    def _skips_member(self, members: list[str]) -> bool:
+        return not set(members).issuperset(self.plans.view.layout.removed)
 
     # The leader's side.
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Queue the fragments of deleted or overwritten versions for purging."""
-        staying = [version.chunks for version in new.versions]
+        remaining_chunks = [version.chunks for version in new.versions]
         for version in large_versions(key, old):
-            if version.chunks in staying:
+            if version.chunks in remaining_chunks:
                 continue
             content = (plan.bucket_id, key, content_id(version.chunks))
             if new.context.get(version.actor, 0) >= version.counter:
@@ -137,7 +142,7 @@ class FragmentCollector(Task):
                 raise Overloaded("list of fragments to free")
         records = self.plans.records
         rows = await records.preloader.call(
-            lambda: [find_rows(records.engine.view(), each) for each in op.contents]
+            lambda: [find_rows(records.engine.view(), content) for content in op.contents]
         )
         return YesReply(tuple(map(bool, rows)))
 
@@ -170,7 +175,11 @@ class FragmentCollector(Task):
 
         def find() -> list[Content]:
             view = records.engine.view()
-            return [each for each in contents if not _has_version(view, record_rows.RECORDS, each)]
+            return [
+                content
+                for content in contents
+                if not _has_version(view, record_rows.RECORDS, content)
+            ]
 
         return records.preloader.call(find)
 
@@ -178,26 +187,30 @@ class FragmentCollector(Task):
         """Run one purge round. Return True if any candidate was purged or dismissed."""
         if not self.candidates:
             return False
-        names = self.rounds.names()
-        if why := self._why_no_round(names):
-            raise NotReady(why)
-        taken = dict(islice(self.candidates.items(), BATCH))
-        for content in taken:  # Rotate, so that failing candidates block no others.
+        members = self.rounds.names()
+        if reason := self._why_no_round(members):
+            raise NotReady(reason)
+        sequences = dict(islice(self.candidates.items(), BATCH))
+        for content in sequences:  # Rotate, so that failing candidates block no others.
             self.candidates[content] = self.candidates.pop(content)
-        batch = await self._find_unreferenced([each for each in taken if self._leads(*each[:2])])
-        settled = [content for content in taken if content not in batch]
-        if self._skips_member(names):
-            batch = [each for each in batch if each in self.superseded]
-        purged = batch and await self.rounds.run(names, batch, FragmentCheck, FragmentPurge)
-        if purged and all(len(yes) == len(purged.agreed) for yes in purged.answers):
-            gone = zip(purged.agreed, *purged.answers, strict=True)
-            freed = [batch[at] for at, *yes in gone if all(yes)]
-            settled = settled + freed
-            self.freed = self.freed + len(freed)
-        for content in settled:
-            if self.candidates[content] == taken[content]:
+        batch = await self._find_unreferenced(
+            [content for content in sequences if self._leads(*content[:2])]
+        )
+        settled_contents = [content for content in sequences if content not in batch]
+        if self._skips_member(members):
+            batch = [content for content in batch if content in self.superseded]
+        purge_result = batch and await self.rounds.run(members, batch, FragmentCheck, FragmentPurge)
+        if purge_result and all(
+            len(votes) == len(purge_result.agreed) for votes in purge_result.answers
+        ):
+            outcomes = zip(purge_result.agreed, *purge_result.answers, strict=True)
+            freed_contents = [batch[index] for index, *votes in outcomes if all(votes)]
+            settled_contents = settled_contents + freed_contents
+            self.freed = self.freed + len(freed_contents)
+        for content in settled_contents:
+            if self.candidates[content] == sequences[content]:
                 del self.candidates[content]
-        return bool(settled)
+        return bool(settled_contents)
 
     # The participants' side.
 
@@ -208,37 +221,41 @@ class FragmentCollector(Task):
         self.responder.begin_round(op.sender, op.ring, op.number, [c[:2] for c in op.contents])
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
-            return TombstoneCheckReply(tuple([_is_unneeded(txn, each) for each in op.contents]))
+            return TombstoneCheckReply(
+                tuple([_is_unneeded(txn, content) for content in op.contents])
+            )
 
         return self.plans.records.submit(job, frees_space=True)
 
     def purge(self, op: FragmentPurge) -> Deferred[TombstoneCheckReply]:
         """Delete fragments whose keys are unchanged since the check, and report which."""
         records = self.plans.records
-        ready = [records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents]
+        are_untouched = [
+            records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents
+        ]
         if not self.plans.view.layout.removed:  # Otherwise a repeated round needs the proof again.
             for content in op.contents:
                 self.superseded.pop(content, None)
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
-            gone = []
-            chunks = 0
-            for content, is_ready in zip(op.contents, ready, strict=True):
-                gone.append(is_ready and chunks <= CHUNKS_AT_ONCE)
-                if gone[-1]:
-                    chunks += _delete_some(fragment_rows.prefix_of(*content), txn, effects)
-            return TombstoneCheckReply(tuple(gone))
+            are_purged = []
+            chunk_count = 0
+            for content, is_untouched in zip(op.contents, are_untouched, strict=True):
+                are_purged.append(is_untouched and chunk_count <= CHUNKS_AT_ONCE)
+                if are_purged[-1]:
+                    chunk_count += _delete_some(fragment_rows.prefix_of(*content), txn, effects)
+            return TombstoneCheckReply(tuple(are_purged))
 
         return records.submit(job, frees_space=True)
 
     def are_freed(self, op: BucketsFreed) -> Deferred[YesReply]:
         """Report for each bucket whether it is deleted and has no records on this member."""
         records = self.plans.records
-        are_gone = [bucket_id in records.buckets.gone for bucket_id in op.bucket_ids]
+        are_deleted = [bucket_id in records.buckets.gone for bucket_id in op.bucket_ids]
 
         def job(txn: Transaction, effects: CommitEffects) -> YesReply:
             are_empty = [_is_empty(txn, bucket_id) for bucket_id in op.bucket_ids]
-            return YesReply(tuple(map(all, zip(are_gone, are_empty, strict=True))))
+            return YesReply(tuple(map(all, zip(are_deleted, are_empty, strict=True))))
 
         return records.submit(job, frees_space=True)
 
@@ -246,8 +263,10 @@ class FragmentCollector(Task):
         """Delete some fragments of a deleted bucket. Return True if there may be more."""
         plans = self.plans
         records = self.plans.records
-        waiting = []
-        for bucket_id in [each for each in plans.watched if each in records.buckets.gone]:
+        pending_buckets = []
+        for bucket_id in [
+            bucket_id for bucket_id in plans.watched if bucket_id in records.buckets.gone
+        ]:
             if not any(fragment_rows.rows_under(records.engine.view(), bucket_id)):
                 plans.forget(bucket_id)
                 self._unneeded.discard(bucket_id)
@@ -255,17 +274,21 @@ class FragmentCollector(Task):
                 await records.submit(partial(_delete_some, bucket_id), frees_space=True)
                 return True
             else:
-                waiting.append(bucket_id)
-        if not waiting or plans.down(names := plans.all_members()):
+                pending_buckets.append(bucket_id)
+        if not pending_buckets or plans.down(members := plans.all_members()):
             return False
-        op = BucketsFreed(tuple(waiting[:BATCH]))
+        op = BucketsFreed(tuple(pending_buckets[:BATCH]))
         layout = plans.view.layout
-        replies = await all_results(plans.view.replica(name).call(op) for name in names)
-        answers = [reply.yes for reply in replies]
-        freed = {i for i, *yes in zip(op.bucket_ids, *answers, strict=False) if all(yes)}
+        replies = await all_results(plans.view.replica(name).call(op) for name in members)
+        member_votes = [reply.yes for reply in replies]
+        drained_buckets = {
+            bucket_id
+            for bucket_id, *votes in zip(op.bucket_ids, *member_votes, strict=False)
+            if all(votes)
+        }
         if plans.view.layout == layout:
-            self._unneeded |= freed
-        return bool(freed)
+            self._unneeded |= drained_buckets
+        return bool(drained_buckets)
 
 
 def _has_version(view: View, table: str, content: Content) -> bool:
@@ -288,11 +311,11 @@ def _is_empty(view: View, bucket_id: bytes) -> bool:
 
 def _delete_some(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
     """Delete a batch of fragments under a row prefix, and return their number of chunks."""
-    chunks = 0
-    content = None
+    chunk_count = 0
+    content_prefix = None
     for row in list(islice(fragment_rows.rows_under(txn, prefix), 2 * BATCH)):
-        if chunks > CHUNKS_AT_ONCE and row[:-2] != content:
+        if chunk_count > CHUNKS_AT_ONCE and row[:-2] != content_prefix:
             break
-        chunks = chunks + fragment_rows.delete_fragment(txn, effects, row)
-        content = row[:-2]
-    return chunks
+        chunk_count = chunk_count + fragment_rows.delete_fragment(txn, effects, row)
+        content_prefix = row[:-2]
+    return chunk_count

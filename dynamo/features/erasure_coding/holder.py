@@ -73,7 +73,7 @@ class _FileState:
     build: Build | None = None
     why: str = ""
     lacks_space: bool = False
-    """True if the answer is `no` because a conversion does not fit."""
+    """True if the response is `no` because a conversion does not fit."""
 
     @property
     def old_ks(self) -> list[int]:
@@ -106,50 +106,52 @@ class Holder:
         plan = self._require_terms(op)
         records = self.plans.records
         states = [self._file_state(plan, file) for file in op.files]
-        verifications = {each: self._find_verification(each) for each in states if op.frees}
+        verifications = {state: self._find_verification(state) for state in states if op.frees}
         if op.frees:  # This rewrites the rows that are intact only in the page cache.
             await read_from_device(records, lambda v: [v.get(FRAGMENTS, s.row) for s in states])
         await records.preloader.call(partial(self._read_local, op, states))
-        missing = [each for each in states if not each.is_stored]
+        missing_states = [state for state in states if not state.is_stored]
         if op.is_sparing:
-            await all_results(self._spare(op, each) for each in missing if each.other_rows)
-        missing = [each for each in missing if each.answer != "waits"]
-        await self._admit(plan, op, missing)
-        await self._build(plan, [each for each in missing if each.answer != "no"])
-        if op.frees and (built := [each for each in missing if each.is_stored]):
-            await records.preloader.call(partial(self._read_local, op, built))
-        until = self.builder.readers.clock.seconds() + SLICE_S
-        for each, verified in verifications.items():
-            await self._read_back(each, verified, until)
-        await self._confirm(op, [each for each in states if each.is_stored])
-        why = next((each.why for each in states if each.answer == "no"), "")
+            await all_results(
+                self._spare(op, state) for state in missing_states if state.other_rows
+            )
+        missing_states = [state for state in missing_states if state.answer != "waits"]
+        await self._admit(plan, op, missing_states)
+        await self._build(plan, [state for state in missing_states if state.answer != "no"])
+        if op.frees and (built_states := [state for state in missing_states if state.is_stored]):
+            await records.preloader.call(partial(self._read_local, op, built_states))
+        deadline = self.builder.readers.clock.seconds() + SLICE_S
+        for state, verification in verifications.items():
+            await self._read_back(state, verification, deadline)
+        await self._confirm(op, [state for state in states if state.is_stored])
+        reason = next((state.why for state in states if state.answer == "no"), "")
         share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
-        is_full = self.builder.is_full or any(each.lacks_space for each in states)
-        return KeepReply(tuple([each.answer for each in states]), why, share, is_full)
+        is_full = self.builder.is_full or any(state.lacks_space for state in states)
+        return KeepReply(tuple([state.answer for state in states]), reason, share, is_full)
 
     async def build_in_turn(self, turn: BuildInTurn) -> KeepReply:
         """Take one step of a conversion that may use the last free space."""
         op = KeepFragments(turn.bucket_id, turn.terms, (turn.file,))
         plan = self._require_terms(op)
         builds = self.builder.builds
-        each = self._file_state(plan, turn.file)
+        state = self._file_state(plan, turn.file)
         if not turn.file.chunks:
             raise BadRequest("bad_fragment", "The list of the file's chunks is missing.")
-        await self.plans.records.preloader.call(partial(self._read_local, op, [each]))
-        if each.is_stored:
-            for row in each.other_rows if turn.step == "release" else ():
+        await self.plans.records.preloader.call(partial(self._read_local, op, [state]))
+        if state.is_stored:
+            for row in state.other_rows if turn.step == "release" else ():
                 self.rebalance.look_at(op.bucket_id, row)
             return KeepReply(("yes",))
-        if each.row not in builds:
-            why = needs_forecast(plan, each.old_ks) and await self.capacity.why_too_large()
-            fits, uses_reserve = await self.capacity.plan_turn(plan, each.fragment(plan))
-            if why or not fits:
+        if state.row not in builds:
+            reason = needs_forecast(plan, state.old_ks) and await self.capacity.why_too_large()
+            fits, uses_reserve = await self.capacity.plan_turn(plan, state.fragment(plan))
+            if reason or not fits:
                 return KeepReply(("no",), is_full=True)
-            if turn.step == "build" and each.row not in builds:
-                self.builder.begin(plan, each.row, each.fragment(plan), uses_reserve=uses_reserve)
+            if turn.step == "build" and state.row not in builds:
+                self.builder.begin(plan, state.row, state.fragment(plan), uses_reserve=uses_reserve)
         if turn.step == "build":
-            await self._build(plan, [each])
-        return KeepReply(("yes" if each.is_stored else each.answer,))
+            await self._build(plan, [state])
+        return KeepReply(("yes" if state.is_stored else state.answer,))
 
     async def _admit(self, plan: CodePlan, op: KeepFragments, states: list[_FileState]) -> None:
         """Begin the conversions for which there is ample space, and refuse the others.
@@ -159,34 +161,36 @@ class Holder:
         view = self.plans.view
         records = self.plans.records
         builds = self.builder.builds
-        new = [q for q in states if q.file.chunks and q.row not in builds]
-        if not new:
+        new_states = [state for state in states if state.file.chunks and state.row not in builds]
+        if not new_states:
             return
-        may_reencode = not op.frees or any(needs_forecast(plan, each.old_ks) for each in new)
-        why = await self.capacity.why_too_large() if may_reencode else ""
-        free = await records.preloader.call(records.chunks.free_bytes)
+        may_reencode = not op.frees or any(
+            needs_forecast(plan, state.old_ks) for state in new_states
+        )
+        reason = await self.capacity.why_too_large() if may_reencode else ""
+        free_bytes = await records.preloader.call(records.chunks.free_bytes)
         has_turns = view.protocol.all_support(FULL_CLUSTERS)
 
-        async def admit(each: _FileState) -> None:
-            reader = FragmentReader(self.builder.readers, (op.bucket_id, each.file.key))
-            is_conversion = op.frees or bool(each.other_rows)
-            is_ample = self.capacity.has_ample_space(each.fragment(plan), free)
+        async def admit_build(state: _FileState) -> None:
+            reader = FragmentReader(self.builder.readers, (op.bucket_id, state.file.key))
+            is_conversion = op.frees or bool(state.other_rows)
+            is_ample = self.capacity.has_ample_space(state.fragment(plan), free_bytes)
             is_tight = is_conversion and has_turns and not is_ample
             # Only a search tells a new holder whether its fragment was lost, or is of a new scheme.
-            may_wait = (why or is_tight) and (
-                op.frees or await reader.has_spare(each.file.chunks[0])
+            may_wait = (reason or is_tight) and (
+                op.frees or await reader.has_spare(state.file.chunks[0])
             )
-            if may_wait and why and needs_forecast(plan, [*each.old_ks, *reader.ks]):
-                each.why = why
+            if may_wait and reason and needs_forecast(plan, [*state.old_ks, *reader.ks]):
+                state.why = reason
             elif may_wait and is_tight:
-                each.why = f"The disk of {format_member(view.name)} is too full for new fragments."
+                state.why = f"The disk of {format_member(view.name)} is too full for new fragments."
             else:
-                self._find_build(plan, each)
+                self._find_build(plan, state)
                 return
-            each.answer = "no"
-            each.lacks_space = True
+            state.answer = "no"
+            state.lacks_space = True
 
-        await all_results(map(admit, new))
+        await all_results(map(admit_build, new_states))
 
     def _require_terms(self, op: KeepFragments) -> CodePlan:
         plan = self.plans.of(op.bucket_id)
@@ -206,15 +210,15 @@ class Holder:
         """Fill in the locally stored fragments of each file. Thread-safe."""
         records = self.plans.records
         view = records.engine.view()
-        for each in states:
-            prefix = fragment_rows.prefix_of(op.bucket_id, each.file.key, each.file.content)
-            each.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != each.row]
-            fragment = fragment_rows.read_intact_row(view, each.row)
-            each.is_stored = fragment is not None
-            each.chunks = fragment.own_chunks if fragment else ()
-            if each.checks_files and records.missing_chunks(each.chunks):
-                each.answer = "no"
-                each.why = f"{self.plans.view.name} has lost a chunk."
+        for state in states:
+            prefix = fragment_rows.prefix_of(op.bucket_id, state.file.key, state.file.content)
+            state.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != state.row]
+            fragment = fragment_rows.read_intact_row(view, state.row)
+            state.is_stored = fragment is not None
+            state.chunks = fragment.own_chunks if fragment else ()
+            if state.checks_files and records.missing_chunks(state.chunks):
+                state.answer = "no"
+                state.why = f"{self.plans.view.name} has lost a chunk."
 
     async def _spare(self, op: KeepFragments, state: _FileState) -> None:
         """Defer building a second fragment of a file, unless the file has no redundancy left."""
@@ -227,46 +231,54 @@ class Holder:
     def _find_verification(self, state: _FileState) -> _Verification:
         """Return the verification that a request continues, or a new one."""
         now = self.builder.readers.clock.seconds()
-        found = self._verifications.get(state.row)
-        if found is None or state.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
-            found = _Verification(now)
-        self._verifications[state.row] = found
-        found.asked_at = now
-        state.checks_files = not found.chunks
-        return found
+        verification = self._verifications.get(state.row)
+        if (
+            verification is None
+            or state.file.is_new_attempt
+            or now > verification.asked_at + ABANDONED_S
+        ):
+            verification = _Verification(now)
+        self._verifications[state.row] = verification
+        verification.asked_at = now
+        state.checks_files = not verification.chunks
+        return verification
 
     def _note_built(self, build: Build) -> None:
         if build.row in self._verifications:
             self._verifications[build.row].chunks = 0
 
-    async def _read_back(self, state: _FileState, verified: _Verification, until: float) -> None:
-        """Verify a stored fragment's chunks until the deadline. Defer the answer if unfinished."""
+    async def _read_back(
+        self, state: _FileState, verification: _Verification, deadline: float
+    ) -> None:
+        """Verify a stored fragment's chunks until the deadline. Defer the reply if unfinished."""
         view = self.plans.view
         clock = self.builder.readers.clock
-        while state.answer != "no" and (done := verified.chunks) < len(state.chunks):
-            if clock.seconds() >= until:
+        while state.answer != "no" and (chunk_index := verification.chunks) < len(state.chunks):
+            if clock.seconds() >= deadline:
                 state.is_stored = False
                 return
             try:
-                await view.replica(view.name).read_chunk(state.chunks[done])
-                verified.chunks = max(verified.chunks, done + 1)
+                await view.replica(view.name).read_chunk(state.chunks[chunk_index])
+                verification.chunks = max(verification.chunks, chunk_index + 1)
             except DynamoError as error:
-                state.answer, state.why = "no", str(error)
+                state.answer = "no"
+                state.why = str(error)
 
     async def _build(self, plan: CodePlan, states: list[_FileState]) -> None:
-        for each in states:
-            each.build = self._find_build(plan, each)
-        await self.builder.advance([each.build for each in states if each.build], SLICE_S)
-        for each in states:
-            if each.build is None:
+        for state in states:
+            state.build = self._find_build(plan, state)
+        await self.builder.advance([state.build for state in states if state.build], SLICE_S)
+        for state in states:
+            if state.build is None:
                 continue
-            error = each.build.error
+            error = state.build.error
             if error is not None:
-                each.answer, each.why = "lost" if isinstance(error, FileLost) else "no", str(error)
-            each.is_stored = each.build.is_stored
+                state.answer = "lost" if isinstance(error, FileLost) else "no"
+                state.why = str(error)
+            state.is_stored = state.build.is_stored
 
     def _find_build(self, plan: CodePlan, state: _FileState) -> Build | None:
-        """Find or start the build of a missing fragment. On failure, set the file's answer."""
+        """Find or start the build of a missing fragment. On failure, set the file's response."""
         file = state.file
         build = self.builder.builds.get(state.row)
         if build is not None:
@@ -277,7 +289,8 @@ class Holder:
             try:
                 return self.builder.begin(plan, state.row, state.fragment(plan))
             except DynamoError as error:
-                state.answer, state.why = "no", str(error)
+                state.answer = "no"
+                state.why = str(error)
         return None
 
     async def _confirm(self, op: KeepFragments, states: list[_FileState]) -> None:
@@ -285,23 +298,23 @@ class Holder:
         if not states:
             return
         records = self.plans.records
-        for each in states:
-            records.watches.key_touched(op.bucket_id, each.file.key)
-            if op.frees and not each.file.old_k:  # A newer version may have the same content.
+        for state in states:
+            records.watches.key_touched(op.bucket_id, state.file.key)
+            if op.frees and not state.file.old_k:  # A newer version may have the same content.
                 self.rebalance.superseded.pop(
-                    (op.bucket_id, each.file.key, each.file.content), None
+                    (op.bucket_id, state.file.key, state.file.content), None
                 )
-        are_there = await records.submit(
-            lambda txn, _: [fragment_rows.has_row(txn, each.row) for each in states],
+        are_committed = await records.submit(
+            lambda txn, _: [fragment_rows.has_row(txn, state.row) for state in states],
             frees_space=True,
         )
         self._require_terms(op)
-        for each, is_there in zip(states, are_there, strict=True):
-            if each.answer == "no":
-                self._verifications.pop(each.row, None)
-                self.rebalance.look_at(op.bucket_id, each.row)
-            elif is_there:
-                each.answer = "yes"
+        for state, is_committed in zip(states, are_committed, strict=True):
+            if state.answer == "no":
+                self._verifications.pop(state.row, None)
+                self.rebalance.look_at(op.bucket_id, state.row)
+            elif is_committed:
+                state.answer = "yes"
                 # Free the superseded fragments soon, before the disk fills up.
-                for row in each.other_rows if each.build is not None else ():
+                for row in state.other_rows if state.build is not None else ():
                     self.rebalance.look_at(op.bucket_id, row)

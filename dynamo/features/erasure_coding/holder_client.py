@@ -36,9 +36,13 @@ class Verdict(NamedTuple):
     awaited: Sequence[str] = ()
 
 
-def wait_for(names: Sequence[str]) -> Verdict:
+def wait_for(down_holders: Sequence[str]) -> Verdict:
     """Return the verdict for a file that is blocked because these holders are down."""
-    return Verdict("away", f"{format_names(hosts_of(names))} must be up to store fragments.", names)
+    return Verdict(
+        "away",
+        f"{format_names(hosts_of(down_holders))} must be up to store fragments.",
+        down_holders,
+    )
 
 
 @attrs.define(eq=False)
@@ -68,60 +72,78 @@ class HolderClient:
     ) -> list[Verdict]:
         """Ask the holders that are up, and return a verdict for each file."""
         holders = [plan.holders(file.key).keys() for file in files]
-        away = [self.plans.down(names) for names in holders]
-        answers: list[dict[Answer, list[str]]] = [{} for _ in files]
-        ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
-        first = [
-            (names & self.full.union(self._rejections.pop(ids[at], ()))).difference(away[at])
-            for at, names in enumerate(holders)
-        ]
-        begun = {each: self._attempts.pop(each, set()) for each in dict.fromkeys(ids)}
-
-        def is_blocked(at: int) -> bool:
-            return bool(away[at] or answers[at].keys() - {"yes"})
-
-        async def ask_holder(name: str, is_sparing: bool, indexes: list[int]) -> None:
-            some = tuple(
-                replace(files[at], is_new_attempt=frees and name not in begun[ids[at]])
-                for at in indexes
+        down_holders = [self.plans.down(names) for names in holders]
+        responses: list[dict[Answer, list[str]]] = [{} for _ in files]
+        attempt_ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
+        first_phase = [
+            (names & self.full.union(self._rejections.pop(attempt_ids[index], ()))).difference(
+                down_holders[index]
             )
-            op = KeepFragments(plan.bucket_id, plan.terms, some, frees, is_sparing)
-            replied, why = await self._ask_holder(name, op)
-            for at, answer in zip(indexes, replied, strict=True):
-                answers[at].setdefault(answer, []).append(why)
-                if answer != "no":
-                    begun[ids[at]].add(name)
-                if frees and answer in ("no", "lost"):
-                    self._rejections.setdefault(ids[at], set()).add(name)
+            for index, names in enumerate(holders)
+        ]
+        started_holders = {
+            attempt_id: self._attempts.pop(attempt_id, set())
+            for attempt_id in dict.fromkeys(attempt_ids)
+        }
+
+        def is_blocked(index: int) -> bool:
+            return bool(down_holders[index] or responses[index].keys() - {"yes"})
+
+        async def query_holder(name: str, is_sparing: bool, indexes: list[int]) -> None:
+            batch = tuple(
+                replace(
+                    files[index],
+                    is_new_attempt=frees and name not in started_holders[attempt_ids[index]],
+                )
+                for index in indexes
+            )
+            op = KeepFragments(plan.bucket_id, plan.terms, batch, frees, is_sparing)
+            holder_responses, reason = await self._ask_holder(name, op)
+            for index, response in zip(indexes, holder_responses, strict=True):
+                responses[index].setdefault(response, []).append(reason)
+                if response != "no":
+                    started_holders[attempt_ids[index]].add(name)
+                if frees and response in ("no", "lost"):
+                    self._rejections.setdefault(attempt_ids[index], set()).add(name)
 
         self.share = 1.0
-        for phase in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):
-            asked: dict[tuple[str, bool], list[int]] = {}
-            for at, names in enumerate(phase):
-                for name in () if frees and is_blocked(at) else names:
-                    asked.setdefault((name, is_blocked(at)), []).append(at)
-            await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
-        verdicts = [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
-        for each, verdict in zip(ids, verdicts, strict=True):
+        for phase in (
+            first_phase,
+            [
+                names - {*first_phase[index], *down_holders[index]}
+                for index, names in enumerate(holders)
+            ],
+        ):
+            batches: dict[tuple[str, bool], list[int]] = {}
+            for index, names in enumerate(phase):
+                for name in () if frees and is_blocked(index) else names:
+                    batches.setdefault((name, is_blocked(index)), []).append(index)
+            await all_results(query_holder(*target, batches[target]) for target in sorted(batches))
+        verdicts = [
+            _judge(*outcome, plan.terms.holders)
+            for outcome in zip(responses, down_holders, strict=True)
+        ]
+        for attempt_id, verdict in zip(attempt_ids, verdicts, strict=True):
             if verdict.outcome == "later":
-                self._attempts[each] = begun[each]
+                self._attempts[attempt_id] = started_holders[attempt_id]
         return verdicts
 
     async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
-        """Return a holder's answers and failure reason. Send chunk lists only on demand."""
+        """Return a holder's responses and failure reason. Send chunk lists only on demand."""
         try:
-            bare = tuple([replace(file, chunks=()) for file in op.files])
-            reply = await self._call(name, replace(op, files=bare))
-            answers = list(reply.answers)
-            if indexes := [at for at, answer in enumerate(answers) if answer == "list"]:
-                why, whole = reply.why, tuple([op.files[at] for at in indexes])
-                reply = await self._call(name, replace(op, files=whole))
-                for at, answer in zip(indexes, reply.answers, strict=True):
-                    answers[at] = answer
-                return answers, reply.why or why
+            bare_files = tuple([replace(file, chunks=()) for file in op.files])
+            reply = await self._call(name, replace(op, files=bare_files))
+            responses = list(reply.answers)
+            if indexes := [index for index, response in enumerate(responses) if response == "list"]:
+                reason = reply.why
+                files_with_chunks = tuple([op.files[index] for index in indexes])
+                reply = await self._call(name, replace(op, files=files_with_chunks))
+                for index, response in zip(indexes, reply.answers, strict=True):
+                    responses[index] = response
+                return responses, reply.why or reason
         except DynamoError as error:
             return ["no"] * len(op.files), str(error)
-        return answers, reply.why
+        return responses, reply.why
 
     async def _call(self, name: str, op: KeepFragments) -> KeepReply:
         reply = await self.plans.view.replica(name).call(op)
@@ -132,14 +154,16 @@ class HolderClient:
         return reply
 
 
-def _judge(answers: dict[Answer, list[str]], away: list[str], holders: int) -> Verdict:
-    """Combine the holders' answers. `answers` maps each answer to one reason per holder."""
-    if len(answers.get("yes", ())) == holders:
+def _judge(
+    responses: dict[Answer, list[str]], down_holders: list[str], holder_count: int
+) -> Verdict:
+    """Combine the holders' responses. Each maps to one reason per holder that sent it."""
+    if len(responses.get("yes", ())) == holder_count:
         return Verdict("kept")
-    if "lost" in answers:
+    if "lost" in responses:
         return Verdict("lost", TOO_FEW)
-    if "later" in answers and ("no" not in answers or away):
+    if "later" in responses and ("no" not in responses or down_holders):
         return Verdict("later")
-    if "no" in answers or not away:
-        return Verdict("failed", answers.get("no", ["A holder gave no answer."])[0])
-    return wait_for(away)
+    if "no" in responses or not down_holders:
+        return Verdict("failed", responses.get("no", ["A holder gave no answer."])[0])
+    return wait_for(down_holders)

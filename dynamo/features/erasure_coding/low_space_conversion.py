@@ -27,31 +27,31 @@ async def convert(
     verdicts = await client.ask(plan, files, frees=True)
     if not (client.full and view.protocol.all_support(FULL_CLUSTERS)):
         return verdicts
-    has_worked = False
-    for at, file in enumerate(files):
-        if verdicts[at].outcome == "failed" and client.full.intersection(plan.holders(file.key)):
+    has_progressed = False
+    for index, file in enumerate(files):
+        if verdicts[index].outcome == "failed" and client.full.intersection(plan.holders(file.key)):
             with suppress(DynamoError):  # The failed file is retried later.
-                has_worked = has_worked or await _take_turns(view, plan, file)
-            if has_worked:
-                verdicts[at] = Verdict("later")
+                has_progressed = has_progressed or await _take_turns(view, plan, file)
+            if has_progressed:
+                verdicts[index] = Verdict("later")
     return verdicts
 
 
 async def _take_turns(view: ClusterView, plan: CodePlan, file: CodedFile) -> bool:
     """Have the holders build in order, if all have the space. Return True if that made progress."""
 
-    async def ask(name: str, step: TurnStep) -> Answer:
+    async def request_step(name: str, step: TurnStep) -> Answer:
         reply = await view.replica(name).call(BuildInTurn(plan.bucket_id, plan.terms, file, step))
         if len(reply.answers) != 1:
             raise PeerBroke(name, "did not answer about a fragment")
         return reply.answers[0]
 
     holders = sorted(plan.holders(file.key))
-    answers = await all_results(ask(name, "check") for name in holders)
-    if "no" in answers or "later" not in answers:
+    responses = await all_results(request_step(name, "check") for name in holders)
+    if "no" in responses or "later" not in responses:
         return False
-    for name, checked in zip(holders, answers, strict=True):
-        if checked != "yes" and (answer := await ask(name, "build")) != "yes":
-            return answer == "later"
-    await all_results(ask(name, "release") for name in holders)
+    for name, check_response in zip(holders, responses, strict=True):
+        if check_response != "yes" and (response := await request_step(name, "build")) != "yes":
+            return response == "later"
+    await all_results(request_step(name, "release") for name in holders)
     return True

@@ -14,26 +14,28 @@ from dynamo.features.erasure_coding.rules.parity import compute_plainly
 from dynamo.features.erasure_coding.rules.scheme import M_MAX
 
 
-def compute(known: Mapping[int, bytes], wanted: int) -> bytes:
-    """Return the chunk `wanted` of a stripe, as `compute_plainly` does."""
-    k = len(known)
-    size = max(map(len, known.values()))
+def compute(inputs: Mapping[int, bytes], target_index: int) -> bytes:
+    """Return the chunk `target_index` of a stripe, as `compute_plainly` does."""
+    k = len(inputs)
+    size = max(map(len, inputs.values()))
     driver = driver_for(k)
     if driver is None:
-        return compute_plainly(known, wanted)
-    padded = 1 << max(size - 1, 63).bit_length()  # Rounding up keeps the header cache small.
-    headers = _headers(k, padded)
-    given = [headers[index] + chunk.ljust(padded, b"\0") for index, chunk in known.items()]
-    (made,) = driver.reconstruct(given, [wanted])
-    return bytes(memoryview(made)[len(headers[wanted]) :][:size])
+        return compute_plainly(inputs, target_index)
+    padded_size = 1 << max(size - 1, 63).bit_length()  # Rounding up keeps the header cache small.
+    headers = _headers(k, padded_size)
+    fragments = [
+        headers[index] + chunk.ljust(padded_size, b"\0") for index, chunk in inputs.items()
+    ]
+    (output,) = driver.reconstruct(fragments, [target_index])
+    return bytes(memoryview(output)[len(headers[target_index]) :][:size])
 
 
 def make_parity(chunks: Sequence[bytes], k: int, index: int) -> bytes:
     """Compute a parity chunk, and test it by decoding the first data chunk. Raises `Corrupt`."""
-    known = dict(enumerate([*chunks, *[b""] * (k - len(chunks))]))
-    known[index] = parity = compute(known, index)
-    first = known.pop(0)
-    if not compute(known, 0).startswith(first):
+    inputs = dict(enumerate([*chunks, *[b""] * (k - len(chunks))]))
+    inputs[index] = parity = compute(inputs, index)
+    first_chunk = inputs.pop(0)
+    if not compute(inputs, 0).startswith(first_chunk):
         raise Corrupt("A parity chunk was computed wrongly. This machine's memory may be faulty.")
     return parity
 
@@ -54,4 +56,4 @@ def driver_for(k: int) -> Any:
 @cache
 def _headers(k: int, size: int) -> list[bytes]:
     """Return pyeclib's fragment headers for this chunk size. They do not depend on the data."""
-    return [bytes(each[:-size]) for each in driver_for(k).encode(bytes(k * size))]
+    return [bytes(fragment[:-size]) for fragment in driver_for(k).encode(bytes(k * size))]

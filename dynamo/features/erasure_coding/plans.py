@@ -56,9 +56,9 @@ class Plans(CodedBuckets):
         self._made.pop(bucket_id, None)
 
     def _bucket_changed(self, bucket: Bucket) -> None:
-        for each in (bucket, *(retained.bucket for retained in bucket.retained)):
-            if each.properties.document(CODE) or each.bucket_id in self.watched:
-                self.watch(each.bucket_id)
+        for generation in (bucket, *(retained.bucket for retained in bucket.retained)):
+            if generation.properties.document(CODE) or generation.bucket_id in self.watched:
+                self.watch(generation.bucket_id)
 
     def of(self, bucket_id: bytes) -> CodePlan | None:
         """Return the plan of a bucket, or None if this node knows no such bucket."""
@@ -66,11 +66,15 @@ class Plans(CodedBuckets):
         view = self.view
         if bucket is None or not view.ring.members:
             return None
-        known = (view.layout.order, view.ring.version)
-        made = self._made.get(bucket_id)
-        if made is None or made[0] != known or made[1].bucket is not bucket:
-            made = self._made[bucket_id] = known, self.make(bucket)
-        return made[1]
+        layout_key = (view.layout.order, view.ring.version)
+        cache_entry = self._made.get(bucket_id)
+        if (
+            cache_entry is None
+            or cache_entry[0] != layout_key
+            or cache_entry[1].bucket is not bucket
+        ):
+            cache_entry = self._made[bucket_id] = layout_key, self.make(bucket)
+        return cache_entry[1]
 
     def schemes(self) -> dict[bytes, Scheme]:
         plans = filter(None, map(self.of, self.watched))
@@ -110,12 +114,12 @@ class Plans(CodedBuckets):
     def near(self, bucket_id: bytes, key: bytes) -> list[str]:
         """Return the members most likely to store fragments or replicas of a key."""
         plan = self.of(bucket_id)
-        found = list[str]()
-        count = 0 if plan is None else max(plan.terms.holders, plan.copies) + NEAR_HOSTS
+        members = list[str]()
+        host_count = 0 if plan is None else max(plan.terms.holders, plan.copies) + NEAR_HOSTS
         for ring in filter(None, (self.view.ring, self.view.second_ring)):
-            for name in ring.owners(ring.partition(bucket_id, key), count):
-                found += ring.members_of(host_of(name))
-        return list(dict.fromkeys(found))
+            for name in ring.owners(ring.partition(bucket_id, key), host_count):
+                members += ring.members_of(host_of(name))
+        return list(dict.fromkeys(members))
 
     def all_members(self) -> list[str]:
         """Return the members of both rings, except those that are down and being removed."""

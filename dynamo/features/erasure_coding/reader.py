@@ -158,22 +158,22 @@ class FragmentReader:
 
     async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
         """Return some neighbouring chunks of the file. Raises `MissingChunks`, or `FileLost`."""
-        have: dict[bytes, bytes] = {}
+        chunk_data: dict[bytes, bytes] = {}
         await self.look_for(digests[0])
-        await self._gather(digests, have, SILENT_S)
-        while lacking := [digest for digest in digests if digest not in have]:
+        await self._gather(digests, chunk_data, SILENT_S)
+        while missing_digests := [digest for digest in digests if digest not in chunk_data]:
             async with self._searching:
-                await self._search_near(lacking[0])
-                await self._gather(lacking, have, SILENT_S)
-                if lacking[0] not in have:
-                    await self._try_all_members(lacking[0], have)
-        return [have[digest] for digest in digests]
+                await self._search_near(missing_digests[0])
+                await self._gather(missing_digests, chunk_data, SILENT_S)
+                if missing_digests[0] not in chunk_data:
+                    await self._try_all_members(missing_digests[0], chunk_data)
+        return [chunk_data[digest] for digest in digests]
 
     async def read(self, digest: bytes) -> bytes | None:
         """Read and verify a chunk from a known holder, without decoding. None on failure."""
-        have: dict[bytes, bytes] = {}
-        await self._read(digest, have, SILENT_S)
-        return have.get(digest)
+        chunk_data: dict[bytes, bytes] = {}
+        await self._read(digest, chunk_data, SILENT_S)
+        return chunk_data.get(digest)
 
     async def look_for(self, digest: bytes) -> None:
         """Query the likely holders for a chunk, unless a source is already known."""
@@ -205,17 +205,19 @@ class FragmentReader:
     async def has_spare(self, digest: bytes) -> bool:
         """Return True if the file with this chunk would survive another failure."""
         plans = self.shared.plans
-        near = plans.near(*self.record_id)
-        await self._search(digest, set(near).difference(plans.down(near)), SEARCH_S)
+        likely_holders = plans.near(*self.record_id)
+        await self._search(
+            digest, set(likely_holders).difference(plans.down(likely_holders)), SEARCH_S
+        )
         return self.spare is not None and self.spare > 0
 
     async def _search_near(self, digest: bytes) -> None:
         plans = self.shared.plans
-        near = plans.near(*self.record_id)
-        self._unresponsive.update(plans.down(near))
-        await self._search(digest, set(near) - self._unresponsive, SEARCH_S)
+        likely_holders = plans.near(*self.record_id)
+        self._unresponsive.update(plans.down(likely_holders))
+        await self._search(digest, set(likely_holders) - self._unresponsive, SEARCH_S)
 
-    async def _try_all_members(self, digest: bytes, have: dict[bytes, bytes]) -> None:
+    async def _try_all_members(self, digest: bytes, chunk_data: dict[bytes, bytes]) -> None:
         """Fetch a chunk as a last resort, querying all members with the full timeout. Raises
         `MissingChunks` or `FileLost`."""
         plans = self.shared.plans
@@ -224,140 +226,160 @@ class FragmentReader:
         all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
         layouts = await self._search(digest, all_members, timeout)
-        await self._gather([digest], have, timeout)
-        if digest not in have:
+        await self._gather([digest], chunk_data, timeout)
+        if digest not in chunk_data:
             # If layouts differ, a fragment may have moved between two responses.
-            is_sure = not self._unresponsive and layouts == {plans.view.layout.version}
-            raise (FileLost if is_sure else MissingChunks)((digest,))
+            is_certain = not self._unresponsive and layouts == {plans.view.layout.version}
+            raise (FileLost if is_certain else MissingChunks)((digest,))
 
-    async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
+    async def _search(self, digest: bytes, names: set[str], timeout_s: float) -> set[int]:
         """Send `FindChunks` to members and record the results. Return their layout versions."""
         view = self.shared.plans.view
         poll = Poll[str, FoundReply](self.shared.clock)
         for name in sorted(names):
             poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
-        await poll.wait(seconds, lambda: not any(map(view.is_healthy, poll.open)))
-        found = dict(poll.answers)
-        self._unresponsive |= names - found.keys()
+        await poll.wait(timeout_s, lambda: not any(map(view.is_healthy, poll.open)))
+        replies = dict(poll.answers)
+        self._unresponsive |= names - replies.keys()
         if len(self._holders) + len(self._stripes) > 8 * WINDOW:
             self._holders = {}
             self._stripes = {}
-        for name, reply in found.items():
+        for name, reply in replies.items():
             self.cuts |= dict.fromkeys(reply.cuts)
-            for held in (*reply.chunks, *(stripe.parity for stripe in reply.stripes)):
-                self._holders.setdefault(held, {})[name] = None
+            for stored_digest in (*reply.chunks, *(stripe.parity for stripe in reply.stripes)):
+                self._holders.setdefault(stored_digest, {})[name] = None
             for stripe in reply.stripes:
                 for chunk in stripe.chunks:
                     self._stripes.setdefault(chunk, {})[stripe] = None
-        shards = [(name, *each) for name, reply in found.items() for each in reply.fragments]
+        shards = [
+            (name, *fragment) for name, reply in replies.items() for fragment in reply.fragments
+        ]
         self.ks = {k for _, k, _ in shards}
-        self.spare = count_spare(group_shards(shards), found)
-        return {reply.layout for reply in found.values()}
+        self.spare = count_spare(group_shards(shards), replies)
+        return {reply.layout for reply in replies.values()}
 
     async def _gather(
-        self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
+        self, digests: Sequence[bytes], chunk_data: dict[bytes, bytes], timeout_s: float
     ) -> None:
-        """Add to `have` the chunks that can be read, decoded or reassembled from known holders."""
-        await self._gather_stored(digests, have, seconds)
+        """Add to `chunk_data` what can be read, decoded or reassembled from known holders."""
+        await self._gather_stored(digests, chunk_data, timeout_s)
         for cut in list(self.cuts):
             spans_by_chunk = {
-                d: locate(cut, d) for d in digests if d in cut.chunks and d not in have
+                d: locate(cut, d) for d in digests if d in cut.chunks and d not in chunk_data
             }
             pieces = [span.digest for spans in spans_by_chunk.values() for span in spans]
-            await self._gather_stored(pieces, have, seconds)
+            await self._gather_stored(pieces, chunk_data, timeout_s)
             for digest, spans in spans_by_chunk.items():
-                if all(span.digest in have for span in spans):
-                    have[digest] = await self.shared.in_thread(partial(_join, spans, have, digest))
+                if all(span.digest in chunk_data for span in spans):
+                    chunk_data[digest] = await self.shared.in_thread(
+                        partial(_join, spans, chunk_data, digest)
+                    )
 
     async def _gather_stored(
-        self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
+        self, digests: Sequence[bytes], chunk_data: dict[bytes, bytes], timeout_s: float
     ) -> None:
-        """Read or decode chunks into `have`, ignoring tail splits."""
-        await all_results(self._read(digest, have, seconds) for digest in dict.fromkeys(digests))
-        lacking = [d for d in dict.fromkeys(digests) if d not in have and d in self._stripes]
+        """Read or decode chunks into `chunk_data`, ignoring tail splits."""
+        await all_results(
+            self._read(digest, chunk_data, timeout_s) for digest in dict.fromkeys(digests)
+        )
+        missing_digests = [
+            d for d in dict.fromkeys(digests) if d not in chunk_data and d in self._stripes
+        ]
         decode = partial(self.shared.decodes.run, self._decode)
-        await all_results(decode(digest, have, seconds) for digest in lacking)
+        await all_results(decode(digest, chunk_data, timeout_s) for digest in missing_digests)
 
-    async def _read(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
-        """Add a chunk to `have` if one of its known holders sends it intact."""
-        if digest in have:
+    async def _read(self, digest: bytes, chunk_data: dict[bytes, bytes], timeout_s: float) -> None:
+        """Add a chunk to `chunk_data` if one of its known holders sends it intact."""
+        if digest in chunk_data:
             return
         if self.recent is not None and (data := self.recent.get(digest)) is not None:
-            have[digest] = data
+            chunk_data[digest] = data
             return
         view = self.shared.plans.view
         holders = self._holders.get(digest, {})
         names = self.holders_of(digest)
-        asked = HedgedRequest(
+        request = HedgedRequest(
             lambda n: view.replica(n).read_chunk(digest, 0, CACHED_END),
             names,
             1,
             self.shared.silence,
         )
-        await asked.start(seconds)
-        self._unresponsive |= asked.open
-        for name, error in asked.errors.items():
+        await request.start(timeout_s)
+        self._unresponsive |= request.open
+        for name, error in request.errors.items():
             if isinstance(error, MissingChunks | Corrupt):
                 holders.pop(name, None)
             else:
                 self._unresponsive.add(name)
-        for name, data in asked.answers.items():
+        for name, data in request.answers.items():
             if name == view.name or digest_of(data) == digest:
-                self._keep(digest, data, have)
+                self._keep(digest, data, chunk_data)
                 return
             self._unresponsive.add(name)
 
-    async def _decode(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
-        """Add a chunk to `have` if it can be computed from one of its known stripes."""
+    async def _decode(
+        self, digest: bytes, chunk_data: dict[bytes, bytes], timeout_s: float
+    ) -> None:
+        """Add a chunk to `chunk_data` if it can be computed from one of its known stripes."""
         parities: dict[tuple[int, tuple[bytes, ...]], dict[int, Stripe]] = {}
         for stripe in self._stripes.get(digest, ()):
             parities.setdefault((stripe.k, stripe.chunks), {})[stripe.index] = stripe
         for (k, chunks), stripes in parities.items():
-            at = chunks.index(digest)
-            got = dict(have)
-            others = {i: name for i, name in enumerate(chunks) if name != digest}
-            others |= {index: stripes[index].parity for index in sorted(stripes)}
+            chunk_index = chunks.index(digest)
+            stripe_data = dict(chunk_data)
+            other_digests = {
+                i: chunk_digest for i, chunk_digest in enumerate(chunks) if chunk_digest != digest
+            }
+            other_digests |= {index: stripes[index].parity for index in sorted(stripes)}
             sizes = next(iter(stripes.values())).sizes
             # The caller may hold memory from the same budget, so waiting could deadlock.
             with self.shared.plans.view.transfers.hold(2 * sum(sizes)):
-                known = await self._read_stripe(others, len(chunks), got, seconds)
-                if len(known) < len(chunks):
+                inputs = await self._read_stripe(other_digests, len(chunks), stripe_data, timeout_s)
+                if len(inputs) < len(chunks):
                     continue
-                known |= dict.fromkeys(range(len(chunks), k), b"")
-                work = partial(_compute_chunk, known, at, sizes[at], digest)
-                self._keep(digest, await self.shared.in_thread(work), have)
+                inputs |= dict.fromkeys(range(len(chunks), k), b"")
+                decode = partial(_compute_chunk, inputs, chunk_index, sizes[chunk_index], digest)
+                self._keep(digest, await self.shared.in_thread(decode), chunk_data)
             self.shared.computed += 1
             return
 
     async def _read_stripe(
-        self, names: dict[int, bytes], count: int, got: dict[bytes, bytes], seconds: float
+        self,
+        digests: dict[int, bytes],
+        count: int,
+        stripe_data: dict[bytes, bytes],
+        timeout_s: float,
     ) -> dict[int, bytes]:
-        """Read up to `count` chunks of a stripe. `names` and the result are keyed by index."""
-        known: dict[int, bytes] = {}
-        left = [i for i, d in names.items() if d in got or self._is_reachable(d)]
-        while len(known) < count <= len(known) + len(left):
-            some = left[: count - len(known)]
-            left = left[count - len(known) :]
-            await all_results(self._read(names[index], got, seconds) for index in some)
-            known |= {index: got[names[index]] for index in some if names[index] in got}
-        return known
+        """Read up to `count` chunks of a stripe. `digests` and the result are keyed by index."""
+        inputs: dict[int, bytes] = {}
+        candidates = [i for i, d in digests.items() if d in stripe_data or self._is_reachable(d)]
+        while len(inputs) < count <= len(inputs) + len(candidates):
+            batch = candidates[: count - len(inputs)]
+            candidates = candidates[count - len(inputs) :]
+            await all_results(self._read(digests[index], stripe_data, timeout_s) for index in batch)
+            inputs |= {
+                index: stripe_data[digests[index]]
+                for index in batch
+                if digests[index] in stripe_data
+            }
+        return inputs
 
     def _is_reachable(self, digest: bytes) -> bool:
         is_recent = self.recent is not None and self.recent.get(digest) is not None
         return is_recent or bool(self.holders_of(digest))
 
-    def _keep(self, digest: bytes, data: bytes, have: dict[bytes, bytes]) -> None:
-        have[digest] = data
+    def _keep(self, digest: bytes, data: bytes, chunk_data: dict[bytes, bytes]) -> None:
+        chunk_data[digest] = data
         if self.recent is not None:
             self.recent.add(digest, data)
 
 
-def _compute_chunk(known: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
-    return _verified(compute(known, index)[:size], digest)
+def _compute_chunk(inputs: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
+    return _verified(compute(inputs, index)[:size], digest)
 
 
-def _join(spans: Sequence[ChunkSpan], have: dict[bytes, bytes], digest: bytes) -> bytes:
-    return _verified(b"".join([have[s.digest][s.start : s.stop] for s in spans]), digest)
+def _join(spans: Sequence[ChunkSpan], chunk_data: dict[bytes, bytes], digest: bytes) -> bytes:
+    return _verified(b"".join([chunk_data[s.digest][s.start : s.stop] for s in spans]), digest)
 
 
 def _verified(data: bytes, digest: bytes) -> bytes:

@@ -136,19 +136,19 @@ class FragmentRebalance(ScanningTask):
         records = self.plans.records
         contents = list(self.reminders)
         rows = await records.preloader.call(
-            lambda: [find_rows(records.engine.view(), each) for each in contents]
+            lambda: [find_rows(records.engine.view(), content) for content in contents]
         )
-        for content, found in zip(contents, rows, strict=True):
+        for content, content_rows in zip(contents, rows, strict=True):
             self.reminders.pop(content, None)
-            for row in found:
+            for row in content_rows:
                 self.add((content[0], row))
 
     def why_staying(self) -> str:
         for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
             plan = self.plans.of(bucket_id)
             if plan is None or not self.is_finished(plan):
-                why = self.why_waiting(bucket_id)
-                return f"This node must first hand over its erasure-coded data. {why}".strip()
+                reason = self.why_waiting(bucket_id)
+                return f"This node must first hand over its erasure-coded data. {reason}".strip()
         return ""
 
     def is_restoring(self) -> bool:
@@ -163,11 +163,11 @@ class FragmentRebalance(ScanningTask):
         records = self.plans.records
         bucket_id = scan.plan.bucket_id
 
-        def read() -> list[bytes]:
+        def read_rows() -> list[bytes]:
             rows = fragment_rows.rows_under(records.engine.view(), bucket_id, start)
             return list(islice(rows, PAGE_ROWS + 1))
 
-        rows = await records.preloader.call(read)
+        rows = await records.preloader.call(read_rows)
         for row in rows[:PAGE_ROWS]:
             if self._is_deep[bucket_id]:
                 self._suspects[row] = None
@@ -175,33 +175,51 @@ class FragmentRebalance(ScanningTask):
         return rows[-1] if len(rows) > PAGE_ROWS else None
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        read = partial(
+        read_batch = partial(
             self._read, keys, {row for row in keys if row in self._suspects}, set(self._lost)
         )
-        found, left = await self.plans.records.preloader.call(read)
-        for each in found:
-            if each.fragment is not None:
-                self._reported.pop(each.row, None)
-            if each.lacking:
-                self._suspects[each.row] = None
+        local_fragments, unread_rows = await self.plans.records.preloader.call(read_batch)
+        for local in local_fragments:
+            if local.fragment is not None:
+                self._reported.pop(local.row, None)
+            if local.lacking:
+                self._suspects[local.row] = None
             else:
-                self._suspects.pop(each.row, None)
-        corrupt = [each.row for each in found if each.fragment is None]
-        why = await self._why_keep_corrupt(plan, corrupt) if corrupt else ""
-        if damaged := [each for each in found if not (each.is_counted or why)]:
-            await self.plans.records.submit(partial(_repair_rows, damaged), frees_space=True)
-        rows = {each.row: each.fragment for each in found if each.fragment is not None}
-        me = self.plans.view.name
-        surplus = {r: f for r, f in rows.items() if not plan.is_own(me, f.key, f.k, f.index)}
-        results = [dict.fromkeys(left, Verdict("later")), await self._hand_over(plan, surplus)]
-        results.append(dict.fromkeys(corrupt if why else (), Verdict("failed", why)))
-        lacking = {each.row: each.lacking for each in found if each.lacking}
-        own = [row for row in lacking if row not in surplus]
-        results.append({row: await self._reconstruct(plan, rows[row], lacking[row]) for row in own})
-        results.append(await self._report(plan, rows))
+                self._suspects.pop(local.row, None)
+        corrupt_rows = [local.row for local in local_fragments if local.fragment is None]
+        reason = await self._why_keep_corrupt(plan, corrupt_rows) if corrupt_rows else ""
+        if damaged_fragments := [
+            local for local in local_fragments if not (local.is_counted or reason)
+        ]:
+            await self.plans.records.submit(
+                partial(_repair_rows, damaged_fragments), frees_space=True
+            )
+        fragments = {
+            local.row: local.fragment for local in local_fragments if local.fragment is not None
+        }
+        local_name = self.plans.view.name
+        surplus = {
+            r: f for r, f in fragments.items() if not plan.is_own(local_name, f.key, f.k, f.index)
+        }
+        verdict_maps = [
+            dict.fromkeys(unread_rows, Verdict("later")),
+            await self._hand_over(plan, surplus),
+        ]
+        verdict_maps.append(
+            dict.fromkeys(corrupt_rows if reason else (), Verdict("failed", reason))
+        )
+        missing_stripes = {local.row: local.lacking for local in local_fragments if local.lacking}
+        rows_to_repair = [row for row in missing_stripes if row not in surplus]
+        verdict_maps.append(
+            {
+                row: await self._reconstruct(plan, fragments[row], missing_stripes[row])
+                for row in rows_to_repair
+            }
+        )
+        verdict_maps.append(await self._report(plan, fragments))
         return {
-            row: worst([each[row] for each in results if row in each])
-            for row in {row for each in results for row in each}
+            row: worst([verdicts[row] for verdicts in verdict_maps if row in verdicts])
+            for row in {row for verdicts in verdict_maps for row in verdicts}
         }
 
     def _built(self, build: Build) -> None:
@@ -211,27 +229,35 @@ class FragmentRebalance(ScanningTask):
         self.add((bucket_id, build.row), self.clock.seconds() + REPORT_DELAY_S)
 
     def _read(
-        self, rows: list[bytes], suspects: set[bytes], lost: set[bytes]
+        self, rows: list[bytes], suspect_rows: set[bytes], lost_chunks: set[bytes]
     ) -> tuple[list[_LocalFragment], list[bytes]]:
         """Read a batch of fragments. Return them and the unread row keys. Thread-safe."""
         records = self.plans.records
-        found = []
-        chunks = 0
+        local_fragments = []
+        chunk_count = 0
         view = records.engine.view()
-        for at, row in enumerate(rows):
+        for index, row in enumerate(rows):
             fragment = fragment_rows.read_intact_row(view, row)
             if fragment is None:
-                found += [_LocalFragment(row, None, [], False)] * fragment_rows.has_row(view, row)
+                local_fragments += [_LocalFragment(row, None, [], False)] * fragment_rows.has_row(
+                    view, row
+                )
                 continue
-            chunks += len(fragment.chunks)
-            if found and chunks > CHUNKS_AT_ONCE:
-                return found, rows[at:]
-            own = fragment.own_chunks
-            checked = own if row in suspects or not lost.isdisjoint(own) else ()
-            lacking = [n for n, d in enumerate(checked) if d in lost or not records.chunks.has(d)]
-            is_counted = all(chunk_references.references(view, digest) for digest in own)
-            found.append(_LocalFragment(row, fragment, lacking, is_counted))
-        return found, []
+            chunk_count += len(fragment.chunks)
+            if local_fragments and chunk_count > CHUNKS_AT_ONCE:
+                return local_fragments, rows[index:]
+            own_chunks = fragment.own_chunks
+            suspect_chunks = (
+                own_chunks if row in suspect_rows or not lost_chunks.isdisjoint(own_chunks) else ()
+            )
+            missing_stripes = [
+                n
+                for n, d in enumerate(suspect_chunks)
+                if d in lost_chunks or not records.chunks.has(d)
+            ]
+            is_counted = all(chunk_references.references(view, digest) for digest in own_chunks)
+            local_fragments.append(_LocalFragment(row, fragment, missing_stripes, is_counted))
+        return local_fragments, []
 
     async def _hand_over(
         self, plan: CodePlan, surplus: dict[bytes, Fragment]
@@ -241,22 +267,22 @@ class FragmentRebalance(ScanningTask):
         verdicts = {}
         files = {}
         for row, fragment in surplus.items():
-            if away := plans.down(plan.holders(fragment.key)):
-                verdicts[row] = wait_for(away)
+            if down_members := plans.down(plan.holders(fragment.key)):
+                verdicts[row] = wait_for(down_members)
             else:
                 files[row] = CodedFile(
                     fragment.key, fragment_rows.split_row(row)[0], fragment.chunks, old_k=fragment.k
                 )
-        asked = await convert(self.client, plan, list(files.values()))
+        file_verdicts = await convert(self.client, plan, list(files.values()))
         if not plans.are_current(plan.bucket_id, plan.terms):
             return {}  # Under the new parameters, this member may have confirmed these rows.
-        freed = []
-        for (row, file), verdict in zip(files.items(), asked, strict=True):
+        freed_rows = []
+        for (row, file), verdict in zip(files.items(), file_verdicts, strict=True):
             if verdict.outcome == "kept" and plans.are_members(plan.holders(file.key)):
-                freed.append(row)
+                freed_rows.append(row)
             verdicts[row] = _unreadable(plan, file.key) if verdict.outcome == "lost" else verdict
-        if freed:
-            await plans.records.submit(partial(_delete_rows, freed), frees_space=True)
+        if freed_rows:
+            await plans.records.submit(partial(_delete_rows, freed_rows), frees_space=True)
         return verdicts
 
     async def _why_keep_corrupt(self, plan: CodePlan, rows: list[bytes]) -> str:
@@ -268,8 +294,8 @@ class FragmentRebalance(ScanningTask):
             self.plans.records, lambda view: [view.get(fragment_rows.FRAGMENTS, r) for r in rows]
         )
         if not all(row in self._reported for row in rows):
-            if why := await self._report_loss(plan):
-                return why
+            if reason := await self._report_loss(plan):
+                return reason
             self._reported.update(dict.fromkeys(rows))
         survey = await self.redundancy.survey()
         if survey.coded_buckets.get(plan.bucket_id, survey.grade).spare < 0:
@@ -297,67 +323,75 @@ class FragmentRebalance(ScanningTask):
         await locator.node_state.renew_store_epoch(locator.boot)
         return ""
 
-    async def _reconstruct(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
+    async def _reconstruct(
+        self, plan: CodePlan, fragment: Fragment, missing_stripes: list[int]
+    ) -> Verdict:
         """Reconstruct a batch of a fragment's lost chunks, skipping unrecoverable ones."""
         records = self.plans.records
-        own = fragment.own_chunks
+        own_chunks = fragment.own_chunks
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
-        written = list[bytes]()
-        lost = 0
-        why = ""
+        written_chunks = list[bytes]()
+        lost_count = 0
+        reason = ""
         try:
-            for number in lacking:
-                if REPAIRED_AT_ONCE in (len(written), lost):
+            for number in missing_stripes:
+                if REPAIRED_AT_ONCE in (len(written_chunks), lost_count):
                     break
                 await self.throttle()
                 try:
-                    made = await self.builder.stripes.make(reader, fragment, number)
+                    chunk = await self.builder.stripes.make(reader, fragment, number)
                 except FileLost:
-                    lost += 1
+                    lost_count += 1
                 else:
-                    await records.chunks.write(own[number], made.data, defers_sync=True)
-                    written.append(own[number])
+                    await records.chunks.write(own_chunks[number], chunk.data, defers_sync=True)
+                    written_chunks.append(own_chunks[number])
         except (StorageFault, Overloaded) as error:
-            why = str(error)
+            reason = str(error)
         # This check also makes the whole batch durable, with one group sync.
-        missing = await records.preloader.call(partial(records.missing_chunks, written))
-        for digest in set(written).difference(missing):
+        unsynced_chunks = await records.preloader.call(
+            partial(records.missing_chunks, written_chunks)
+        )
+        for digest in set(written_chunks).difference(unsynced_chunks):
             self._lost.pop(digest, None)
-        records.free(written)  # In case the fragment was purged meanwhile.
-        if why or missing:
-            return Verdict("failed", why or "A reconstructed chunk could not be synced.")
-        if len(written) == REPAIRED_AT_ONCE:
+        records.free(written_chunks)  # In case the fragment was purged meanwhile.
+        if reason or unsynced_chunks:
+            return Verdict("failed", reason or "A reconstructed chunk could not be synced.")
+        if len(written_chunks) == REPAIRED_AT_ONCE:
             return Verdict("later")
-        return Verdict("lost", TOO_FEW) if lost else Verdict("kept")
+        return Verdict("lost", TOO_FEW) if lost_count else Verdict("kept")
 
-    async def _report(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
+    async def _report(
+        self, plan: CodePlan, fragments: dict[bytes, Fragment]
+    ) -> dict[bytes, Verdict]:
         """Report fragments to their purge leaders. Return verdicts for failed reports."""
         plans = self.plans
         verdicts = {}
-        if (away := plans.down(plans.all_members())) and plan.bucket_id in self.scans:
-            self.scans[plan.bucket_id].awaited.update(away)
-            for row in rows:
+        if (down_members := plans.down(plans.all_members())) and plan.bucket_id in self.scans:
+            self.scans[plan.bucket_id].awaited.update(down_members)
+            for row in fragments:
                 self.scans[plan.bucket_id].defer(row)
         is_mixed = not plans.view.protocol.all_support(FULL_CLUSTERS)
-        if away or (is_mixed and plans.view.layout.stage != "steady"):
+        if down_members or (is_mixed and plans.view.layout.stage != "steady"):
             return {}  # Nothing can be purged until the member returns or the ring change ends.
-        named: dict[str, dict[bytes, Content]] = {}
-        for row, fragment in rows.items():
+        contents_by_leader: dict[str, dict[bytes, Content]] = {}
+        for row, fragment in fragments.items():
             content = (plan.bucket_id, fragment.key, fragment_rows.split_row(row)[0])
-            named.setdefault(plans.purge_leader(plan, fragment.key), {})[row] = content
+            contents_by_leader.setdefault(plans.purge_leader(plan, fragment.key), {})[row] = content
 
-        async def tell(name: str, contents: dict[bytes, Content]) -> None:
+        async def report_to_leader(name: str, contents: dict[bytes, Content]) -> None:
             files = tuple(contents.values())
-            superseded = tuple([each for each in files if each in self.superseded])
+            superseded = tuple([content for content in files if content in self.superseded])
             try:
                 reply = await plans.view.replica(name).call(NameFragments(files, superseded))
             except DynamoError as error:
                 verdicts.update(dict.fromkeys(contents, Verdict("failed", str(error))))
             else:
-                held = set(compress(contents, reply.yes))
-                self.reminders.update({c: None for row, c in contents.items() if row not in held})
+                confirmed_rows = set(compress(contents, reply.yes))
+                self.reminders.update(
+                    {c: None for row, c in contents.items() if row not in confirmed_rows}
+                )
 
-        await all_results(tell(*each) for each in named.items())
+        await all_results(report_to_leader(*report) for report in contents_by_leader.items())
         return verdicts
 
 
@@ -376,11 +410,13 @@ def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) ->
         fragment_rows.delete_fragment(txn, effects, row)
 
 
-def _repair_rows(damaged: list[_LocalFragment], txn: Transaction, effects: CommitEffects) -> None:
+def _repair_rows(
+    damaged_fragments: list[_LocalFragment], txn: Transaction, effects: CommitEffects
+) -> None:
     """Restore lost reference counts, and delete corrupt rows so that they are rebuilt."""
-    for each in damaged:
-        fragment = fragment_rows.read_intact_row(txn, each.row)
+    for local in damaged_fragments:
+        fragment = fragment_rows.read_intact_row(txn, local.row)
         if fragment is None:
-            fragment_rows.delete_fragment(txn, effects, each.row)
+            fragment_rows.delete_fragment(txn, effects, local.row)
         else:
             chunk_references.restore_references(txn, fragment.as_record())

@@ -30,16 +30,18 @@ class FragmentRepair(ScanningTask):
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Queue a check of any encoded version that arrived from a peer, as in disk recovery."""
-        known = [version.chunks for version in old.versions if version.coded]
-        if any(version.coded and version.chunks not in known for version in new.versions):
+        old_chunk_lists = [version.chunks for version in old.versions if version.coded]
+        if any(version.coded and version.chunks not in old_chunk_lists for version in new.versions):
             self.add((plan.bucket_id, key))
         elif (plan.bucket_id, key) in self.retries:
             self.add((plan.bucket_id, key))  # A lost file may have been deleted.
 
     def lost(self, bucket_id: bytes) -> set[bytes]:
         """Return the keys that have too few fragments left in the whole cluster."""
-        lost = (item for item, (_, verdict) in self.retries.items() if verdict.outcome == "lost")
-        return {key for bucket, key in lost if bucket == bucket_id}
+        lost_items = (
+            item for item, (_, verdict) in self.retries.items() if verdict.outcome == "lost"
+        )
+        return {key for bucket, key in lost_items if bucket == bucket_id}
 
     def is_checking(self, plan: CodePlan) -> bool:
         """Return True until all recoverable fragments are confirmed on the running holders."""
@@ -50,10 +52,10 @@ class FragmentRepair(ScanningTask):
         is_due = scan.cursor is not None or scan.has_overflowed or scan.due <= self.clock.seconds()
         if is_due or any(map(self.plans.view.is_healthy, scan.awaited)):
             return True
-        lost = self.lost(bucket_id)
-        given_up = sum((bucket_id, key) in self.queue.due for key in lost)
-        is_at_work = not lost.issuperset(self._in_progress.get(bucket_id, ()))
-        return is_at_work or self.queue.counts[bucket_id] > given_up
+        lost_keys = self.lost(bucket_id)
+        queued_lost_count = sum((bucket_id, key) in self.queue.due for key in lost_keys)
+        is_working = not lost_keys.issuperset(self._in_progress.get(bucket_id, ()))
+        return is_working or self.queue.counts[bucket_id] > queued_lost_count
 
     def is_restoring(self) -> bool:
         return self.is_busy()
@@ -61,30 +63,30 @@ class FragmentRepair(ScanningTask):
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         records = self.plans.records
         bucket_id = scan.plan.bucket_id
-        found, following = await records.preloader.call(
+        page, next_key = await records.preloader.call(
             lambda: read_page(records.engine.view(), bucket_id, start)
         )
-        for key, versions in found:
+        for key, versions in page:
             if any(version.coded for version in versions):
                 self.add((bucket_id, key))
-        return following
+        return next_key
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
         records = self.plans.records
         keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
-        read = await records.preloader.call(
+        versions_by_key = await records.preloader.call(
             lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
         )
         files = [
             CodedFile(key, content_id(version.chunks), version.chunks)
-            for key, versions in read.items()
+            for key, versions in versions_by_key.items()
             for version in versions
             if version.coded
         ]
-        verdicts = {key: [Verdict("later")] for key in keys if key not in read}
+        verdicts = {key: [Verdict("later")] for key in keys if key not in versions_by_key}
         for file, verdict in zip(
             files, await self.client.ask(plan, files, frees=False), strict=True
         ):
             verdicts.setdefault(file.key, []).append(verdict)
-        return {key: worst(each) for key, each in verdicts.items()}
+        return {key: worst(key_verdicts) for key, key_verdicts in verdicts.items()}

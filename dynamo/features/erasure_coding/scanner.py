@@ -139,7 +139,8 @@ class ScanningTask(Task):
         return False
 
     def begin_scan(self, scan: BucketScan) -> None:
-        scan.cursor, scan.due = b"", self.clock.seconds() + SCAN_INTERVAL_S
+        scan.cursor = b""
+        scan.due = self.clock.seconds() + SCAN_INTERVAL_S
         scan.has_overflowed = False
         scan.why = ""
         scan.awaited = set()
@@ -171,28 +172,30 @@ class ScanningTask(Task):
     def save_scans(self) -> dict[bytes, SavedScan]:
         """Return the state of each completely scanned bucket, for a checkpoint."""
         now = self.clock.seconds()
-        saved = {}
+        saved_scans = {}
         for bucket_id, scan in self.scans.items():
             if scan.cursor is None and len(scan.deferred) < DEFERRED_MAX:
                 items = dict.fromkeys([*scan.deferred, *self._in_progress.get(bucket_id, ())], 0.0)
-                saved[bucket_id] = SavedScan(
+                saved_scans[bucket_id] = SavedScan(
                     scan.plan.terms, scan.due - now, scan.has_overflowed, items
                 )
-        for item, due in self.queue.due.items():
-            if item[0] in saved:
-                saved[item[0]].items.setdefault(item[1], 0.0 if item in self.retries else due - now)
-        return saved
-
-    def restore_scans(self, saved: dict[bytes, SavedScan], downtime_s: float) -> None:
-        """Resume from a checkpoint, for the buckets whose placement is unchanged."""
-        then = self.clock.seconds() - downtime_s
-        for bucket_id, each in saved.items():
-            if (plan := self.plans.of(bucket_id)) and plan.terms == each.terms:
-                self.scans[bucket_id] = BucketScan(
-                    plan, None, then + each.due_s, each.has_overflowed
+        for item, due_at in self.queue.due.items():
+            if item[0] in saved_scans:
+                saved_scans[item[0]].items.setdefault(
+                    item[1], 0.0 if item in self.retries else due_at - now
                 )
-                for key, due_s in each.items.items():
-                    self.add((bucket_id, key), then + due_s)
+        return saved_scans
+
+    def restore_scans(self, saved_scans: dict[bytes, SavedScan], downtime_s: float) -> None:
+        """Resume from a checkpoint, for the buckets whose placement is unchanged."""
+        saved_at = self.clock.seconds() - downtime_s
+        for bucket_id, saved_scan in saved_scans.items():
+            if (plan := self.plans.of(bucket_id)) and plan.terms == saved_scan.terms:
+                self.scans[bucket_id] = BucketScan(
+                    plan, None, saved_at + saved_scan.due_s, saved_scan.has_overflowed
+                )
+                for key, due_s in saved_scan.items.items():
+                    self.add((bucket_id, key), saved_at + due_s)
 
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched else REST_S
@@ -201,9 +204,9 @@ class ScanningTask(Task):
         await self._check_members()
         self._check_placement()
         now = self.clock.seconds()
-        first = self.queue.first(now)
+        next_item = self.queue.first(now)
         # Retries alternate with scanning, so that failing items cannot starve it.
-        is_due = first is not None and not (self._has_retried and first in self.retries)
+        is_due = next_item is not None and not (self._has_retried and next_item in self.retries)
         self._has_retried = False
         for scan in () if is_due or self._scanning else self.scans.values():
             if scan.due <= now:
@@ -215,19 +218,19 @@ class ScanningTask(Task):
             if scan.cursor is not None:
                 self._scanning[bucket_id] = scan  # Round-robin between buckets.
             return True
-        self._has_retried = first in self.retries
+        self._has_retried = next_item in self.retries
         await self._process(self.queue.take(now))
-        return first is not None
+        return next_item is not None
 
-    def add(self, item: Item, due: float = 0.0) -> None:
+    def add(self, item: Item, due_at: float = 0.0) -> None:
         """Queue an item. If the queue is full, schedule a scan to find it again."""
         now = self.clock.seconds()
         scan = self.scans.get(item[0])
-        limit = QUEUE_MAX if due <= now else QUEUE_MAX * 4 // 5
+        limit = QUEUE_MAX if due_at <= now else QUEUE_MAX * 4 // 5
         if len(self.queue.due) < limit or item in self.queue.due:
-            self.queue.add(item, max(due, now))
+            self.queue.add(item, max(due_at, now))
         elif scan is not None:
-            scan.due = min(scan.due, max(due, now + OVERFLOW_S))
+            scan.due = min(scan.due, max(due_at, now + OVERFLOW_S))
             scan.has_overflowed = True
 
     def is_finished(self, plan: CodePlan) -> bool:
@@ -236,8 +239,8 @@ class ScanningTask(Task):
         bucket_id = plan.bucket_id
         if scan is None or scan.plan.terms != plan.terms or scan.cursor is not None:
             return False
-        is_left = bucket_id in self._in_progress or bucket_id in self.queue.counts
-        return not (is_left or scan.has_overflowed or scan.why or scan.due <= self.clock.seconds())
+        has_work = bucket_id in self._in_progress or bucket_id in self.queue.counts
+        return not (has_work or scan.has_overflowed or scan.why or scan.due <= self.clock.seconds())
 
     def is_busy(self) -> bool:
         """Return True if a scan or an item is due or in progress."""
@@ -249,11 +252,15 @@ class ScanningTask(Task):
         """Return why some work on a bucket cannot be done now, or ""."""
         if (scan := self.scans.get(bucket_id)) is not None and scan.why:
             return scan.why
-        lasting = (v for item, (n, v) in self.retries.items() if item[0] == bucket_id and n > 2)
-        return next((verdict.why for verdict in lasting), "")
+        repeated_failures = (
+            v for item, (n, v) in self.retries.items() if item[0] == bucket_id and n > 2
+        )
+        return next((verdict.why for verdict in repeated_failures), "")
 
     def why_failing(self) -> str:
-        return next((each.why for _, each in self.retries.values() if each.outcome == "failed"), "")
+        return next(
+            (verdict.why for _, verdict in self.retries.values() if verdict.outcome == "failed"), ""
+        )
 
     def progress(self) -> tuple[int, int | None]:
         return self.done, None if self._scanning else len(self.queue.due)
@@ -265,10 +272,12 @@ class ScanningTask(Task):
         """Start a scan of each bucket whose placement parameters have changed."""
         view = self.plans.view
         plans = self.plans
-        if self._known != (known := (plans.revision, view.layout.order, view.ring.version)):
-            self._known, before, self.scans = known, self.scans, {}
+        if self._known != (placement_key := (plans.revision, view.layout.order, view.ring.version)):
+            self._known = placement_key
+            old_scans = self.scans
+            self.scans = {}
             for plan in filter(None, map(plans.of, plans.watched)):
-                scan = before.get(plan.bucket_id)
+                scan = old_scans.get(plan.bucket_id)
                 if scan is None or scan.plan.terms != plan.terms:
                     self.begin_scan(scan := BucketScan(plan))
                 self.scans[plan.bucket_id] = scan
@@ -298,17 +307,17 @@ class ScanningTask(Task):
         scan.awaited = set()
         scan.deferred = {}
 
-    async def _process(self, taken: dict[bytes, list[bytes]]) -> None:
-        self._in_progress = taken
+    async def _process(self, keys_by_bucket: dict[bytes, list[bytes]]) -> None:
+        self._in_progress = keys_by_bucket
         try:
-            for bucket_id, keys in list(taken.items()):
+            for bucket_id, keys in list(keys_by_bucket.items()):
                 plan = self.plans.of(bucket_id)
                 verdicts = {} if plan is None else await self.work(plan, keys)
-                for key in taken.pop(bucket_id):
+                for key in keys_by_bucket.pop(bucket_id):
                     self._settle((bucket_id, key), verdicts.get(key))
         finally:
-            for bucket_id in list(taken):
-                for key in taken.pop(bucket_id):
+            for bucket_id in list(keys_by_bucket):
+                for key in keys_by_bucket.pop(bucket_id):
                     self._settle((bucket_id, key), Verdict("failed", "This node's disk failed."))
 
     def _settle(self, item: Item, verdict: Verdict | None) -> None:
@@ -327,7 +336,8 @@ class ScanningTask(Task):
                 scan.defer(item[1])
         elif len(self.retries) >= RETRIES_MAX:
             if (scan := self.scans.get(item[0])) is not None:
-                scan.why, scan.due = verdict.why, min(scan.due, self.clock.seconds() + RETRY_SCAN_S)
+                scan.why = verdict.why
+                scan.due = min(scan.due, self.clock.seconds() + RETRY_SCAN_S)
                 scan.defer(item[1])
         else:
             self.retries[item] = failures + 1, verdict
@@ -338,34 +348,34 @@ class ScanningTask(Task):
 
 def read_page(view: View, bucket_id: bytes, start: bytes) -> Page:
     """Read a page of a bucket's owned records, and return their large versions."""
-    found: list[tuple[bytes, list[Version]]] = []
+    page: list[tuple[bytes, list[Version]]] = []
     size = 0
     rows = row_keys.walk(view, record_rows.RECORDS, bucket_id, start)
-    for seen, (key, data) in enumerate(islice(rows, PAGE_ROWS + 1)):
-        if seen == PAGE_ROWS or size > PAGE_BYTES:
-            return found, key
+    for row_count, (key, data) in enumerate(islice(rows, PAGE_ROWS + 1)):
+        if row_count == PAGE_ROWS or size > PAGE_BYTES:
+            return page, key
         size += len(data)
         record = record_rows.decode_owned(row_keys.row(bucket_id, key), data)
         if versions := large_versions(key, record):
-            found.append((key, versions))
-    return found, None
+            page.append((key, versions))
+    return page, None
 
 
 def read_versions(view: View, bucket_id: bytes, keys: list[bytes]) -> dict[bytes, list[Version]]:
     """Return the large versions of as many leading keys as fit into one request."""
-    found: dict[bytes, list[Version]] = {}
-    chunks = 0
+    versions_by_key: dict[bytes, list[Version]] = {}
+    chunk_count = 0
     for key in keys:
-        kept = record_rows.look(view, record_rows.RECORDS, bucket_id, key)
-        versions = [] if kept.is_corrupt else large_versions(key, kept.record)
-        chunks += sum(len(version.chunks) for version in versions)
-        if found and chunks > CHUNKS_AT_ONCE:
+        stored_row = record_rows.look(view, record_rows.RECORDS, bucket_id, key)
+        versions = [] if stored_row.is_corrupt else large_versions(key, stored_row.record)
+        chunk_count += sum(len(version.chunks) for version in versions)
+        if versions_by_key and chunk_count > CHUNKS_AT_ONCE:
             break
-        found[key] = versions
-    return found
+        versions_by_key[key] = versions
+    return versions_by_key
 
 
 def worst(verdicts: list[Verdict]) -> Verdict:
     """Combine the verdicts for a key's versions, preferring the one with most work left."""
-    order = ("later", "failed", "lost", "away", "kept")
-    return min(verdicts, key=lambda verdict: order.index(verdict.outcome))
+    ranking = ("later", "failed", "lost", "away", "kept")
+    return min(verdicts, key=lambda verdict: ranking.index(verdict.outcome))

@@ -96,14 +96,14 @@ class ErasureCoding:
         self.checkpoint.restore()
         kernel.shutdown_hooks.append(self.checkpoint.save)
 
-    def _handlers(self, finder: ChunkLookup) -> dict[type[AnyRequest], Handler]:
+    def _handlers(self, lookup: ChunkLookup) -> dict[type[AnyRequest], Handler]:
         compute = self.builder.stripes.compute_for_peer
         return {
             messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),
             messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
             messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
             messages.FragmentsLost: self._fragments_lost,
-            messages.FindChunks: lambda op: Deferred.fromCoroutine(finder.find(op)),
+            messages.FindChunks: lambda op: Deferred.fromCoroutine(lookup.find(op)),
             messages.NameFragments: lambda op: Deferred.fromCoroutine(
                 self.freeing.receive_report(op)
             ),
@@ -111,7 +111,7 @@ class ErasureCoding:
             messages.FragmentPurge: self.freeing.purge,
             messages.BucketsFreed: self.freeing.are_freed,
             messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.describe_own(op)),
-            messages.ListFragments: finder.describe,
+            messages.ListFragments: lookup.describe,
         }
 
     def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:

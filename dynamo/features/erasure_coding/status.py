@@ -45,8 +45,8 @@ class CodeStatus:
         plans = list(filter(None, map(self.plans.of, self.plans.watched)))
         if op.measures:
             await self.rebalance.meter.refresh(plans)
-        lacks = bool(self.holder.builder.builds)
-        return CodingReply(tuple(map(self._describe, plans)), lacks)
+        is_building = bool(self.holder.builder.builds)
+        return CodingReply(tuple(map(self._describe, plans)), is_building)
 
     def _describe(self, plan: CodePlan) -> BucketCoding:
         bucket_id = plan.bucket_id
@@ -54,12 +54,12 @@ class CodeStatus:
         total = self.coding.totals.get(bucket_id)
         tasks = (self.rebuilding, self.rebalance, self.coding)
         sizes = [max((total or Counter())[name], 0) for name in ("coded", "stored", "waiting")]
-        why = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
+        reason = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
         is_counted = total is not None and scan is not None and scan.cursor is None
         is_busy = any(task.is_busy() for task in tasks)
-        state = is_counted, is_busy, why, self.rebuilding.is_checking(plan)
-        measured = self.rebalance.meter.result(plan)
-        usage = None if measured is None else measured.usage
+        state = is_counted, is_busy, reason, self.rebuilding.is_checking(plan)
+        measurement = self.rebalance.meter.result(plan)
+        usage = None if measurement is None else measurement.usage
         return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state, usage)
 
     async def totals(
@@ -71,20 +71,22 @@ class CodeStatus:
         """Query all members for a key's fragments, including those of earlier schemes."""
         op = ListFragments(plan.bucket_id, key)
         view = self.plans.view
-        asked = filter(view.is_healthy, self.plans.all_members())
-        return (await ask_members(view, self.coding.clock, asked, op, TIMEOUT_S))[0]
+        healthy_members = filter(view.is_healthy, self.plans.all_members())
+        return (await ask_members(view, self.coding.clock, healthy_members, op, TIMEOUT_S))[0]
 
     def problems(self) -> Iterator[Problem]:
         view = self.plans.view
-        if why := self.freeing.why_waiting():
-            yield problems.freeing_waits(host_of(view.name), why)
+        if reason := self.freeing.why_waiting():
+            yield problems.freeing_waits(host_of(view.name), reason)
         for plan in filter(None, map(self.plans.of, self.coding.totals)):
             name = plan.bucket.name
             total = self.coding.totals[plan.bucket_id]
-            if total["waiting"] > 0 and (why := self.coding.why_waiting(plan.bucket_id)):
-                yield problems.coding_waits(name, total["waiting"], why)
-            if self.rebalance.client.full and (why := self.rebalance.why_waiting(plan.bucket_id)):
-                yield problems.conversion_waits(name, why)
+            if total["waiting"] > 0 and (reason := self.coding.why_waiting(plan.bucket_id)):
+                yield problems.coding_waits(name, total["waiting"], reason)
+            if self.rebalance.client.full and (
+                reason := self.rebalance.why_waiting(plan.bucket_id)
+            ):
+                yield problems.conversion_waits(name, reason)
 
     def readings(self) -> Iterator[Gauge]:
         """Yield this member's metrics, if any bucket uses erasure coding."""

@@ -37,19 +37,19 @@ class StoreEpochs:
     async def refresh(self) -> None:
         """Query the members that have not responded since the last membership change."""
         protocol = self.locator.view.protocol
-        found = {}
+        epochs = {}
         if (members := self.list_running()) != self._members:
             self._members = members
             self._unconfirmed = {name for name, _ in members}
         for name, incarnation in members:
             if protocol.version_of(name) < REDUNDANCY_REPORTS:
-                found[name] = str(incarnation)  # Without epochs, any restart may have lost data.
-        if names := sorted(self._unconfirmed - found.keys()):
+                epochs[name] = str(incarnation)  # Without epochs, any restart may have lost data.
+        if names := sorted(self._unconfirmed - epochs.keys()):
             replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()), TIMEOUT_S)
-            found |= {name: reply.store_epoch for name, reply in replies.items()}
+            epochs |= {name: reply.store_epoch for name, reply in replies.items()}
         if members == self._members:
-            self._unconfirmed -= found.keys()
-        if not found.items() <= self.known.items():
-            self.known |= found
+            self._unconfirmed -= epochs.keys()
+        if not epochs.items() <= self.known.items():
+            self.known |= epochs
             for watcher in self.watchers:
                 watcher()

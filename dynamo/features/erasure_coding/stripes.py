@@ -57,19 +57,21 @@ class Stripes:
         index = fragment.index
         digests = fragment.chunks[number * k : (number + 1) * k]
         may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
-        needed = digests if may_be_cut or index >= k else digests[index : index + 1]
-        if not needed:
+        input_digests = digests if may_be_cut or index >= k else digests[index : index + 1]
+        if not input_digests:
             return StripeChunk()
-        await reader.look_for(needed[0])
+        await reader.look_for(input_digests[0])
         is_known, cut = _known_cut(reader, fragment, digests) if may_be_cut else (True, None)
-        if is_known and (made := await self._get(reader, k, index, cut.pieces if cut else digests)):
-            return made._replace(cut=cut)
+        if is_known and (
+            chunk := await self._get(reader, k, index, cut.pieces if cut else digests)
+        ):
+            return chunk._replace(cut=cut)
         with await self._take_memory(k):
-            chunks = await reader.fetch_all(needed)
+            chunks = await reader.fetch_all(input_digests)
             if index < k and not may_be_cut:
-                return StripeChunk(needed[0], chunks[0])
-            work = partial(_make_here, fragment, may_be_cut, digests, chunks)
-            return await self.readers.in_thread(work)
+                return StripeChunk(input_digests[0], chunks[0])
+            compute_locally = partial(_make_here, fragment, may_be_cut, digests, chunks)
+            return await self.readers.in_thread(compute_locally)
 
     async def _get(
         self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
@@ -82,9 +84,9 @@ class Stripes:
             return StripeChunk(chunks[index], data) if data else None
         view = self.readers.plans.view
         clock = self.readers.clock
-        if (found := _find_helper(reader, k, index, chunks)) is None:
+        if (delegation := _find_helper(reader, k, index, chunks)) is None:
             return None
-        helper, op = found
+        helper, op = delegation
         replies, errors = await ask_members(view, clock, [helper], op, COMPUTE_S)
         if (reply := replies.get(helper)) is not None:
             digest = chunks[index] if index < k else reply.digest
@@ -104,15 +106,19 @@ class Stripes:
             raise BadRequest("bad_fragment", "These chunks do not form a stripe.")
         poll = Poll[tuple[str, int], bytes](self.readers.clock)
         with await self._take_memory(op.k):
-            for each in op.sources:
-                read = view.replica(each.holder).read_chunk(each.digest, 0, each.size or None)
-                poll.ask((each.holder, each.index), read)
+            for source in op.sources:
+                pending_read = view.replica(source.holder).read_chunk(
+                    source.digest, 0, source.size or None
+                )
+                poll.ask((source.holder, source.index), pending_read)
             await poll.wait(SILENT_S)
-            known = {index: data for (_, index), data in poll.answers.items()}
-            if lacking := [each.digest for each in op.sources if each.index not in known]:
-                raise MissingChunks(tuple(lacking))
+            inputs = {index: data for (_, index), data in poll.answers.items()}
+            if missing_digests := [
+                source.digest for source in op.sources if source.index not in inputs
+            ]:
+                raise MissingChunks(tuple(missing_digests))
             self.readers.computed += op.index < op.k
-            return await self.readers.in_thread(partial(_compute_for_peer, op, known))
+            return await self.readers.in_thread(partial(_compute_for_peer, op, inputs))
 
     async def _take_memory(self, k: int) -> MemoryLease:
         """Reserve memory for a stripe, ISA-L's copy of it, and the result."""
@@ -120,18 +126,18 @@ class Stripes:
 
 
 def _known_cut(
-    reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]
+    reader: FragmentReader, fragment: Fragment, last_stripe: tuple[bytes, ...]
 ) -> tuple[bool, Cut | None]:
     """Return whether other fragments reveal the last stripe's layout, and its split if any.
 
     They may belong to another scheme or version, so they are checked against the split rule.
     """
-    length = partial(longest_chunk, fragment.k, fragment.stripes)
+    parity_length = partial(longest_chunk, fragment.k, fragment.stripes)
     for cut in reader.cuts:
-        if cut.chunks == last and cut.piece_bytes == length(cut.sizes):
+        if cut.chunks == last_stripe and cut.piece_bytes == parity_length(cut.sizes):
             return True, cut
-    stripes = reader.stripes_of(fragment.k, last)
-    return any(length(each.sizes) == max(each.sizes) for each in stripes), None
+    stripes = reader.stripes_of(fragment.k, last_stripe)
+    return any(parity_length(stripe.sizes) == max(stripe.sizes) for stripe in stripes), None
 
 
 def _find_helper(
@@ -141,30 +147,33 @@ def _find_helper(
 
     Return None if too few inputs are reachable.
     """
-    names = dict(enumerate(chunks))
+    digests = dict(enumerate(chunks))
     stripes = reader.stripes_of(k, chunks)
     sizes = dict(enumerate(stripes[0].sizes if stripes else ()))
     for stripe in stripes if index < k else ():
-        names[stripe.index], sizes[stripe.index] = stripe.parity, max(stripe.sizes)
-    held = [(i, found) for i in sorted(names) if (found := reader.holders_of(names[i]))]
-    if len(held := held[: len(chunks)]) < len(chunks):
+        digests[stripe.index] = stripe.parity
+        sizes[stripe.index] = max(stripe.sizes)
+    inputs = [(i, holders) for i in sorted(digests) if (holders := reader.holders_of(digests[i]))]
+    if len(inputs := inputs[: len(chunks)]) < len(chunks):
         return None
-    counts = Counter(name for _, found in held for name in found)
-    me = reader.shared.plans.view.name
-    helper = max(counts, key=lambda n: (counts[n], n == me, digest_of(n.encode() + chunks[0])))
+    counts = Counter(name for _, holders in inputs for name in holders)
+    local_name = reader.shared.plans.view.name
+    helper = max(
+        counts, key=lambda n: (counts[n], n == local_name, digest_of(n.encode() + chunks[0]))
+    )
     sources = [
-        Source(i, names[i], helper if helper in found else found[0], sizes.get(i, 0))
-        for i, found in held
+        Source(i, digests[i], helper if helper in holders else holders[0], sizes.get(i, 0))
+        for i, holders in inputs
     ]
     return helper, ComputeChunk(k, index, tuple(sources), sizes[index] if index < k else 0)
 
 
-def _compute_for_peer(op: ComputeChunk, known: dict[int, bytes]) -> ComputedReply:
+def _compute_for_peer(op: ComputeChunk, inputs: dict[int, bytes]) -> ComputedReply:
     if op.index < op.k:
-        behind_the_end = dict.fromkeys(range(len(known), op.k), b"")
-        return ComputedReply(compute(known | behind_the_end, op.index)[: op.size])
+        padding = dict.fromkeys(range(len(inputs), op.k), b"")
+        return ComputedReply(compute(inputs | padding, op.index)[: op.size])
     # New parity has no known digest to check against, so verify its inputs.
-    chunks = [verify(source.digest, known[source.index]) for source in op.sources]
+    chunks = [verify(source.digest, inputs[source.index]) for source in op.sources]
     parity = make_parity(chunks, op.k, op.index)
     return ComputedReply(parity, digest_of(parity), tuple(map(len, chunks)))
 
@@ -175,8 +184,8 @@ def _make_here(
     k = fragment.k
     index = fragment.index
     cut = None
-    if may_be_cut and (found := cut_stripe(k, fragment.stripes, digests, chunks)):
-        cut, chunks = found
+    if may_be_cut and (split := cut_stripe(k, fragment.stripes, digests, chunks)):
+        cut, chunks = split
         digests = cut.pieces
     if index >= k:
         parity = make_parity(chunks, k, index)

@@ -47,8 +47,8 @@ class CodedTotal:
         usages = [usage for usage in self.usages.values() if usage.referenced and usage.data]
         if not usages:
             return self.coded
-        stored = sum(usage.replicas * usage.data_stored / usage.data for usage in usages)
-        return self.coded * stored / sum(usage.referenced for usage in usages)
+        stored_bytes = sum(usage.replicas * usage.data_stored / usage.data for usage in usages)
+        return self.coded * stored_bytes / sum(usage.referenced for usage in usages)
 
 
 async def read_totals(
@@ -56,45 +56,50 @@ async def read_totals(
 ) -> dict[bytes, CodedTotal]:
     """Return cluster totals by bucket id, extrapolating for unresponsive members."""
     ring = view.ring
-    owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
-    up = filter(view.is_healthy, owned)
-    replies, _ = await ask_members(view, clock, up, ReadCoding(measures), TIMEOUT_S)
-    share = sum(owned[name] for name in replies) / max(sum(owned.values()), 1)
-    parts: dict[bytes, dict[str, BucketCoding]] = {}
+    partition_counts = {member.name: ring.partitions_owned(member.name) for member in ring.members}
+    healthy_members = filter(view.is_healthy, partition_counts)
+    replies, _ = await ask_members(view, clock, healthy_members, ReadCoding(measures), TIMEOUT_S)
+    share = sum(partition_counts[name] for name in replies) / max(sum(partition_counts.values()), 1)
+    reports_by_bucket: dict[bytes, dict[str, BucketCoding]] = {}
     for name, reply in replies.items():
-        for part in reply.buckets:
-            parts.setdefault(part.bucket_id, {})[name] = part
+        for report in reply.buckets:
+            reports_by_bucket.setdefault(report.bucket_id, {})[name] = report
     totals = {}
     for plan in plans:
-        by_member = parts.get(plan.bucket_id, {})
-        found = by_member.values()
-        seen = max(min(plan.copies, len(ring.hosts)) * share, 1.0)
+        reports_by_member = reports_by_bucket.get(plan.bucket_id, {})
+        reports = reports_by_member.values()
+        copies_seen = max(min(plan.copies, len(ring.hosts)) * share, 1.0)
         totals[plan.bucket_id] = CodedTotal(
-            coded=round(sum(part.coded for part in found) / seen),
-            saved=_saved_bytes(plan, list(found), min(plan.copies, len(ring.hosts)), seen),
-            is_measured=measures and all(part.usage and part.usage.is_exact for part in found),
-            waiting=round(sum(part.waiting for part in found) / seen),
-            is_exact=sum(part.is_counted for part in found) == len(owned),
-            is_busy=any(part.is_busy for part in found),
-            why=next((part.why for part in found if part.why), ""),
-            is_checking=any(part.is_checking for part in found),
-            owned={name: part.coded for name, part in by_member.items()},
-            usages={name: part.usage for name, part in by_member.items() if part.usage},
-            is_counted=all(part.is_counted or part.coded for part in found),
+            coded=round(sum(report.coded for report in reports) / copies_seen),
+            saved=_saved_bytes(plan, list(reports), min(plan.copies, len(ring.hosts)), copies_seen),
+            is_measured=measures
+            and all(report.usage and report.usage.is_exact for report in reports),
+            waiting=round(sum(report.waiting for report in reports) / copies_seen),
+            is_exact=sum(report.is_counted for report in reports) == len(partition_counts),
+            is_busy=any(report.is_busy for report in reports),
+            why=next((report.why for report in reports if report.why), ""),
+            is_checking=any(report.is_checking for report in reports),
+            owned={name: report.coded for name, report in reports_by_member.items()},
+            usages={
+                name: report.usage for name, report in reports_by_member.items() if report.usage
+            },
+            is_counted=all(report.is_counted or report.coded for report in reports),
         )
     return totals
 
 
-def _saved_bytes(plan: CodePlan, parts: list[BucketCoding], copies: int, seen: float) -> int:
+def _saved_bytes(
+    plan: CodePlan, reports: list[BucketCoding], copies: int, copies_seen: float
+) -> int:
     """Return the disk space that erasure coding saves in a bucket.
 
-    The members in `parts` have `seen` of the `copies` records of each file. If one of them has not
-    measured its fragments, the result is calculated from the sizes of the files.
+    The members in `reports` have `copies_seen` of the `copies` records of each file. If one of them
+    has not measured its fragments, the result is calculated from the sizes of the files.
     """
-    usages = [part.usage for part in parts if part.usage is not None]
-    if len(usages) < len(parts):
-        return round(sum(copies * part.coded - part.stored for part in parts) / seen)
+    usages = [report.usage for report in reports if report.usage is not None]
+    if len(usages) < len(reports):
+        return round(sum(copies * report.coded - report.stored for report in reports) / copies_seen)
     compression = sum(u.data_stored for u in usages) / max(sum(u.data for u in usages), 1)
     # Only the owners that hold a fragment have counted their replica.
     replicas = sum(u.replicas for u in usages) * max(copies / plan.terms.holders, 1)
-    return round((replicas * compression - sum(u.stored for u in usages)) * copies / seen)
+    return round((replicas * compression - sum(u.stored for u in usages)) * copies / copies_seen)

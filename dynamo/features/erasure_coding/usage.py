@@ -67,32 +67,36 @@ class _Measurement:
         if self._cursor is not None:
             self._cursor = self._read_rows(self._cursor)
             return None
-        held = self._held
+        sample = self._held
         sums = self._sums
-        for digest in list(islice(held.values, READS_PER_STEP)):
-            is_data = held.values.pop(digest)
-            stored, content = (held.weight * n for n in self.records.chunks.measure(digest))
-            sums.update(stored=stored)
+        for digest in list(islice(sample.values, READS_PER_STEP)):
+            is_data = sample.values.pop(digest)
+            stored_bytes, content_bytes = (
+                sample.weight * n for n in self.records.chunks.measure(digest)
+            )
+            sums.update(stored=stored_bytes)
             if is_data:
-                sums.update(data_stored=stored, data=content)
-        if held.values:
+                sums.update(data_stored=stored_bytes, data=content_bytes)
+        if sample.values:
             return None
-        replicas = round(self._replicas.weight * sum(self._replicas.values.values()))
-        is_exact = held.weight == self._replicas.weight == 1
-        sizes = sums["stored"], sums["data"], sums["data_stored"], replicas
-        free = self.records.chunks.free_bytes()
-        return Measured(self.plan.terms, FragmentUsage(*sizes, is_exact, sums["referenced"], free))
+        replica_bytes = round(self._replicas.weight * sum(self._replicas.values.values()))
+        is_exact = sample.weight == self._replicas.weight == 1
+        sizes = sums["stored"], sums["data"], sums["data_stored"], replica_bytes
+        free_bytes = self.records.chunks.free_bytes()
+        return Measured(
+            self.plan.terms, FragmentUsage(*sizes, is_exact, sums["referenced"], free_bytes)
+        )
 
     def _read_rows(self, start: bytes) -> bytes | None:
         view = self.records.engine.view()
-        chunks = 0
+        chunk_count = 0
         rows = fragment_rows.rows_under(view, self.plan.bucket_id, start)
         for number, row in enumerate(list(islice(rows, READS_PER_STEP + 1))):
-            if number == READS_PER_STEP or chunks > CHUNKS_PER_STEP:
+            if number == READS_PER_STEP or chunk_count > CHUNKS_PER_STEP:
                 return row
             if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
                 self._add(view, row, fragment)
-                chunks += len(fragment.chunks)
+                chunk_count += len(fragment.chunks)
         return None
 
     def _add(self, view: View, row: bytes, fragment: Fragment) -> None:
@@ -124,8 +128,8 @@ class UsageMeter:
 
     def result(self, plan: CodePlan) -> Measured | None:
         """Return the latest result under this plan, or None if there is none yet."""
-        found = self._results.get(plan.bucket_id)
-        return found if found is not None and found.terms == plan.terms else None
+        result = self._results.get(plan.bucket_id)
+        return result if result is not None and result.terms == plan.terms else None
 
     async def refresh(self, plans: list[CodePlan]) -> None:
         """Measure those of the buckets whose results are out of date, and wait briefly for it."""
@@ -133,14 +137,17 @@ class UsageMeter:
         now = self.clock.seconds()
         for bucket_id in self._results.keys() - self.plans.watched.keys():
             del self._results[bucket_id], self._valid[bucket_id]
-        free = await records.preloader.call(records.chunks.free_bytes)
+        free_bytes = await records.preloader.call(records.chunks.free_bytes)
         for plan in plans:
-            commits, until = self._valid.get(plan.bucket_id, (0, 0.0))
-            last = self.result(plan)
-            is_current = last and (commits, last.usage.free) == (records.committer.commits, free)
-            if last is None or (not is_current and now >= until):
-                begun = _Measurement(plan, records, records.committer.commits)
-                self._running.setdefault(plan.bucket_id, begun)
+            commits, valid_until = self._valid.get(plan.bucket_id, (0, 0.0))
+            last_result = self.result(plan)
+            is_current = last_result and (commits, last_result.usage.free) == (
+                records.committer.commits,
+                free_bytes,
+            )
+            if last_result is None or (not is_current and now >= valid_until):
+                measurement = _Measurement(plan, records, records.committer.commits)
+                self._running.setdefault(plan.bucket_id, measurement)
         for _ in range(PROMPT_STEPS * len(plans)):
             if self.clock.seconds() >= now + PROMPT_S or not await self.step():
                 break
@@ -150,10 +157,10 @@ class UsageMeter:
         async with self._turn:
             if not self._running:
                 return False
-            bucket_id, running = min(self._running.items(), key=lambda item: item[1].steps)
-            if (found := await self.plans.records.preloader.call(running.step)) is not None:
-                rest_s = REST_PER_STEP_S * max(running.steps - PROMPT_STEPS, 0)
-                self._results[bucket_id] = found
-                self._valid[bucket_id] = running.commits, self.clock.seconds() + rest_s
+            bucket_id, measurement = min(self._running.items(), key=lambda item: item[1].steps)
+            if (result := await self.plans.records.preloader.call(measurement.step)) is not None:
+                rest_s = REST_PER_STEP_S * max(measurement.steps - PROMPT_STEPS, 0)
+                self._results[bucket_id] = result
+                self._valid[bucket_id] = measurement.commits, self.clock.seconds() + rest_s
                 del self._running[bucket_id]
             return True

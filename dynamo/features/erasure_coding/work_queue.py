@@ -26,14 +26,18 @@ class WorkQueue:
     _heap: list[tuple[float, int, Item]] = attrs.field(factory=list)
     _numbers: count[int] = attrs.field(factory=count)
 
-    def add(self, item: Item, due: float) -> None:
+    def add(self, item: Item, due_at: float) -> None:
         """Add an item. If it is already queued, the earlier due time applies."""
-        if due < self.due.get(item, inf):
+        if due_at < self.due.get(item, inf):
             self.counts[item[0]] += item not in self.due
-            self.due[item] = due
-            heappush(self._heap, (due, next(self._numbers), item))
+            self.due[item] = due_at
+            heappush(self._heap, (due_at, next(self._numbers), item))
         if len(self._heap) > 2 * len(self.due) + BATCH:
-            self._heap = [each for each in self._heap if self.due.get(each[2]) == each[0]]
+            self._heap = [
+                heap_entry
+                for heap_entry in self._heap
+                if self.due.get(heap_entry[2]) == heap_entry[0]
+            ]
             heapify(self._heap)
 
     def discard(self, item: Item) -> None:
@@ -50,10 +54,10 @@ class WorkQueue:
 
     def take(self, now: float) -> dict[bytes, list[bytes]]:
         """Remove up to `BATCH` items that are due, and return them by bucket."""
-        taken: dict[bytes, list[bytes]] = {}
+        keys_by_bucket: dict[bytes, list[bytes]] = {}
         for _ in range(BATCH):
             if (item := self.first(now)) is None:
                 break
             self.discard(item)
-            taken.setdefault(item[0], []).append(item[1])
-        return taken
+            keys_by_bucket.setdefault(item[0], []).append(item[1])
+        return keys_by_bucket

@@ -84,17 +84,17 @@ class ChangesApi:
             # Anonymous clients must not make nodes retain logs and tombstones.
             raise AccessDenied("access_denied", "Reading the change feed requires an access key.")
         name = bucket_name(bucket)
-        given = read_query(request, _PARAMETERS)
-        wait = given.get("wait", "0")
-        prefix = check_prefix(given.get("prefix", ""))
+        params = read_query(request, _PARAMETERS)
+        wait = params.get("wait", "0")
+        prefix = check_prefix(params.get("prefix", ""))
         if SECONDS.fullmatch(wait) is None:
             raise BadRequest("bad_parameter", "wait must be a number of seconds, such as 30.")
         request.is_long_poll = float(wait) > 0
         page = await self.feed.read(
             name,
-            given.get("after"),
+            params.get("after"),
             wait_s=min(float(wait), WAIT_S_MAX),
-            limit=min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX),
+            limit=min(read_count("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX),
             prefix=prefix,
         )
         # The key or permission may have been revoked during the long poll.
@@ -107,9 +107,11 @@ class ChangesApi:
 def _change_json(change: Change) -> _Change:
     version = change.version
     version_id = None if version is None else change.version_id or version.id
-    content = _Change(change.key, change.event, version_id, timestamp(change.time_ms), change.order)
-    content.author = change.author or UNSET
+    change_json = _Change(
+        change.key, change.event, version_id, timestamp(change.time_ms), change.order
+    )
+    change_json.author = change.author or UNSET
     if version is not None and change.event == "stored":
-        content.size = version.size
-        content.etag = version.etag
-    return content
+        change_json.size = version.size
+        change_json.etag = version.etag
+    return change_json

@@ -66,44 +66,46 @@ class FileLookup:
         quorum = attrs.evolve(
             coordinator.replicas.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True
         )
-        prefer = coordinator.replicas.preferences.preference_list
-        owners = {file: prefer(bucket_id, file, quorum.copies, True) for file in files}
+        preference_list = coordinator.replicas.preferences.preference_list
+        owners = {file: preference_list(bucket_id, file, quorum.copies, True) for file in files}
         findings: dict[bytes, FileFinding] = {}
-        slow: dict[bytes, Deferred[FileFinding | None]] = {}
+        slow_reads: dict[bytes, Deferred[FileFinding | None]] = {}
         in_flight = coordinator.replicas.in_flight
-        with in_flight.work() as since:
+        with in_flight.work() as epoch:
             for file, copies in (await self._fetch_copies(owners)).items():
-                found = self._find_in_copies(file, copies, owners[file], quorum.keeps_latest)
-                if found is not None:
-                    findings[file] = found
+                finding = self._find_in_copies(file, copies, owners[file], quorum.keeps_latest)
+                if finding is not None:
+                    findings[file] = finding
                 else:
-                    reading = self._find_by_read(file, copies, owners[file], quorum, since)
-                    slow[file] = Deferred.fromCoroutine(reading)
-            for file, read in slow.items():
-                if (found := await read) is not None:
-                    findings[file] = found
+                    coroutine = self._find_by_read(file, copies, owners[file], quorum, epoch)
+                    slow_reads[file] = Deferred.fromCoroutine(coroutine)
+            for file, pending_read in slow_reads.items():
+                if (finding := await pending_read) is not None:
+                    findings[file] = finding
         return findings
 
     async def _fetch_copies(
         self, owners: Mapping[bytes, PreferenceList]
     ) -> dict[bytes, dict[str, FileCopy]]:
         """Fetch each file's replicas from its owners and from any member that logged it."""
-        wanted = defaultdict[str, list[bytes]](list)
+        files_by_member = defaultdict[str, list[bytes]](list)
         for file, preference in owners.items():
             for name in self.page.holders[file].union(preference.all_owners):
-                wanted[name].append(file)
+                files_by_member[name].append(file)
         view = self.coordinator.view
         calls = {}
-        for name in sorted(self.members & wanted.keys()):
+        for name in sorted(self.members & files_by_member.keys()):
             log = self.page.logs.get(name)
-            after = log.last if log is not None and log.is_at_end else 0
-            op = FeedLook(self.bucket.bucket_id, self.scope, tuple(wanted[name]), after, self.order)
+            offset = log.last if log is not None and log.is_at_end else 0
+            op = FeedLook(
+                self.bucket.bucket_id, self.scope, tuple(files_by_member[name]), offset, self.order
+            )
             calls[name] = view.replica(name).call(op)
         replies, _ = await gather_replies(self.coordinator.clock, calls, REPLY_TIMEOUT_S)
         self.members -= calls.keys() - replies.keys()
         copies: dict[bytes, dict[str, FileCopy]] = {file: {} for file in owners}
         for name, reply in replies.items():
-            for file, copy in zip(wanted[name], reply.copies, strict=False):
+            for file, copy in zip(files_by_member[name], reply.copies, strict=False):
                 copies[file][name] = copy
         return copies
 
@@ -111,21 +113,37 @@ class FileLookup:
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
     ) -> FileFinding | None:
         """Derive a file's state from its replicas. Return None if a read repair is needed first."""
-        intact = {name: copy.records for name, copy in copies.items() if copy.records is not None}
-        merged = next(iter(intact.values()), FileRecords())
-        equal = [name for name, records in intact.items() if records == merged]
-        if len(equal) < len(intact):
-            merged = merge_records([*intact.values()], latest=latest)
-            equal = [name for name, records in intact.items() if records.has_same_versions(merged)]
-        version_id, version = merged.current(latest=latest) or ("", None)
-        state = merged.state(version_id, version)
-        witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
-        quiet = {name for name in equal if copies[name].is_unchanged and copies[name].counts}
-        is_void = quiet >= set(owners.all_owners) and self.page.is_void(file, quiet)
-        if is_void or (equal and self._is_already_known(file, state, witnesses, owners)):
+        intact_copies = {
+            name: copy.records for name, copy in copies.items() if copy.records is not None
+        }
+        merged_records = next(iter(intact_copies.values()), FileRecords())
+        up_to_date_members = [
+            name for name, records in intact_copies.items() if records == merged_records
+        ]
+        if len(up_to_date_members) < len(intact_copies):
+            merged_records = merge_records([*intact_copies.values()], latest=latest)
+            up_to_date_members = [
+                name
+                for name, records in intact_copies.items()
+                if records.has_same_versions(merged_records)
+            ]
+        version_id, version = merged_records.current(latest=latest) or ("", None)
+        state = merged_records.state(version_id, version)
+        witnesses = {
+            n for n in up_to_date_members if copies[n].is_unchanged and self.page.is_read(n, file)
+        }
+        unchanged_members = {
+            name for name in up_to_date_members if copies[name].is_unchanged and copies[name].counts
+        }
+        is_void = unchanged_members >= set(owners.all_owners) and self.page.is_void(
+            file, unchanged_members
+        )
+        if is_void or (
+            up_to_date_members and self._is_already_known(file, state, witnesses, owners)
+        ):
             return FileFinding(None, copies)
         is_majority = owners.majorities.is_met
-        if not is_majority({name for name in equal if copies[name].counts}):
+        if not is_majority({name for name in up_to_date_members if copies[name].counts}):
             return None
         return FileFinding(state, copies)
 
@@ -134,12 +152,12 @@ class FileLookup:
     ) -> bool:
         """Return True if this file state was already reported, or predates the consumer's start."""
 
-        def suffice(names: Set[str]) -> bool:
+        def is_majority(names: Set[str]) -> bool:
             # A majority in either ring suffices, since new owners did not have the state before.
             return any(len(group & names) >= needed for group, needed in owners.majorities.groups)
 
         page = self.page
-        is_known = page.has_only_moved(file, state) or page.is_known(state, witnesses, suffice)
+        is_known = page.has_only_moved(file, state) or page.is_known(state, witnesses, is_majority)
         return is_known and not self.is_late
 
     async def _find_by_read(
@@ -148,42 +166,46 @@ class FileLookup:
         copies: Mapping[str, FileCopy],
         owners: PreferenceList,
         quorum: QuorumOptions,
-        since: int,
+        epoch: int,
     ) -> FileFinding | None:
         """Repair the file on a majority of owners, and read it. Return None on failure."""
         if not owners.majorities.is_met(copies.keys()):
             self.why_blocked = _explain_blockage(copies, owners)
             return None
-        intact = {name: copy.records for name, copy in copies.items() if copy.records is not None}
-        merged = merge_records([*intact.values()], latest=quorum.keeps_latest)
+        intact_copies = {
+            name: copy.records for name, copy in copies.items() if copy.records is not None
+        }
+        merged_records = merge_records([*intact_copies.values()], latest=quorum.keeps_latest)
         coordinator = self.coordinator
-        by_key = {n: r.by_key(file) for n, r in intact.items()}
+        records_by_member = {n: r.by_key(file) for n, r in intact_copies.items()}
         try:
-            for key, record in merged.by_key(file).items():
-                held = {name: records.get(key, EMPTY) for name, records in by_key.items()}
+            for key, record in merged_records.by_key(file).items():
+                replicas = {
+                    name: records.get(key, EMPTY) for name, records in records_by_member.items()
+                }
                 record_id = (self.bucket.bucket_id, key)
                 await coordinator.replicas.write_back.confirm(
-                    record_id, record, held, quorum, since
+                    record_id, record, replicas, quorum, epoch
                 )
             newest, _ = await find_newest(coordinator.replicas, self.bucket, quorum, file.decode())
         except DynamoError as error:
-            corrupt = copies.keys() - intact.keys()
-            if not owners.majorities.is_met(set(owners.all_owners) - corrupt):
+            corrupt_members = copies.keys() - intact_copies.keys()
+            if not owners.majorities.is_met(set(owners.all_owners) - corrupt_members):
                 return FileFinding(None, copies)  # A repair or later write logs the file again.
             self.why_blocked = _explain_blockage(copies, owners) or str(error)
             return None
         if newest is None:
-            return FileFinding(merged.state("", None), copies)
-        return FileFinding(merged.state(newest.id, newest.version.strip()), copies)
+            return FileFinding(merged_records.state("", None), copies)
+        return FileFinding(merged_records.state(newest.id, newest.version.strip()), copies)
 
 
 def _explain_blockage(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:
     """Describe the owners that are missing for a majority, or return ""."""
-    counting = {name for name, copy in copies.items() if copy.counts}
-    if owners.majorities.is_met(counting):
+    voters = {name for name, copy in copies.items() if copy.counts}
+    if owners.majorities.is_met(voters):
         return ""
     reasons = (
         f"{name} {'is catching up' if name in copies else 'did not respond'}"
-        for name in sorted(set(owners.all_owners) - counting)
+        for name in sorted(set(owners.all_owners) - voters)
     )
     return f"It needs a majority of a changed file's owners, but {' and '.join(reasons)}."

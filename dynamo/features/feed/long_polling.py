@@ -20,11 +20,11 @@ class Watch:
     _is_woken: bool
     _done: Deferred[None] | None = None
 
-    async def wait(self, seconds: float) -> bool:
-        """Wait up to `seconds` for a wake-up. Return False on timeout."""
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` for a wake-up. Return False on timeout."""
         if not self._is_woken:
             self._done = Deferred()
-            await self._done.addTimeout(seconds, self._clock, lambda result, seconds: None)
+            await self._done.addTimeout(timeout_s, self._clock, lambda result, seconds: None)
         return self._is_woken
 
     def wake(self) -> None:

@@ -47,7 +47,8 @@ from dynamo.text.phrases import format_time
 SETTLE_S = 0.1
 """Delay that lets a write reach all owners before the file is read."""
 
-BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
+BUSY_FILES = 10
+BUSY_SETTLE_S = 0.4
 """If more than BUSY_FILES files have changed, a long poll waits BUSY_SETTLE_S to fill its page."""
 
 LOOKUP_FILES_MAX = 128
@@ -101,29 +102,35 @@ class FeedReader:
         with_minor: bool = False,
     ) -> ChangePage:
         scope = Scope(prefix.encode(), with_minor)
-        began = self._clock.seconds()
-        given = None if after is None or after == EVERYTHING else decode_position(after, scope)
-        found = await self._subscribe(bucket)
-        position = given or await self._begin(found, scope, with_all=after is not None)
+        started_at = self._clock.seconds()
+        resume_position = (
+            None if after is None or after == EVERYTHING else decode_position(after, scope)
+        )
+        bucket_config = await self._subscribe(bucket)
+        position = resume_position or await self._begin(
+            bucket_config, scope, with_all=after is not None
+        )
         outcome = _Outcome((), position, False, 0.0)
         while after is not None or wait_s:
-            with self.waiters.watch(found.bucket_id) as watch:
-                is_waiting = self._clock.seconds() < began + wait_s
-                outcome = await self._read_page(found, scope, outcome.position, limit, is_waiting)
+            with self.waiters.watch(bucket_config.bucket_id) as watch:
+                is_waiting = self._clock.seconds() < started_at + wait_s
+                outcome = await self._read_page(
+                    bucket_config, scope, outcome.position, limit, is_waiting
+                )
                 now = self._clock.seconds()
-                if outcome.changes or now >= began + max(wait_s, WORK_S * outcome.has_more):
+                if outcome.changes or now >= started_at + max(wait_s, WORK_S * outcome.has_more):
                     break
                 if outcome.has_more:
                     await self._sleep(0)
                 else:
-                    if await watch.wait(min(outcome.pause_s, began + wait_s - now)):
+                    if await watch.wait(min(outcome.pause_s, started_at + wait_s - now)):
                         await self._sleep(SETTLE_S)
                     if self.waiters.is_stopped:
                         break
-            found = await self.coordinator.find_bucket(bucket)
-        text = encode_position(outcome.position, scope)
+            bucket_config = await self.coordinator.find_bucket(bucket)
+        cursor = encode_position(outcome.position, scope)
         since_ms = outcome.position.since_ms
-        return ChangePage(outcome.changes, text, outcome.has_more, since_ms, outcome.is_complete)
+        return ChangePage(outcome.changes, cursor, outcome.has_more, since_ms, outcome.is_complete)
 
     async def _subscribe(self, name: str) -> Bucket:
         """Return a bucket, after ensuring that its change logs are kept for another `keep_ms`."""
@@ -135,30 +142,36 @@ class FeedReader:
             return bucket
         protocol = coordinator.view.protocol
         if not until_ms and not protocol.all_support(HOSTS_AND_FEEDS):
-            older = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
-            raise NotOffered(f"A feed needs release 0.3 or later on all nodes. Upgrade {older}.")
+            outdated_hosts = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
+            raise NotOffered(
+                f"A feed needs release 0.3 or later on all nodes. Upgrade {outdated_hosts}."
+            )
         # The margin limits configuration updates to about one a day.
-        text = str(now_ms + self.keep_ms + self.keep_ms // 7)
+        expiry = str(now_ms + self.keep_ms + self.keep_ms // 7)
 
-        def prolong(known: BucketProperties) -> dict[str, str]:
+        def extend_subscription(properties: BucketProperties) -> dict[str, str]:
             # A concurrent consumer may have extended the subscription already.
-            return {} if subscribed_until_ms(known) >= now_ms + self.keep_ms else {LISTENED: text}
+            return (
+                {}
+                if subscribed_until_ms(properties) >= now_ms + self.keep_ms
+                else {LISTENED: expiry}
+            )
 
-        return await coordinator.change_documents(name, prolong)
+        return await coordinator.change_documents(name, extend_subscription)
 
     async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
         """Return a position at the end of all logs. `with_all` adds a scan of existing files."""
         position = Position(bucket.bucket_id, 0, self.coordinator.wall_ms())
-        news = await self._read_logs(position, scope, 1, is_waiting=False)
-        read = {tag_of(name): each.log.last for name, each in news.items()}
+        reports = await self._read_logs(position, scope, 1, is_waiting=False)
+        offsets = {tag_of(name): report.log.last for name, report in reports.items()}
         return Position(
             bucket.bucket_id,
-            max(each.stamp for each in news.values()),
+            max(report.stamp for report in reports.values()),
             position.since_ms,
-            read=read,
-            passing=frozenset(read if with_all else ()),
+            read=offsets,
+            passing=frozenset(offsets if with_all else ()),
             is_first_pass=with_all,
-            skipped_ms=0 if with_all else min(each.now_ms for each in news.values()),
+            skipped_ms=0 if with_all else min(report.now_ms for report in reports.values()),
         )
 
     def _members(self) -> list[str]:
@@ -174,24 +187,25 @@ class FeedReader:
         view = self.coordinator.view
         members = self._members()
         # Only a few members log each file, so larger clusters need fewer entries from each.
-        share = min(limit, max(LOOKUP_FILES_MAX, 4 * limit // len(members)))
+        member_limit = min(limit, max(LOOKUP_FILES_MAX, 4 * limit // len(members)))
         calls = {}
         for name in members:
             if name == view.name or may_be_up(view, name):
                 tag = tag_of(name)
-                passed = position.passed if tag in position.passing else None
+                scan_key = position.passed if tag in position.passing else None
                 waiter = view.name if is_waiting else ""
-                after = position.read.get(tag, 0)
-                op = FeedRead(position.bucket_id, scope, after, share, passed, waiter)
+                offset = position.read.get(tag, 0)
+                op = FeedRead(position.bucket_id, scope, offset, member_limit, scan_key, waiter)
                 calls[name] = view.replica(name).call(op)
         replies, _ = await gather_replies(self._clock, calls, REPLY_TIMEOUT_S)
-        news = {name: replies[name].news for name in sorted(replies)}
-        if 2 * len(hosts_of(news)) < len(hosts_of(members)):
-            missing = ", ".join(hosts_of(name for name in members if name not in news))
+        reports = {name: replies[name].news for name in sorted(replies)}
+        if 2 * len(hosts_of(reports)) < len(hosts_of(members)):
+            missing_hosts = ", ".join(hosts_of(name for name in members if name not in reports))
             raise NotReady(
-                f"The change feed needs at least half of the nodes, but {missing} did not respond."
+                "The change feed needs at least half of the nodes, "
+                f"but {missing_hosts} did not respond."
             )
-        return news
+        return reports
 
     async def _read_page(
         self, bucket: Bucket, scope: Scope, position: Position, limit: int, is_waiting: bool
@@ -199,27 +213,31 @@ class FeedReader:
         if position.bucket_id != bucket.bucket_id:
             raise PositionExpired("This feed cursor belongs to a different or deleted bucket.")
         coordinator = self.coordinator
-        asked_ms = self.coordinator.wall_ms()
-        news = await self._read_logs(position, scope, limit, is_waiting=is_waiting)
+        requested_ms = self.coordinator.wall_ms()
+        reports = await self._read_logs(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
-        page = PageBuilder(position, news, set(members), limit, with_minor=scope.with_minor)
-        is_late = position.since_ms < asked_ms - self.keep_ms
+        page = PageBuilder(position, reports, set(members), limit, with_minor=scope.with_minor)
+        is_late = position.since_ms < requested_ms - self.keep_ms
         if is_late and page.strangers:
-            days = format_time(self.keep_ms / 1000)
-            raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
+            retention = format_time(self.keep_ms / 1000)
+            raise PositionExpired(
+                f"The feed keeps changes for {retention}, and this position is older."
+            )
         await self._settle(page, is_waiting)
-        first, remembered = allocate_sequence_numbers(news, position.order, limit)
-        lookup = FileLookup(coordinator, bucket, scope, page, set(news), remembered, is_late)
+        first_sequence, high_water_mark = allocate_sequence_numbers(reports, position.order, limit)
+        lookup = FileLookup(
+            coordinator, bucket, scope, page, set(reports), high_water_mark, is_late
+        )
         await self._look_up_files(lookup)
-        behind, has_more = page.finish(first + limit, asked_ms)
+        next_position, has_more = page.finish(first_sequence + limit, requested_ms)
         # A member that returned entries sends no wake-up, so poll it again soon.
         pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else POLL_S
         if page.is_blocked or any(
-            n not in news and may_be_up(coordinator.view, n) for n in members
+            n not in reports and may_be_up(coordinator.view, n) for n in members
         ):
             pause_s = RETRY_S
-        changes = _changes_of(page, bucket, first, asked_ms)
-        outcome = _Outcome(changes, behind, has_more, pause_s, page.is_complete)
+        changes = _changes_of(page, bucket, first_sequence, requested_ms)
+        outcome = _Outcome(changes, next_position, has_more, pause_s, page.is_complete)
         if lookup.why_blocked and len(outcome.changes) < limit:
             outcome = await self._read_ahead(lookup, outcome, limit - len(outcome.changes))
         if page.is_blocked and not (page.has_moved or outcome.has_more):
@@ -232,36 +250,48 @@ class FeedReader:
     async def _look_up_files(self, lookup: FileLookup) -> None:
         """Look up a page's files until the page is complete or its time budget is spent."""
         page = lookup.page
-        until = self._clock.seconds() + WORK_S
+        deadline = self._clock.seconds() + WORK_S
         while (
-            self._clock.seconds() < until
+            self._clock.seconds() < deadline
             and (files := page.next_files(LOOKUP_FILES_MAX)) is not None
         ):
             page.take(await self._lookup_slots.run(lookup.look, files))
             await self._sleep(0)  # Yield to the reactor, since local lookups may be synchronous.
 
-    async def _read_ahead(self, held: FileLookup, before: _Outcome, limit: int) -> _Outcome:
+    async def _read_ahead(self, lookup: FileLookup, outcome: _Outcome, limit: int) -> _Outcome:
         """Extend a page with the changes logged after an unreadable file that blocks the cursor."""
-        start = held.page.read_ahead_position(before.position)
-        scope = held.scope
+        start = lookup.page.read_ahead_position(outcome.position)
+        scope = lookup.scope
         if not start.read:
-            return before
-        news = await self._read_logs(start, scope, limit, is_waiting=False)
-        waiting = {name: each for name, each in news.items() if tag_of(name) in start.read}
+            return outcome
+        reports = await self._read_logs(start, scope, limit, is_waiting=False)
+        blocked_reports = {
+            name: report for name, report in reports.items() if tag_of(name) in start.read
+        }
         page = PageBuilder(
-            start, waiting, set(waiting), limit, with_minor=scope.with_minor, is_ahead=True
+            start,
+            blocked_reports,
+            set(blocked_reports),
+            limit,
+            with_minor=scope.with_minor,
+            is_ahead=True,
         )
         await self._settle(page, is_waiting=False)
-        first, remembered = allocate_sequence_numbers(news, start.order, limit)
+        first_sequence, high_water_mark = allocate_sequence_numbers(reports, start.order, limit)
         await self._look_up_files(
-            attrs.evolve(held, page=page, members=set(news), order=remembered)
+            attrs.evolve(lookup, page=page, members=set(reports), order=high_water_mark)
         )
-        position, has_more = page.finish_ahead(before.position, first + limit)
-        found = _changes_of(page, held.bucket, first, self.coordinator.wall_ms())
-        newer = {change.key for change in found}
-        changes = (*(each for each in before.changes if each.key not in newer), *found)
+        position, has_more = page.finish_ahead(outcome.position, first_sequence + limit)
+        ahead_changes = _changes_of(page, lookup.bucket, first_sequence, self.coordinator.wall_ms())
+        ahead_keys = {change.key for change in ahead_changes}
+        changes = (
+            *(change for change in outcome.changes if change.key not in ahead_keys),
+            *ahead_changes,
+        )
         # Set `has_more` after reading ahead, since the consumer is not caught up.
-        return _Outcome(changes, position, before.has_more or has_more or bool(found), RETRY_S)
+        return _Outcome(
+            changes, position, outcome.has_more or has_more or bool(ahead_changes), RETRY_S
+        )
 
     async def _settle(self, page: PageBuilder, is_waiting: bool) -> None:
         """Wait until the page's newest write has had time to reach all owners."""
@@ -275,7 +305,7 @@ class FeedReader:
 
 
 def _changes_of(
-    page: PageBuilder, bucket: Bucket, first_order: int, now_ms: int
+    page: PageBuilder, bucket: Bucket, first_sequence: int, now_ms: int
 ) -> tuple[Change, ...]:
     plain_id = NULL if versioning_of(bucket.properties) else ""
     return tuple(
@@ -285,11 +315,11 @@ def _changes_of(
             state.version,
             plain_id if state.version_id == NULL else state.version_id,
             wall_ms_of(state.stamp) or now_ms,
-            order,
+            sequence,
             is_minor,
             state.is_deleted and state.is_expired,
             page.unread_ms,
             state.author,
         )
-        for order, (file, (state, is_minor)) in enumerate(page.reports.items(), first_order)
+        for sequence, (file, (state, is_minor)) in enumerate(page.reports.items(), first_sequence)
     )

@@ -74,9 +74,9 @@ class FeedResponder:
         log = logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
         files: list[bytes] = []
         if log is None:
-            last = logs.intact_end(view, op.bucket_id)
+            end_offset = logs.intact_end(view, op.bucket_id)
             del view
-            log = LogExcerpt(False, last or await self._begin_log(op.bucket_id))
+            log = LogExcerpt(False, end_offset or await self._begin_log(op.bucket_id))
         elif op.passed is not None:
             files = next_files(view, op.bucket_id, op.passed, op.scope.prefix, limit)
         if op.waiter and not log.entries:
@@ -93,7 +93,8 @@ class FeedResponder:
         """Return this member's watermark: no in-flight work or hint predates it."""
         in_flight = self.records.in_flight
         if in_flight.has_passed(self._marked[0]) and not self.records.hints.has_any():
-            self._resolved_ms, self._marked = self._marked[1], (in_flight.advance_epoch(), now_ms)
+            self._resolved_ms = self._marked[1]
+            self._marked = (in_flight.advance_epoch(), now_ms)
             if in_flight.has_passed(self._marked[0]):
                 self._resolved_ms = now_ms
         return self._resolved_ms
@@ -108,22 +109,26 @@ class FeedResponder:
         """Notify long-polling members. This is best effort, since they also poll."""
         for name in self._waiters.pop(bucket_id, ()):
             if self.view.is_healthy(name):
-                notified = self.view.replica(name).call(FeedWake(bucket_id))
-                notified.addErrback(lambda failure: failure.trap(DynamoError))
+                notification = self.view.replica(name).call(FeedWake(bucket_id))
+                notification.addErrback(lambda failure: failure.trap(DynamoError))
 
     def _look_up(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
         self._order = max(self._order, op.order)
-        wanted = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
-        if not wanted:
+        record_ids = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
+        if not record_ids:
             return FeedLookReply(())
-        return self.records.when_loaded(wanted, partial(self._copies, op))
+        return self.records.when_loaded(record_ids, partial(self._copies, op))
 
     def _copies(self, op: FeedLook) -> PeerReply:
         """Return the requested replicas and their log status from one consistent view."""
         view = self.records.engine.view()
         bucket_id = op.bucket_id
-        later = logs.read_log(view, bucket_id, op.after, op.scope, logs.SCANNED_MAX)
-        changed = {file for _, file, _ in later.entries} if later and later.is_at_end else None
+        later_log = logs.read_log(view, bucket_id, op.after, op.scope, logs.SCANNED_MAX)
+        changed_files = (
+            {file for _, file, _ in later_log.entries}
+            if later_log and later_log.is_at_end
+            else None
+        )
         copies: list[FileCopy] = []
         size = 0
         for file in op.files[:PAGE_MAX]:
@@ -133,10 +138,16 @@ class FeedResponder:
                 self.records.request_repair(bucket_id, file)
                 copies.append(FileCopy(None))
                 continue
-            is_cut = len(records.versions) >= VERSIONS_MAX
-            awaited = self.read_dependencies.members_awaited(bucket_id, file, True)
-            counts = not is_cut and not awaited
-            copies.append(FileCopy(records, counts, changed is not None and file not in changed))
+            is_truncated = len(records.versions) >= VERSIONS_MAX
+            awaited_members = self.read_dependencies.members_awaited(bucket_id, file, True)
+            counts_for_quorum = not is_truncated and not awaited_members
+            copies.append(
+                FileCopy(
+                    records,
+                    counts_for_quorum,
+                    changed_files is not None and file not in changed_files,
+                )
+            )
             size += size_of(records.own)
             for _, record in records.versions:
                 size += size_of(record)

@@ -33,8 +33,8 @@ class BallotClock:
 
     def next(self, wall_ms: int) -> int:
         """Return a ballot higher than any generated or observed so far."""
-        least = max((wall_ms << LOGICAL_BITS) + self._lead, self._last + 1)
-        self._last = least + -least % BALLOT_STEP
+        min_ballot = max((wall_ms << LOGICAL_BITS) + self._lead, self._last + 1)
+        self._last = min_ballot + -min_ballot % BALLOT_STEP
         return self._last
 
     def observe(self, wall_ms: int, ballot: int) -> None:
@@ -69,4 +69,5 @@ class Promises:
 
     def promise_all(self, ballot: int) -> None:
         """Reject lower ballots for all keys from now on."""
-        self.floor, self.highest = max(self.floor, ballot), max(self.highest, ballot)
+        self.floor = max(self.floor, ballot)
+        self.highest = max(self.highest, ballot)

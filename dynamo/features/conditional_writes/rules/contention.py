@@ -31,13 +31,13 @@ class Contention:
     _yielded_to: int = 0
     """The ballot of the last open proposal that was left to its proposer."""
 
-    def yield_to(self, proposal: Proposal, known: Record) -> bool:
+    def yield_to(self, proposal: Proposal, record: Record) -> bool:
         """Return True if an open proposal is left to its proposer, which happens once per ballot.
 
         Completing a proposal reopens it under a higher ballot, so two proposers could complete the
-        same one in turn forever. A proposer therefore yields if `known` is already as recent.
+        same one in turn forever. A proposer therefore yields if `record` is already as recent.
         """
-        is_new = proposal.record.newest_stamp() > known.newest_stamp()
+        is_new = proposal.record.newest_stamp() > record.newest_stamp()
         if is_new or proposal.ballot == self._yielded_to:
             return False
         self._yielded_to = proposal.ballot

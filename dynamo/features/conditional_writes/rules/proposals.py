@@ -31,73 +31,83 @@ FIRST: Position = (0, "", 0)
 _MARKS: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
 
-def open_proposal(known: Record, accepted: Iterable[Proposal]) -> Proposal | None:
+def open_proposal(record: Record, accepted: Iterable[Proposal]) -> Proposal | None:
     """Return the proposal that may have been decided, or None.
 
-    `known` is the merged record of a majority, and `accepted` are the proposals that it holds.
+    `record` is the merged record of a majority, and `accepted` are the proposals that it holds.
     """
-    last = max(accepted, key=lambda proposal: proposal.ballot, default=None)
-    return last if last is not None and last.ballot > decided_ballot(known) else None
+    latest_proposal = max(accepted, key=lambda proposal: proposal.ballot, default=None)
+    return (
+        latest_proposal
+        if latest_proposal is not None and latest_proposal.ballot > decided_ballot(record)
+        else None
+    )
 
 
-def has_position(known: Record) -> bool:
+def has_position(record: Record) -> bool:
     """Return True if a conditional write can be ordered after this record.
 
     That is impossible for a tombstone written while the bucket kept siblings: it has no timestamp.
     """
-    return bool(known.versions) or known.context.keys() <= {DECIDED}
+    return bool(record.versions) or record.context.keys() <= {DECIDED}
 
 
-def position_after(known: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
+def position_after(record: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
     """Return the position in the version order directly after the file's latest version.
 
     Tombstones count too. Without a `ballot`, the position precedes all future conditional writes.
     """
-    places = [version.place for version in known.versions]
+    places = [version.place for version in record.versions]
     if newest is not None:
         # The version `null` may have been written after the record was read.
         places.append(newest.version.place if newest.id == NULL else (newest.stamp, "", 0))
-    stamp, etag, last = max(places, default=FIRST)
-    return stamp, etag, ballot or last + 1
+    stamp, etag, last_ballot = max(places, default=FIRST)
+    return stamp, etag, ballot or last_ballot + 1
 
 
 def propose_version(
-    blank: Proposal,
+    blank_proposal: Proposal,
     draft: Version,
     stamp: int,
-    known: Record,
+    main_record: Record,
     versioning: Versioning = "",
     newest: FileVersion | None = None,
 ) -> Proposal:
     """Build a proposal for a version ordered directly after the current one.
 
-    `known` is the file's main record, and `newest` its latest version in a versioned bucket.
+    `newest` is the file's latest version in a versioned bucket.
     """
-    ballot = blank.ballot
+    ballot = blank_proposal.ballot
     if versioning:
         draft = with_history(draft, newest)
     if versioning == "Enabled":
-        made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
+        new_record = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
         return msgspec.structs.replace(
-            blank, record=made, version_id=version_id_after(newest, ballot)
+            blank_proposal, record=new_record, version_id=version_id_after(newest, ballot)
         )
-    draft = msgspec.structs.replace(draft, follows=position_after(known, newest, ballot))
-    made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
-    record = known.merge(made, latest=True)
-    return msgspec.structs.replace(blank, record=record, version_id=NULL if versioning else "")
+    draft = msgspec.structs.replace(draft, follows=position_after(main_record, newest, ballot))
+    new_record = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
+    record = main_record.merge(new_record, latest=True)
+    return msgspec.structs.replace(
+        blank_proposal, record=record, version_id=NULL if versioning else ""
+    )
 
 
-def propose_refusal(blank: Proposal, write: bytes, refusal: Refusal, stamp: int) -> Proposal:
+def propose_refusal(
+    blank_proposal: Proposal, write_id: bytes, refusal: Refusal, stamp: int
+) -> Proposal:
     """Build a proposal that rejects a request, so that none of its attempts can commit."""
-    refused = Record({}, (), {refusal_id(write, refusal): stamp})
-    return msgspec.structs.replace(blank, record=refused)
+    refusal_record = Record({}, (), {refusal_id(write_id, refusal): stamp})
+    return msgspec.structs.replace(blank_proposal, record=refusal_record)
 
 
-def refusal_id(write: bytes, refusal: Refusal) -> bytes:
+def refusal_id(write_id: bytes, refusal: Refusal) -> bytes:
     """Return the id under which `Record.replaced` records a rejected request."""
-    return _MARKS[refusal] + write[: REFUSAL_BYTES - 1]
+    return _MARKS[refusal] + write_id[: REFUSAL_BYTES - 1]
 
 
-def earlier_refusal(record: Record, write: bytes) -> Refusal | None:
+def earlier_refusal(record: Record, write_id: bytes) -> Refusal | None:
     """Return why an earlier attempt of a request was rejected, or None."""
-    return next((each for each in _MARKS if refusal_id(write, each) in record.replaced), None)
+    return next(
+        (refusal for refusal in _MARKS if refusal_id(write_id, refusal) in record.replaced), None
+    )

@@ -15,15 +15,20 @@ def describe_code(plan: CodePlan) -> str:
 
 
 def _why_smaller(plan: CodePlan) -> Iterator[str]:
-    asked = plan.setting
-    nodes = len(plan.ring.hosts)
-    if plan.k == asked.k:
+    setting = plan.setting
+    node_count = len(plan.ring.hosts)
+    if plan.k == setting.k:
         return
-    if plan.k == max(nodes - asked.m, 1):
-        yield f"{asked.code} needs {asked.k + asked.m} nodes, and the cluster has {nodes}."
+    if plan.k == max(node_count - setting.m, 1):
+        yield (
+            f"{setting.code} needs {setting.k + setting.m} nodes, and the cluster has {node_count}."
+        )
     else:
-        most = format_count(asked.m, "fragment")
-        yield f"There are too few zones for {asked.code}, because none may have more than {most}."
+        zone_limit = format_count(setting.m, "fragment")
+        yield (
+            f"There are too few zones for {setting.code}, "
+            f"because none may have more than {zone_limit}."
+        )
     yield (
         f"So {plan.in_use} is in use for now."
         if plan.k > 1
@@ -34,9 +39,11 @@ def _why_smaller(plan: CodePlan) -> Iterator[str]:
 def _effect(plan: CodePlan) -> Iterator[str]:
     copies = min(plan.copies, len(plan.ring.hosts))
     if plan.k == 1:
-        kept = format_count(copies, "replica")
-        survives = f"survives the loss of {_nodes(copies - 1)}"
-        yield f"Each file has {kept}, and {survives if copies > 1 else 'is lost with its node'}."
+        replicas = format_count(copies, "replica")
+        tolerance = f"survives the loss of {_nodes(copies - 1)}"
+        yield (
+            f"Each file has {replicas}, and {tolerance if copies > 1 else 'is lost with its node'}."
+        )
         return
     yield f"Large files take {plan.disk_per_byte:.3g} times their size instead of {copies}."
     if plan.survives < copies - 1:
@@ -51,50 +58,56 @@ def _effect(plan: CodePlan) -> Iterator[str]:
 
 def describe_zones(plan: CodePlan) -> Iterator[str]:
     """Yield a warning if the scheme tolerates fewer zone failures than replication."""
-    coded, copied = plan.zones_survived()
-    if coded < copied:
-        zones = format_count(coded, "whole zone")
-        yield f"Erasure-coded files survive the loss of only {zones}, instead of {copied}."
+    coded_zones, replicated_zones = plan.zones_survived()
+    if coded_zones < replicated_zones:
+        zones = format_count(coded_zones, "whole zone")
+        yield (
+            f"Erasure-coded files survive the loss of only {zones}, instead of {replicated_zones}."
+        )
 
 
 def describe_risk(plan: CodePlan) -> str:
     """Explain why a scheme is less fault-tolerant than replication."""
-    asked = plan.setting
+    setting = plan.setting
     copies = plan.copies
-    if asked.m >= copies - 1:
+    if setting.m >= copies - 1:
         return " ".join(describe_zones(plan))
     return (
-        f"With {asked.code}, large files survive the loss of {format_count(asked.m, 'node')}. "
+        f"With {setting.code}, large files survive the loss of {format_count(setting.m, 'node')}. "
         f"With {copies} replicas, they survive the loss of {copies - 1}."
     )
 
 
 def list_down(members: Collection[str]) -> str:
     """Format a list of down members, naming the whole host if its primary process is down."""
-    named = {host_of(name) if host_of(name) in members else format_member(name) for name in members}
-    return format_names(named)
+    labels = {
+        host_of(name) if host_of(name) in members else format_member(name) for name in members
+    }
+    return format_names(labels)
 
 
 def _nodes(count: int) -> str:
     return f"any {count} nodes" if count > 1 else "any one node" if count else "no node"
 
 
-def describe_file(plan: CodePlan, spare: int, found: Collection[int], *, is_coded: bool) -> str:
-    """Describe how a large file is stored. `found` has the k of each reachable fragment."""
+def describe_file(
+    plan: CodePlan, spare: int, fragment_ks: Collection[int], *, is_coded: bool
+) -> str:
+    """Describe how a large file is stored. `fragment_ks` has the k of each reachable fragment."""
     if not is_coded:
         if plan.k == 1:
             return ""
-        if found:
+        if fragment_ks:
             return f"It is being erasure-coded as {plan.in_use}, and keeps its replicas until then."
         return f"It is replicated, and will be erasure-coded as {plan.in_use}."
-    if any(k != plan.k for k in found):
-        how = f"Its fragments are changing to {plan.in_use if plan.k > 1 else 'replicas'}."
+    if any(k != plan.k for k in fragment_ks):
+        summary = f"Its fragments are changing to {plan.in_use if plan.k > 1 else 'replicas'}."
     elif plan.k == 1:
-        how = "It was erasure-coded, and is replicated again."
+        summary = "It was erasure-coded, and is replicated again."
     else:
-        how = f"It is erasure-coded as {plan.in_use}, so any {plan.k} fragments can restore it."
+        summary = f"It is erasure-coded as {plan.in_use}, so any {plan.k} fragments can restore it."
     if spare < 0:
-        return f"{how} Too few are reachable, so it cannot be read now."
+        return f"{summary} Too few are reachable, so it cannot be read now."
     if spare == 0:
-        return f"{how} No redundancy is left: one more disk failure would lose it."
-    return f"{how} It can lose {format_count(spare, 'node')} now."
+        return f"{summary} No redundancy is left: one more disk failure would lose it."
+    return f"{summary} It can lose {format_count(spare, 'node')} now."

@@ -68,80 +68,98 @@ class CodedFilesForecast(Forecast):
         """Return the bytes of the fragments that each member of a ring would have."""
         return _load((group.now, group.size) for group in self._groups(ring, ring))
 
-    def plan_change(self, before: Ring, after: Ring, whole: Collection[str]) -> FragmentMoves:
+    def plan_change(
+        self, before: Ring, after: Ring, healthy_members: Collection[str]
+    ) -> FragmentMoves:
         groups = self._groups(before, after)
         notes = list[str]()
         warnings = list[str]()
-        received: dict[str, float] = defaultdict(float)
+        received_bytes: dict[str, float] = defaultdict(float)
         for group in groups:
             for name, share in _arrivals(group.now, group.then).items():
-                received[name] += share * group.size
+                received_bytes[name] += share * group.size
             notes += _describe_new_code(group)
             if not any(describe_zones(group.now)):
                 warnings += describe_zones(group.then)
             if group.now.k > 1:
-                away = self._away(before, whole)
-                spare = min([fewest_spare(group.now, away), *self._verified(group.now)])
-                (notes if spare > 0 else warnings).append(_describe_spare(group, away, spare))
-        going = [m.name for m in before.members if not after.has_member(m.name)]
-        down = [m.name for m in after.members if before.has_member(m.name) and m.name not in whole]
-        if groups and down and any(name in whole for name in going):
-            waits = f"Fragments are handed over only after the recovery of {list_down(down)}."
-            warnings.append(waits)
+                down_members = self._away(before, healthy_members)
+                spare = min([fewest_spare(group.now, down_members), *self._verified(group.now)])
+                (notes if spare > 0 else warnings).append(
+                    _describe_spare(group, down_members, spare)
+                )
+        leaving_members = [m.name for m in before.members if not after.has_member(m.name)]
+        down_receivers = [
+            m.name
+            for m in after.members
+            if before.has_member(m.name) and m.name not in healthy_members
+        ]
+        if groups and down_receivers and any(name in healthy_members for name in leaving_members):
+            warning = (
+                f"Fragments are handed over only after the recovery of {list_down(down_receivers)}."
+            )
+            warnings.append(warning)
         overflow = self._describe_overflow(groups)
         warnings += filter(None, [overflow])
-        total = sum(received.values())
-        largest = max(received.values(), default=0)
+        total_bytes = sum(received_bytes.values())
+        largest_bytes = max(received_bytes.values(), default=0)
         return FragmentMoves(
-            round(total), round(largest), tuple(notes), tuple(warnings), not overflow
+            round(total_bytes), round(largest_bytes), tuple(notes), tuple(warnings), not overflow
         )
 
-    def overflow(self, new: CodePlan) -> str:
-        """Return a warning if a bucket's encoded files would not fit under `new`, or ""."""
-        old = (plan for plan in self.sizes if plan.bucket_id == new.bucket_id)
-        return self._describe_overflow([_Group(plan, new, self.sizes[plan], "") for plan in old])
+    def overflow(self, new_plan: CodePlan) -> str:
+        """Return a warning if a bucket's encoded files would not fit under `new_plan`, or ""."""
+        old_plans = (plan for plan in self.sizes if plan.bucket_id == new_plan.bucket_id)
+        return self._describe_overflow(
+            [_Group(plan, new_plan, self.sizes[plan], "") for plan in old_plans]
+        )
 
     def _describe_overflow(self, groups: list[_Group]) -> str:
-        before = _load((group.now, group.size) for group in groups)
-        after = _load((group.then, group.size) for group in groups)
-        more: dict[str, float] = defaultdict(float)
-        for name, free in self.free.items():
-            more[free.file_system] += after[name] - before[name]
-        for name, free in sorted(self.free.items()):
-            if more[free.file_system] > max(free.bytes, 1):
+        old_load = _load((group.now, group.size) for group in groups)
+        new_load = _load((group.then, group.size) for group in groups)
+        growth: dict[str, float] = defaultdict(float)
+        for name, space in self.free.items():
+            growth[space.file_system] += new_load[name] - old_load[name]
+        for name, space in sorted(self.free.items()):
+            if growth[space.file_system] > max(space.bytes, 1):
                 return (
-                    f"{host_of(name)} would need {format_size(more[free.file_system])} more for "
+                    f"{host_of(name)} would need {format_size(growth[space.file_system])} more for "
                     "the existing erasure-coded files, and has only "
-                    f"{format_size(free.bytes)} free."
+                    f"{format_size(space.bytes)} free."
                 )
         return ""
 
-    def _verified(self, like: CodePlan) -> Iterator[int]:
-        alike = (plan.bucket_id for plan in self.sizes if plan.setting.code == like.setting.code)
-        return (self.verified[bucket_id] for bucket_id in alike if bucket_id in self.verified)
+    def _verified(self, reference: CodePlan) -> Iterator[int]:
+        bucket_ids = (
+            plan.bucket_id for plan in self.sizes if plan.setting.code == reference.setting.code
+        )
+        return (self.verified[bucket_id] for bucket_id in bucket_ids if bucket_id in self.verified)
 
-    def _away(self, ring: Ring, whole: Collection[str]) -> list[str]:
-        return [m.name for m in ring.members if m.name not in whole]
+    def _away(self, ring: Ring, healthy_members: Collection[str]) -> list[str]:
+        return [m.name for m in ring.members if m.name not in healthy_members]
 
     def _groups(self, before: Ring, after: Ring) -> list[_Group]:
-        alike: dict[tuple[int, ...], list[CodePlan]] = {}
+        plans_by_scheme: dict[tuple[int, ...], list[CodePlan]] = {}
         for plan in self.sizes:
-            alike.setdefault((plan.setting.k, plan.setting.m, plan.copies), []).append(plan)
+            plans_by_scheme.setdefault((plan.setting.k, plan.setting.m, plan.copies), []).append(
+                plan
+            )
         groups = []
-        for plans in alike.values():
-            now, then = (
+        for plans in plans_by_scheme.values():
+            old_plan, new_plan = (
                 CodePlan.make(plans[0].bucket, plans[0].copies, 0, ring) for ring in (before, after)
             )
             names = format_names(repr(plan.bucket.name) for plan in plans)
             buckets = f"bucket {names}" if len(plans) == 1 else f"the buckets {names}"
-            groups.append(_Group(now, then, sum(map(self.sizes.__getitem__, plans)), buckets))
+            groups.append(
+                _Group(old_plan, new_plan, sum(map(self.sizes.__getitem__, plans)), buckets)
+            )
         return groups
 
 
-def fewest_spare(plan: CodePlan, away: Collection[str]) -> int:
+def fewest_spare(plan: CodePlan, down_members: Collection[str]) -> int:
     """Return the further failures that the worst partition survives with these members down."""
-    gone = set(away)
-    return plan.spare - max(len(gone.intersection(each)) for each in _holders(plan))
+    down_names = set(down_members)
+    return plan.spare - max(len(down_names.intersection(holders)) for holders in _holders(plan))
 
 
 def shares_of(plan: CodePlan) -> Mapping[str, float]:
@@ -151,12 +169,16 @@ def shares_of(plan: CodePlan) -> Mapping[str, float]:
 
 @lru_cache(maxsize=8)
 def _count_shares(ring: Ring, k: int, holders: int) -> Mapping[str, float]:
-    held = Counter(name for at in range(ring.partitions) for name in ring.owners(at, holders))
-    return {name: count / ring.partitions / k for name, count in held.items()}
+    partition_counts = Counter(
+        name for partition in range(ring.partitions) for name in ring.owners(partition, holders)
+    )
+    return {name: count / ring.partitions / k for name, count in partition_counts.items()}
 
 
 def _holders(plan: CodePlan) -> Iterator[tuple[str, ...]]:
-    return (plan.ring.owners(at, plan.terms.holders) for at in range(plan.ring.partitions))
+    return (
+        plan.ring.owners(partition, plan.terms.holders) for partition in range(plan.ring.partitions)
+    )
 
 
 def _load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
@@ -167,47 +189,53 @@ def _load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
     return load
 
 
-def _arrivals(now: CodePlan, then: CodePlan) -> dict[str, float]:
+def _arrivals(old_plan: CodePlan, new_plan: CodePlan) -> dict[str, float]:
     """Return the bytes that each member receives in a change, per logical byte."""
 
-    def fragments(plan: CodePlan, at: int) -> set[tuple[str, int, int]]:
-        holders = arrange(at, plan.ring.owners(at, plan.terms.holders))
+    def fragments(plan: CodePlan, partition: int) -> set[tuple[str, int, int]]:
+        holders = arrange(partition, plan.ring.owners(partition, plan.terms.holders))
         return {(name, plan.k, index if plan.k > 1 else 0) for index, name in enumerate(holders)}
 
-    sampled = range(min(now.ring.partitions, SAMPLED))
-    new = Counter(each[0] for at in sampled for each in fragments(then, at) - fragments(now, at))
-    return {name: count / len(sampled) / then.k for name, count in new.items()}
+    partitions = range(min(old_plan.ring.partitions, SAMPLED))
+    arrivals = Counter(
+        fragment[0]
+        for partition in partitions
+        for fragment in fragments(new_plan, partition) - fragments(old_plan, partition)
+    )
+    return {name: count / len(partitions) / new_plan.k for name, count in arrivals.items()}
 
 
 def _describe_new_code(group: _Group) -> Iterator[str]:
-    now = group.now
-    then = group.then
-    if now.in_use != then.in_use:
-        old, new = ("replicas" if each.in_use == OFF else each.in_use for each in (now, then))
-        more = group.size * (then.disk_per_byte - now.disk_per_byte)
+    old_plan = group.now
+    new_plan = group.then
+    if old_plan.in_use != new_plan.in_use:
+        old_code, new_code = (
+            "replicas" if plan.in_use == OFF else plan.in_use for plan in (old_plan, new_plan)
+        )
+        growth = group.size * (new_plan.disk_per_byte - old_plan.disk_per_byte)
         yield (
-            f"The large files in {group.buckets} change from {old} to {new}, and then take "
-            f"{format_size(abs(more))} {'more' if more > 0 else 'less'}."
+            f"The large files in {group.buckets} change from {old_code} to {new_code}, "
+            f"and then take {format_size(abs(growth))} {'more' if growth > 0 else 'less'}."
         )
 
 
-def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
+def _describe_spare(group: _Group, down_members: Collection[str], spare: int) -> str:
     if spare > 0:
         return (
             f"Erasure-coded files in {group.buckets} survive the loss of "
-            f"{format_count(spare, 'more node' if away else 'node')} meanwhile."
+            f"{format_count(spare, 'more node' if down_members else 'node')} meanwhile."
         )
-    if not away:
+    if not down_members:
         return (
             f"Fragments in {group.buckets} are missing or not verified, so one more lost disk may "
             "lose files. Run `dynamo wait` first."
         )
     if spare == 0:
         return (
-            f"Without {list_down(away)}, erasure-coded files in {group.buckets} have no "
+            f"Without {list_down(down_members)}, erasure-coded files in {group.buckets} have no "
             "redundancy. Until they are rebuilt, one more lost disk loses files."
         )
     return (
-        f"Without {list_down(away)}, too few fragments are left of erasure-coded files in "
+        f"Without {list_down(down_members)}, too few fragments are left of erasure-coded files in "
         f"{group.buckets}. Bring them back first, or these files are lost."
     )

@@ -37,28 +37,31 @@ def _row(k: int, index: int) -> list[int]:
 
 
 @cache
-def _factors(k: int, known: tuple[int, ...], wanted: int) -> list[int]:
-    """Solve for the coefficients that yield chunk `wanted` from the `known` chunks."""
-    rows = [list(row) for row in zip(*(_row(k, index) for index in (*known, wanted)), strict=True)]
-    for at in range(k):
-        pivot = next(n for n in range(at, k) if rows[n][at])
-        rows[at], rows[pivot] = rows[pivot], rows[at]
-        inverse = _multiples(rows[at][at]).index(1)
-        rows[at] = [_times(inverse, value) for value in rows[at]]
-        for row in (*rows[:at], *rows[at + 1 :]):
-            row[:] = [a ^ _times(row[at], b) for a, b in zip(row, rows[at], strict=True)]
+def _factors(k: int, input_indexes: tuple[int, ...], target_index: int) -> list[int]:
+    """Solve for the coefficients that yield the target chunk from the input chunks."""
+    rows = [
+        list(row)
+        for row in zip(*(_row(k, index) for index in (*input_indexes, target_index)), strict=True)
+    ]
+    for column in range(k):
+        pivot = next(n for n in range(column, k) if rows[n][column])
+        rows[column], rows[pivot] = rows[pivot], rows[column]
+        inverse = _multiples(rows[column][column]).index(1)
+        rows[column] = [_times(inverse, value) for value in rows[column]]
+        for row in (*rows[:column], *rows[column + 1 :]):
+            row[:] = [a ^ _times(row[column], b) for a, b in zip(row, rows[column], strict=True)]
     return [row[k] for row in rows]
 
 
-def compute_plainly(known: Mapping[int, bytes], wanted: int) -> bytes:
-    """Compute chunk `wanted` of a stripe, padded to the longest known chunk.
+def compute_plainly(inputs: Mapping[int, bytes], target_index: int) -> bytes:
+    """Compute chunk `target_index` of a stripe, padded to the longest input.
 
-    `known` has exactly k chunks by index. Those past the end of the file are b"".
+    `inputs` has exactly k chunks by index. Those past the end of the file are b"".
     """
     total = 0
     for factor, chunk in zip(
-        _factors(len(known), tuple(known), wanted), known.values(), strict=True
+        _factors(len(inputs), tuple(inputs), target_index), inputs.values(), strict=True
     ):
         product = chunk if factor == 1 else chunk.translate(_multiples(factor))
         total ^= int.from_bytes(product, "little")
-    return total.to_bytes(max(map(len, known.values())), "little")
+    return total.to_bytes(max(map(len, inputs.values())), "little")

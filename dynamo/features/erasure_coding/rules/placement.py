@@ -41,8 +41,10 @@ def fit_code(setting: Setting, ring: Ring, copies: int) -> tuple[int, int]:
     is never reduced. With k = 1, the holders are the owners, and each stores a replica.
     """
     zones = _zone_sizes(ring)
-    usable = len(ring.hosts) if len(zones) < 2 else sum(min(n, setting.m) for n in zones.values())
-    k = min(setting.k, usable - setting.m)
+    usable_hosts = (
+        len(ring.hosts) if len(zones) < 2 else sum(min(n, setting.m) for n in zones.values())
+    )
+    k = min(setting.k, usable_hosts - setting.m)
     return (k, k + setting.m) if k > 1 else (1, min(copies, len(ring.hosts)))
 
 
@@ -53,8 +55,8 @@ def ring_for_fragments(layout: Layout, ring: Ring, second_ring: Ring | None) -> 
     A join can be cancelled, so a joining member gets fragments only afterwards.
     """
     if layout.stage == "coming" and second_ring is not None:
-        is_left = not all(second_ring.has_member(member.name) for member in ring.members)
-        return second_ring if is_left else ring
+        has_leaving_member = not all(second_ring.has_member(member.name) for member in ring.members)
+        return second_ring if has_leaving_member else ring
     return ring
 
 
@@ -76,8 +78,8 @@ class CodePlan:
         properties = bucket.properties
         setting = setting_of(properties)
         copies = properties.n or default_copies
-        changed = [each.stamp for each in properties.documents if each.name == CODE]
-        stamps = (bucket.made, bucket.stamp, *changed)
+        code_stamps = [document.stamp for document in properties.documents if document.name == CODE]
+        stamps = (bucket.made, bucket.stamp, *code_stamps)
         terms = Terms(layout, ring.version, stamps, *fit_code(setting, ring, copies))
         return cls(bucket, setting, copies, ring, terms)
 
@@ -109,16 +111,18 @@ class CodePlan:
         sizes = _zone_sizes(self.ring)
         # The ranking visits zones round-robin, which spreads the holders evenly.
         turns = sorted((turn, zone) for zone, size in sizes.items() for turn in range(size))
-        held = Counter(zone for _, zone in turns[: self.terms.holders])
-        lost = accumulate(sorted(held.values(), reverse=True))
+        holders_by_zone = Counter(zone for _, zone in turns[: self.terms.holders])
+        cumulative_losses = accumulate(sorted(holders_by_zone.values(), reverse=True))
         copies = min(self.copies, len(sizes)) - 1
-        return min(sum(count <= self.spare for count in lost), copies), copies
+        return min(sum(count <= self.spare for count in cumulative_losses), copies), copies
 
     @property
     def is_less_safe(self) -> bool:
         """True if the configured scheme tolerates fewer host or zone failures than replicas."""
-        coded, copied = self.zones_survived()
-        return self.setting.k > 1 and (self.setting.m < self.copies - 1 or coded < copied)
+        coded_zones, replicated_zones = self.zones_survived()
+        return self.setting.k > 1 and (
+            self.setting.m < self.copies - 1 or coded_zones < replicated_zones
+        )
 
     @property
     def disk_per_byte(self) -> float:
@@ -140,10 +144,10 @@ class CodePlan:
     def stored_bytes(self, version: Version) -> int:
         """Return about how many bytes the fragments of a version take on all disks together."""
         length = version.chunk_size
-        whole, rest = divmod(version.size - 1, self.k * length)
-        last = [length] * (rest // length) + [rest % length + 1]
-        parity = whole * length + longest_chunk(self.k, whole + 1, last)
-        return version.size + self.spare * parity
+        full_stripes, remainder = divmod(version.size - 1, self.k * length)
+        tail_sizes = [length] * (remainder // length) + [remainder % length + 1]
+        parity_bytes = full_stripes * length + longest_chunk(self.k, full_stripes + 1, tail_sizes)
+        return version.size + self.spare * parity_bytes
 
 
 @lru_cache(maxsize=8192)
@@ -158,11 +162,11 @@ def arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
         text = f"{partition} {pair[0]} {host_of(pair[1])}"
         return blake2b(text.encode(), digest_size=8).digest()
 
-    taken: dict[int, str] = {}
+    holder_by_index: dict[int, str] = {}
     for index, name in sorted(((i, n) for i in range(len(members)) for n in members), key=score):
-        if index not in taken and name not in taken.values():
-            taken[index] = name
-    return tuple(taken[index] for index in range(len(members)))
+        if index not in holder_by_index and name not in holder_by_index.values():
+            holder_by_index[index] = name
+    return tuple(holder_by_index[index] for index in range(len(members)))
 
 
 def _zone_sizes(ring: Ring) -> Counter[str]:

@@ -29,7 +29,9 @@ class ChunkSample(Generic[T]):
             self.values.setdefault(digest, value)
         while len(self.values) > SAMPLE_MAX:
             self.weight *= 2
-            self.values = {d: kept for d, kept in self.values.items() if self._is_kept(d)}
+            self.values = {
+                d: sampled_value for d, sampled_value in self.values.items() if self._is_kept(d)
+            }
 
     def _is_kept(self, digest: bytes) -> bool:
         return int.from_bytes(digest) % self.weight == 0

@@ -55,22 +55,22 @@ def read_code(text: str, after_s: int = AFTER_S) -> Setting:
     """Parse a scheme such as "4+2" or "off". Raises `BadRequest`."""
     if text == OFF:
         return Setting()
-    found = _CODE.fullmatch(text)
-    if found is None or not (2 <= int(found[1]) <= K_MAX and 1 <= int(found[2]) <= M_MAX):
+    match = _CODE.fullmatch(text)
+    if match is None or not (2 <= int(match[1]) <= K_MAX and 1 <= int(match[2]) <= M_MAX):
         raise BadRequest(
             "bad_code",
             "An erasure coding scheme is K+M, such as 4+2, or `off`. K is the number of "
             f"data fragments, from 2 to {K_MAX}. M is the number of nodes that may be "
             f"lost, 1 or {M_MAX}.",
         )
-    return Setting(int(found[1]), int(found[2]), after_s)
+    return Setting(int(match[1]), int(match[2]), after_s)
 
 
 def setting_of(properties: BucketProperties) -> Setting:
-    found = _DOCUMENT.fullmatch(properties.document(CODE))
-    if found is None or not 2 <= int(found[1]) <= K_MAX:
+    match = _DOCUMENT.fullmatch(properties.document(CODE))
+    if match is None or not 2 <= int(match[1]) <= K_MAX:
         return Setting()
-    return Setting(*map(int, found.groups()))
+    return Setting(*map(int, match.groups()))
 
 
 def large_versions(key: bytes, record: Record) -> list[Version]:
@@ -79,5 +79,5 @@ def large_versions(key: bytes, record: Record) -> list[Version]:
     Single-chunk files would save nothing. Multipart upload parts are excluded because completing
     the upload needs their chunks on the owners.
     """
-    large = [v for v in record.versions if v.chunks and v.size > v.chunk_size]
-    return large if large and version_id_of(key.decode(errors="replace")) else []
+    versions = [v for v in record.versions if v.chunks and v.size > v.chunk_size]
+    return versions if versions and version_id_of(key.decode(errors="replace")) else []

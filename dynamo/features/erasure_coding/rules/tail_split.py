@@ -30,11 +30,11 @@ def may_cut(k: int, stripes: int) -> bool:
 
 def longest_chunk(k: int, stripes: int, sizes: Sequence[int]) -> int:
     """Return the length of the parity of a last stripe whose chunks have these `sizes`."""
-    longest = max(sizes)
-    total = sum(sizes)
-    file_bytes = (stripes - 1) * k * longest + total
-    is_cut = may_cut(k, stripes) and k * longest - total > PADDING_MAX * file_bytes
-    return -(-total // k) if is_cut else longest
+    longest_bytes = max(sizes)
+    total_bytes = sum(sizes)
+    file_bytes = (stripes - 1) * k * longest_bytes + total_bytes
+    is_cut = may_cut(k, stripes) and k * longest_bytes - total_bytes > PADDING_MAX * file_bytes
+    return -(-total_bytes // k) if is_cut else longest_bytes
 
 
 def cut_stripe(
@@ -45,23 +45,23 @@ def cut_stripe(
     length = longest_chunk(k, stripes, sizes)
     if length == max(sizes):
         return None
-    whole = b"".join(chunks)
-    pieces = [whole[at : at + length] for at in range(0, len(whole), length)]
-    names = tuple([blake3(piece).digest() for piece in pieces])
-    return Cut(tuple(digests), sizes, names, length), pieces
+    stripe = b"".join(chunks)
+    pieces = [stripe[offset : offset + length] for offset in range(0, len(stripe), length)]
+    piece_digests = tuple([blake3(piece).digest() for piece in pieces])
+    return Cut(tuple(digests), sizes, piece_digests, length), pieces
 
 
 def locate(cut: Cut, digest: bytes, start: int = 0, stop: int | None = None) -> list[ChunkSpan]:
     """Map a byte range of an original chunk to spans of the tail chunks."""
-    at = cut.chunks.index(digest)
+    chunk_index = cut.chunks.index(digest)
     length = cut.piece_bytes
     spans = []
-    begins = sum(cut.sizes[:at])
-    start = begins + start
-    stop = begins + (cut.sizes[at] if stop is None else stop)
+    chunk_offset = sum(cut.sizes[:chunk_index])
+    start = chunk_offset + start
+    stop = chunk_offset + (cut.sizes[chunk_index] if stop is None else stop)
     for number in range(start // length, -(-stop // length)):
         offset = number * length
         size = min(length, sum(cut.sizes) - offset)
-        inside = max(start - offset, 0), min(stop - offset, size)
-        spans.append(ChunkSpan(number, cut.pieces[number], size, *inside))
+        bounds = max(start - offset, 0), min(stop - offset, size)
+        spans.append(ChunkSpan(number, cut.pieces[number], size, *bounds))
     return spans

@@ -26,9 +26,9 @@ class PositionExpired(CallersFault):
     code = "position_expired"
     http_status = 410
 
-    def __init__(self, why: str) -> None:
+    def __init__(self, reason: str) -> None:
         super().__init__(
-            f"{why} Restart with after=0, which reports all existing files. Treat any others as "
+            f"{reason} Restart with after=0, which reports all existing files. Treat any others as "
             "deleted."
         )
 

@@ -82,13 +82,17 @@ def weigh_change(old: Record | None, new: Record) -> Weight:
         return "major"
     if not old.versions and new.versions:
         return "major"
-    before = old.siblings()
-    after = new.siblings()
-    if after and [v.place for v in before] == [v.place for v in after]:
-        if [v.notes for v in before] != [v.notes for v in after]:
+    old_siblings = old.siblings()
+    new_siblings = new.siblings()
+    if new_siblings and [v.place for v in old_siblings] == [v.place for v in new_siblings]:
+        if [v.notes for v in old_siblings] != [v.notes for v in new_siblings]:
             return "minor"
-    elif new.has_history() and (before or after):
+    elif new.has_history() and (old_siblings or new_siblings):
         return "major"
-    known = old.context
-    knows_more = any(n > known.get(by, 0) for by, n in new.context.items() if by != DECIDED)
-    return "major" if knows_more else "none"
+    old_context = old.context
+    has_new_writes = any(
+        counter > old_context.get(actor, 0)
+        for actor, counter in new.context.items()
+        if actor != DECIDED
+    )
+    return "major" if has_new_writes else "none"

@@ -73,14 +73,14 @@ _FULL_SCAN = ""
 class PageBuilder:
     """Builds one feed page. Alternate `next_files` and `take` until no files are left.
 
-    `news` holds the replies of those `members` that responded. With `is_ahead`, unreadable files
+    `reports` holds the replies of those `members` that responded. With `is_ahead`, unreadable files
     are skipped.
     """
 
     def __init__(
         self,
         position: Position,
-        news: Mapping[str, MemberNews],
+        reports: Mapping[str, MemberNews],
         members: Set[str],
         limit: int,
         *,
@@ -93,18 +93,22 @@ class PageBuilder:
         # Mirrors compare each change with their target, so duplicates are harmless.
         self._takes_repeats = with_minor
         self._before = position
-        self._news = news
+        self._news = reports
         self._members = members
         self._remaining = limit
-        self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
+        self.logs = {
+            name: report.log for name, report in reports.items() if report.log.is_continued
+        }
         """The logs that can be resumed at the consumer's position."""
         self._passing = [name for name in self.logs if tag_of(name) in position.passing]
         tags = {tag(name) for name in members for tag in (tag_of, ahead_tag_of)}
         self._departed = {tag: n for tag, n in position.read.items() if tag not in tags}
         """Log offsets of members that have left, kept until everything else is read."""
-        ends = {name for name, log in self.logs.items() if log.is_at_end}
-        is_whole = ends >= members and not (is_ahead or self._passing or self._departed)
-        self._has_all_entries = is_whole
+        drained_members = {name for name, log in self.logs.items() if log.is_at_end}
+        has_all_entries = drained_members >= members and not (
+            is_ahead or self._passing or self._departed
+        )
+        self._has_all_entries = has_all_entries
         self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
         """For each file, the members that logged it or returned it in the full scan."""
         self._written: set[bytes] = set()
@@ -123,28 +127,28 @@ class PageBuilder:
 
     def _entries(self) -> list[_Step]:
         """Merge all logs by time, so that the entries for one write are adjacent."""
-        steps = []
+        items = []
         for name, log in self.logs.items():
-            pulled = set(log.pulled)
-            void = set(log.void)
-            for number, file, is_minor in log.entries:
-                steps.append(_Step(number, name, file, is_minor))
+            pulled_offsets = set(log.pulled)
+            void_offsets = set(log.void)
+            for offset, file, is_minor in log.entries:
+                items.append(_Step(offset, name, file, is_minor))
                 self.holders[file].add(name)
-                if number not in pulled:
+                if offset not in pulled_offsets:
                     self._written.add(file)
-                if number not in void:
+                if offset not in void_offsets:
                     self._changed.add(file)
-        return sorted(steps)
+        return sorted(items)
 
     def _scanned_files(self) -> list[_Step]:
         """Return the next scanned keys, up to the point that all scanned members have reached."""
-        lists = [(name, self._news[name]) for name in self._passing]
-        ends = [news.files[-1] for _, news in lists if news.has_more_files]
+        scans = [(name, self._news[name]) for name in self._passing]
+        last_keys = [report.files[-1] for _, report in scans if report.has_more_files]
         self._passing_holders: defaultdict[bytes, set[str]] = defaultdict(set)
-        last = min(ends, default=None)
-        for name, news in lists:
-            for file in news.files:
-                if last is None or file <= last:
+        stop_key = min(last_keys, default=None)
+        for name, report in scans:
+            for file in report.files:
+                if stop_key is None or file <= stop_key:
                     self._passing_holders[file].add(name)
                     self.holders[file].add(name)
         return [_Step(0, _FULL_SCAN, file, False) for file in sorted(self._passing_holders)]
@@ -173,47 +177,47 @@ class PageBuilder:
         files: dict[bytes, None] = {}
         count = min(count, self._remaining)
         while self._steps:
-            step = self._steps[0]
-            if step.member not in self._unread and step.file not in self._findings:
-                if len(files) == count and step.file not in files:
+            item = self._steps[0]
+            if item.member not in self._unread and item.file not in self._findings:
+                if len(files) == count and item.file not in files:
                     break
-                files[step.file] = None
+                files[item.file] = None
             self._taken.append(self._steps.popleft())
         return list(files)
 
     def take(self, findings: Mapping[bytes, FileFinding]) -> None:
         """Apply lookup results. A missing result blocks the logs that contain that file."""
         self._findings.update(findings)
-        taken, self._taken = self._taken, []
-        for at, step in enumerate(taken):
-            if step.member in self._unread:
+        items, self._taken = self._taken, []
+        for index, item in enumerate(items):
+            if item.member in self._unread:
                 continue
-            finding = self._findings.get(step.file)
+            finding = self._findings.get(item.file)
             if self._is_ahead and finding is None:
                 continue
-            if finding is None or not (self._is_ahead or self._was_queried(step, finding)):
-                self._unread[step.member] = step
-            elif not self._report(step, finding.state):
-                self._steps.extendleft(reversed(taken[at:]))
+            if finding is None or not (self._is_ahead or self._was_queried(item, finding)):
+                self._unread[item.member] = item
+            elif not self._report(item, finding.state):
+                self._steps.extendleft(reversed(items[index:]))
                 return
 
-    def _was_queried(self, step: _Step, finding: FileFinding) -> bool:
-        if step.member != _FULL_SCAN:
-            return step.member in finding.heard
-        return self._passing_holders[step.file].issubset(finding.heard)
+    def _was_queried(self, item: _Step, finding: FileFinding) -> bool:
+        if item.member != _FULL_SCAN:
+            return item.member in finding.heard
+        return self._passing_holders[item.file].issubset(finding.heard)
 
-    def _report(self, step: _Step, state: FileState | None) -> bool:
+    def _report(self, item: _Step, state: FileState | None) -> bool:
         """Consume an entry, and report its file if needed. Return False if the page is full."""
-        is_first = step.member == _FULL_SCAN and self._before.is_first_pass
-        if state is not None and not (is_first and state.is_deleted and self._skips_deleted):
-            known = self.reports.get(step.file)
-            if known is None and not self._remaining:
+        is_initial_scan = item.member == _FULL_SCAN and self._before.is_first_pass
+        if state is not None and not (is_initial_scan and state.is_deleted and self._skips_deleted):
+            earlier_report = self.reports.get(item.file)
+            if earlier_report is None and not self._remaining:
                 return False
-            if known is None or known[1]:
-                self._remaining -= known is None
-                self.reports[step.file] = state, step.is_minor
-        if step.member == _FULL_SCAN:
-            self._passed = step.file
+            if earlier_report is None or earlier_report[1]:
+                self._remaining -= earlier_report is None
+                self.reports[item.file] = state, item.is_minor
+        if item.member == _FULL_SCAN:
+            self._passed = item.file
         self.has_moved = True
         return True
 
@@ -226,8 +230,10 @@ class PageBuilder:
 
     def has_only_moved(self, file: bytes, state: FileState) -> bool:
         """Return True if a file appears only because of rebalancing, without a new write."""
-        before = self._before
-        is_old = state.is_dated and state.touched_ms < max(before.skipped_ms, before.resolved_ms)
+        position = self._before
+        is_old = state.is_dated and state.touched_ms < max(
+            position.skipped_ms, position.resolved_ms
+        )
         return is_old and file not in self._written and not self._takes_repeats
 
     def is_void(self, file: bytes, owners: Set[str]) -> bool:
@@ -239,25 +245,25 @@ class PageBuilder:
         return is_void and self._has_all_entries and not self._takes_repeats
 
     def is_known(
-        self, state: FileState, witnesses: Set[str], suffice: Callable[[Set[str]], bool]
+        self, state: FileState, witnesses: Set[str], is_majority: Callable[[Set[str]], bool]
     ) -> bool:
         """Return True if a state was already reported to the consumer.
 
         `witnesses` are members with exactly this state and no unread entries for it. One is enough,
         unless the state predates the consumer or has attributes (a minor change may have masked
-        another). Then a majority (`suffice`) is needed until the state is below the watermark.
+        another). Then a majority (`is_majority`) is needed until the state is below the watermark.
         """
         has_notes = state.version is not None and bool(state.version.notes)
         is_resolved = state.touched_ms < self._before.resolved_ms and not self._takes_repeats
         if is_resolved or (state.stamp > self._before.began and not has_notes):
             return bool(witnesses)
-        return suffice(witnesses)
+        return is_majority(witnesses)
 
     @property
     def unread_ms(self) -> int:
         """The time since which writes may not have been reported to the consumer."""
-        before = self._before
-        return max(before.skipped_ms, before.resolved_ms, before.since_ms - ARRIVAL_MS)
+        position = self._before
+        return max(position.skipped_ms, position.resolved_ms, position.since_ms - ARRIVAL_MS)
 
     @property
     def is_blocked(self) -> bool:
@@ -269,76 +275,97 @@ class PageBuilder:
         """True if the page has consumed all entries of all members."""
         return self._has_all_entries and not (self._unread or self._steps)
 
-    def read_ahead_position(self, behind: Position) -> Position:
+    def read_ahead_position(self, cursor: Position) -> Position:
         """Return the position for reading past unreadable files, given the regular cursor."""
-        read = {
-            tag_of(name): behind.read.get(ahead_tag_of(name), behind.read[tag_of(name)])
+        offsets = {
+            tag_of(name): cursor.read.get(ahead_tag_of(name), cursor.read[tag_of(name)])
             for name in self._unread
             if name != _FULL_SCAN
         }
-        return msgspec.structs.replace(behind, read=read, passing=frozenset())
+        return msgspec.structs.replace(cursor, read=offsets, passing=frozenset())
 
-    def finish_ahead(self, behind: Position, order: int) -> tuple[Position, bool]:
+    def finish_ahead(self, cursor: Position, sequence: int) -> tuple[Position, bool]:
         """Return the cursor with updated read-ahead offsets, and whether more entries remain."""
-        reached, has_more = self.finish(order, behind.since_ms)
-        marks = {ahead_tag_of(name): reached.read[tag_of(name)] for name in self._news}
-        return msgspec.structs.replace(behind, read=behind.read | marks, order=order), has_more
+        ahead_position, has_more = self.finish(sequence, cursor.since_ms)
+        ahead_offsets = {
+            ahead_tag_of(name): ahead_position.read[tag_of(name)] for name in self._news
+        }
+        return msgspec.structs.replace(
+            cursor, read=cursor.read | ahead_offsets, order=sequence
+        ), has_more
 
-    def finish(self, order: int, now_ms: int) -> tuple[Position, bool]:
+    def finish(self, sequence: int, now_ms: int) -> tuple[Position, bool]:
         """Return the position after the page, and whether more is available immediately."""
-        before = self._before
-        unread = dict(self._unread)
-        for step in self._steps:
-            unread.setdefault(step.member, step)
+        old_position = self._before
+        first_unread = dict(self._unread)
+        for item in self._steps:
+            first_unread.setdefault(item.member, item)
         tags = {tag_of(name) for name in self._members if name not in self._news}
         # An unresponsive member drops out of the current scan, and is scanned later.
-        read = {tag: n for tag, n in before.read.items() if tag in tags - before.passing}
-        times = [now_ms]
+        offsets = {
+            tag: n for tag, n in old_position.read.items() if tag in tags - old_position.passing
+        }
+        times_ms = [now_ms]
         for name, log in self.logs.items():
-            read[tag_of(name)] = self._last_before(unread[name]) if name in unread else log.last
-            if name in unread or not log.is_at_end:
-                times.append((unread[name].number if name in unread else log.last) // NUMBERS_A_MS)
-        passing = self._passing
-        passed = self._passed
-        is_first = before.is_first_pass
-        if _FULL_SCAN not in unread and not any(
-            self._news[name].has_more_files for name in passing
+            offsets[tag_of(name)] = (
+                self._last_before(first_unread[name]) if name in first_unread else log.last
+            )
+            if name in first_unread or not log.is_at_end:
+                times_ms.append(
+                    (first_unread[name].number if name in first_unread else log.last)
+                    // NUMBERS_A_MS
+                )
+        scanned_members = self._passing
+        scan_key = self._passed
+        is_first_pass = old_position.is_first_pass
+        if _FULL_SCAN not in first_unread and not any(
+            self._news[name].has_more_files for name in scanned_members
         ):
-            passing = self.strangers
-            passed = b""
-            is_first = False
-            read.update({tag_of(name): self._news[name].log.last for name in passing})
+            scanned_members = self.strangers
+            scan_key = b""
+            is_first_pass = False
+            offsets.update({tag_of(name): self._news[name].log.last for name in scanned_members})
         for name in sorted(self._members):
-            ahead = before.read.get(ahead_tag_of(name), 0)
-            if ahead > read.get(tag_of(name), ahead):
-                read[ahead_tag_of(name)] = ahead
+            ahead_offset = old_position.read.get(ahead_tag_of(name), 0)
+            if ahead_offset > offsets.get(tag_of(name), ahead_offset):
+                offsets[ahead_tag_of(name)] = ahead_offset
         # Until its scan ends, a member may have unreported tombstones of any age.
-        since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
-        more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
-        more += [_FULL_SCAN] if passing else []
-        if more:
-            read |= {tag: n for tag, n in self._departed.items() if tag not in before.passing}
-        position = Position(
-            before.bucket_id,
-            before.began,
-            since_ms,
-            order,
-            read,
-            frozenset(map(tag_of, passing)),
-            passed,
-            is_first,
-            before.skipped_ms,
-            before.resolved_ms if more else self._resolve(now_ms),
+        since_ms = (
+            old_position.since_ms
+            if scanned_members and not is_first_pass
+            else max(old_position.since_ms, min(times_ms))
         )
-        return position, any(name not in self._unread for name in more)
+        unfinished_members = [
+            name for name, log in self.logs.items() if name in first_unread or not log.is_at_end
+        ]
+        unfinished_members += [_FULL_SCAN] if scanned_members else []
+        if unfinished_members:
+            offsets |= {
+                tag: n for tag, n in self._departed.items() if tag not in old_position.passing
+            }
+        position = Position(
+            old_position.bucket_id,
+            old_position.began,
+            since_ms,
+            sequence,
+            offsets,
+            frozenset(map(tag_of, scanned_members)),
+            scan_key,
+            is_first_pass,
+            old_position.skipped_ms,
+            old_position.resolved_ms if unfinished_members else self._resolve(now_ms),
+        )
+        return position, any(name not in self._unread for name in unfinished_members)
 
     def _resolve(self, now_ms: int) -> int:
         """Return the watermark for a consumer that has read all logs to the end."""
-        times = [self._news[name].resolved_ms if name in self.logs else 0 for name in self._members]
-        return max(self._before.resolved_ms, min([now_ms, *times]))
+        watermarks = [
+            self._news[name].resolved_ms if name in self.logs else 0 for name in self._members
+        ]
+        return max(self._before.resolved_ms, min([now_ms, *watermarks]))
 
-    def _last_before(self, step: _Step) -> int:
+    def _last_before(self, item: _Step) -> int:
         """Return the log offset just before this entry."""
-        entries = self.logs[step.member].entries
-        earlier = [number for number, _, _ in entries if number < step.number]
-        return earlier[-1] if earlier else self._before.read[tag_of(step.member)]
+        entries = self.logs[item.member].entries
+        earlier_offsets = [offset for offset, _, _ in entries if offset < item.number]
+        return earlier_offsets[-1] if earlier_offsets else self._before.read[tag_of(item.member)]

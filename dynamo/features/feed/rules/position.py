@@ -98,33 +98,52 @@ def encode_position(position: Position, scope: Scope) -> str:
     return base64.urlsafe_b64encode(data + _checksum(data, scope)).rstrip(b"=").decode()
 
 
-def decode_position(text: str, scope: Scope) -> Position:
+def decode_position(cursor: str, scope: Scope) -> Position:
     """Decode a cursor. Raise `BadRequest` if it is malformed or belongs to another scope."""
     try:
-        whole = base64.b64decode(text + "==", altchars=b"-_")
-        data = whole[:-_CHECK_BYTES]
-        if whole[-_CHECK_BYTES:] != _checksum(data, scope):
+        cursor_bytes = base64.b64decode(cursor + "==", altchars=b"-_")
+        data = cursor_bytes[:-_CHECK_BYTES]
+        if cursor_bytes[-_CHECK_BYTES:] != _checksum(data, scope):
             raise ValueError("The checksum is wrong.")
-        bucket_id, began, since_ms, order, done, passing, passed, is_first = msgspec.msgpack.decode(
-            data, type=_Packed
-        )
-        if not 0 <= order < ORDER_MAX or min(began, since_ms) < 0:
+        (
+            bucket_id,
+            start_stamp,
+            since_ms,
+            sequence,
+            log_marks,
+            scan_marks,
+            scan_key,
+            is_first_pass,
+        ) = msgspec.msgpack.decode(data, type=_Packed)
+        if not 0 <= sequence < ORDER_MAX or min(start_stamp, since_ms) < 0:
             raise ValueError("A number is out of its range.")
     except (ValueError, msgspec.MsgspecError):
         raise BadRequest(
             "bad_position",
             "after must be 0, or `next` from an earlier response with the same prefix.",
         ) from None
-    read = _unpack(done + passing)
-    tags = frozenset(_unpack(passing))
-    times = [read.pop(tag, 0) for tag in _TIMES]
-    return Position(bucket_id, began, since_ms, order, read, tags, passed, is_first, *times)
+    offsets = _unpack(log_marks + scan_marks)
+    scan_tags = frozenset(_unpack(scan_marks))
+    times = [offsets.pop(tag, 0) for tag in _TIMES]
+    return Position(
+        bucket_id,
+        start_stamp,
+        since_ms,
+        sequence,
+        offsets,
+        scan_tags,
+        scan_key,
+        is_first_pass,
+        *times,
+    )
 
 
 def _unpack(marks: bytes) -> dict[bytes, int]:
     return {
-        marks[at : at + TAG_BYTES]: int.from_bytes(marks[at + TAG_BYTES : at + _ITEM_BYTES])
-        for at in range(0, len(marks), _ITEM_BYTES)
+        marks[start : start + TAG_BYTES]: int.from_bytes(
+            marks[start + TAG_BYTES : start + _ITEM_BYTES]
+        )
+        for start in range(0, len(marks), _ITEM_BYTES)
     }
 
 

@@ -27,31 +27,39 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """(id, record) of the non-null versions, from the newest to the first that is not deleted."""
 
     def by_key(self, file: bytes) -> dict[bytes, Record]:
-        others = {file + VERSIONS + name.encode(): record for name, record in self.versions}
-        return {file: self.own, **others}
+        version_records = {
+            file + VERSIONS + version_id.encode(): record for version_id, record in self.versions
+        }
+        return {file: self.own, **version_records}
 
     def has_same_versions(self, other: FileRecords) -> bool:
         if len(self.versions) != len(other.versions) or not self.own.has_same_versions(other.own):
             return False
         pairs = zip(self.versions, other.versions, strict=True)
-        return all(mine[0] == its[0] and mine[1].has_same_versions(its[1]) for mine, its in pairs)
+        return all(
+            left[0] == right[0] and left[1].has_same_versions(right[1]) for left, right in pairs
+        )
 
     def current(self, *, latest: bool) -> tuple[str, Version] | None:
         """Return the id and the current version, which may be a delete marker, or None."""
-        null = (self.own.newest() if latest else self.own).siblings()
+        null_versions = (self.own.newest() if latest else self.own).siblings()
         if self.versions:
-            name, record = self.versions[-1]
-            live = record.siblings()
-            if live and not (null and null[0].stamp > stamp_of(name)):
-                return name, live[0]
-        return (NULL, null[0]) if null else None
+            version_id, record = self.versions[-1]
+            live_versions = record.siblings()
+            if live_versions and not (
+                null_versions and null_versions[0].stamp > stamp_of(version_id)
+            ):
+                return version_id, live_versions[0]
+        return (NULL, null_versions[0]) if null_versions else None
 
     def is_expired(self, current: Version | None) -> bool:
         """Return True if a lifecycle rule deleted the file."""
         records = (self.own, *(record for _, record in self.versions))
-        deleted = (version for record in records for version in record.versions)
-        last = current or max(deleted, key=lambda version: version.stamp, default=None)
-        return last is not None and (EXPIRED in last.meta or bool(text_of(last.notes, EXPIRED)))
+        versions = (version for record in records for version in record.versions)
+        last_version = current or max(versions, key=lambda version: version.stamp, default=None)
+        return last_version is not None and (
+            EXPIRED in last_version.meta or bool(text_of(last_version.notes, EXPIRED))
+        )
 
     def author(self, current: Version | None) -> Author | None:
         """Return who wrote the current version or deleted the file, or None if unknown."""
@@ -120,23 +128,23 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
 
 
 def merge_records(copies: Sequence[FileRecords], *, latest: bool) -> FileRecords:
-    own = EMPTY
+    main_record = EMPTY
     versions = dict[str, Record]()
     for copy in copies:
-        own = own.merge(copy.own, latest=latest)
-        for name, record in copy.versions:
-            versions[name] = versions.get(name, EMPTY).merge(record, latest=latest)
-    return FileRecords(own, up_to_first_live(sorted(versions.items())))
+        main_record = main_record.merge(copy.own, latest=latest)
+        for version_id, record in copy.versions:
+            versions[version_id] = versions.get(version_id, EMPTY).merge(record, latest=latest)
+    return FileRecords(main_record, up_to_first_live(sorted(versions.items())))
 
 
 def up_to_first_live(versions: Iterable[tuple[str, Record]]) -> tuple[tuple[str, Record], ...]:
     """Return the leading versions, up to and including the first one that is not deleted."""
-    found = []
+    leading_versions = []
     for version in versions:
-        found.append(version)
+        leading_versions.append(version)
         if version[1].siblings():
             break
-    return tuple(found)
+    return tuple(leading_versions)
 
 
 def last_stamp(record: Record) -> int:
@@ -145,9 +153,9 @@ def last_stamp(record: Record) -> int:
     In a bucket with siblings, only deletes with a write id have a timestamp.
     """
     stamp = 0
-    for write, made in record.replaced.items():
-        if len(write) != REFUSAL_BYTES:
-            stamp = max(stamp, made)
+    for write_id, write_stamp in record.replaced.items():
+        if len(write_id) != REFUSAL_BYTES:
+            stamp = max(stamp, write_stamp)
     for version in record.versions:
         stamp = max(stamp, version.stamp)
         if version.deleted:

@@ -18,13 +18,16 @@ RAISE_MAX = 1000 * NUMBERS_A_MS
 
 
 def allocate_sequence_numbers(
-    news: Mapping[str, MemberNews], after: int, count: int
+    reports: Mapping[str, MemberNews], after: int, count: int
 ) -> tuple[int, int]:
     """Allocate `count` sequence numbers. Return the first, and the members' new high-water mark.
 
     The median clock is used, since other nodes would never catch up with a single fast clock.
     """
-    times = {host_of(name): each.now_ms for name, each in news.items()}
-    known = max(median_low(times.values()) * NUMBERS_A_MS, *(each.order for each in news.values()))
-    first = max(known, after) + 1
-    return first, min(first + count, known + RAISE_MAX)
+    clocks_ms = {host_of(name): report.now_ms for name, report in reports.items()}
+    high_water_mark = max(
+        median_low(clocks_ms.values()) * NUMBERS_A_MS,
+        *(report.order for report in reports.values()),
+    )
+    first_sequence = max(high_water_mark, after) + 1
+    return first_sequence, min(first_sequence + count, high_water_mark + RAISE_MAX)

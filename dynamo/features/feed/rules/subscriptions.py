@@ -14,8 +14,8 @@ REPLICATION = "replication"
 
 def subscribed_until_ms(properties: BucketProperties) -> int:
     """Return when the feed subscription expires, or 0 if the feed was never read."""
-    text = properties.document(LISTENED)
-    return int(text) if text.isdecimal() else 0
+    expiry = properties.document(LISTENED)
+    return int(expiry) if expiry.isdecimal() else 0
 
 
 def has_feed_consumers(properties: BucketProperties, now_ms: int) -> bool:

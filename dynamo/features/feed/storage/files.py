@@ -17,8 +17,8 @@ VERSIONS_MAX = 100
 
 def read_file(view: View, bucket_id: bytes, file: bytes) -> FileRecords:
     """Return the local records that determine a file's current version. Raises `Corrupt`."""
-    own = record_rows.load_owned(view, bucket_id, file).strip()
-    return FileRecords(own, newest_versions(view, bucket_id, file))
+    main_record = record_rows.load_owned(view, bucket_id, file).strip()
+    return FileRecords(main_record, newest_versions(view, bucket_id, file))
 
 
 def newest_versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[str, Record], ...]:
@@ -27,13 +27,13 @@ def newest_versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[st
     if not row_keys.has_prefix(view, RECORDS, bucket_id, start):
         return ()
 
-    def records() -> Iterator[tuple[str, Record]]:
+    def iter_versions() -> Iterator[tuple[str, Record]]:
         for key, _ in islice(row_keys.walk(view, RECORDS, bucket_id, start), VERSIONS_MAX):
             if not key.startswith(start):
                 return
             yield key[len(start) :].decode(), record_rows.load_owned(view, bucket_id, key).strip()
 
-    return up_to_first_live(records())
+    return up_to_first_live(iter_versions())
 
 
 def next_files(

@@ -58,26 +58,30 @@ def append_changes(
     by_bucket: dict[bytes, list[tuple[RecordChange, bool]]] = defaultdict(list)
     for change in changes:
         by_bucket[change[0][0]].append(change)
-    for bucket_id, some in by_bucket.items():
+    for bucket_id, bucket_changes in by_bucket.items():
         if txn.get(FEEDS, bucket_id + _HEAD) is None:
             continue
         files: list[bytes] = []
-        minor: list[int] = []
-        pulled: list[int] = []
-        void: list[int] = []
-        for (_, key, old, new), is_pulled in some:
+        minor_indexes: list[int] = []
+        pulled_indexes: list[int] = []
+        void_indexes: list[int] = []
+        for (_, key, old, new), is_pulled in bucket_changes:
             file = file_of(key)
-            weight = weigh_change(old, new)
-            if file and weight != "none":
-                if weight == "minor" or _is_old_version_deleted(txn, bucket_id, key, old, new):
-                    minor.append(len(files))
+            significance = weigh_change(old, new)
+            if file and significance != "none":
+                if significance == "minor" or _is_old_version_deleted(
+                    txn, bucket_id, key, old, new
+                ):
+                    minor_indexes.append(len(files))
                 if is_pulled:
-                    pulled.append(len(files))
+                    pulled_indexes.append(len(files))
                 if is_void(old, new):
-                    void.append(len(files))
+                    void_indexes.append(len(files))
                 files.append(file)
         if files:
-            entries = LogRow(0, tuple(files), tuple(minor), tuple(pulled), tuple(void))
+            entries = LogRow(
+                0, tuple(files), tuple(minor_indexes), tuple(pulled_indexes), tuple(void_indexes)
+            )
             _append(txn, bucket_id, now_ms, entries)
 
 
@@ -87,13 +91,13 @@ def _is_old_version_deleted(
     """Return True if a change deleted a noncurrent version."""
     if old is None or new.siblings():
         return False
-    file, is_companion, name = key.partition(VERSIONS)
+    file, is_companion, version_id = key.partition(VERSIONS)
     with suppress(Corrupt):
-        for other, record in newest_versions(view, bucket_id, file)[-1:]:
+        for newest_id, record in newest_versions(view, bucket_id, file)[-1:]:
             if record.siblings() and is_companion:
-                return other < name.decode()
+                return newest_id < version_id.decode()
             if record.siblings() and old.siblings():
-                return stamp_of(other) > old.siblings()[0].stamp
+                return stamp_of(newest_id) > old.siblings()[0].stamp
     return False
 
 
@@ -140,11 +144,11 @@ def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
 
 def intact_end(view: View, bucket_id: bytes) -> int:
     """Return the number of a log's last row. 0 if there is no log, or if its end is damaged."""
-    last = _last_number(view, bucket_id)
+    last_offset = _last_number(view, bucket_id)
     with suppress(Corrupt):
-        row = _row(bucket_id, last)
+        row = _row(bucket_id, last_offset)
         FEED_ROW.decode(row, view.get(FEEDS, row) or b"")
-        return last
+        return last_offset
     return 0
 
 
@@ -156,42 +160,52 @@ def read_log(
     Return None if there may be a gap, because entries expired, are corrupt or were lost with a
     disk.
     """
-    end = _last_number(view, bucket_id)
-    last = after
-    if not after or after > end:
+    end_offset = _last_number(view, bucket_id)
+    last_offset = after
+    if not after or after > end_offset:
         return None
     entries: list[Entry] = []
-    pulled: list[int] = []
-    void: list[int] = []
-    scanned = 0
+    pulled_offsets: list[int] = []
+    void_offsets: list[int] = []
+    scanned_count = 0
 
-    def excerpt(last: int) -> LogExcerpt:
-        return LogExcerpt(True, last, last == end, tuple(entries), tuple(pulled), tuple(void))
+    def make_excerpt(last_offset: int) -> LogExcerpt:
+        return LogExcerpt(
+            True,
+            last_offset,
+            last_offset == end_offset,
+            tuple(entries),
+            tuple(pulled_offsets),
+            tuple(void_offsets),
+        )
 
-    for where, data in view.scan(FEEDS, _row(bucket_id, after + 1), _row(bucket_id, end + 1)):
+    for row_key, data in view.scan(
+        FEEDS, _row(bucket_id, after + 1), _row(bucket_id, end_offset + 1)
+    ):
         try:
-            row, number = FEED_ROW.decode(where, data), int.from_bytes(where[-8:])
+            row = FEED_ROW.decode(row_key, data)
+            row_offset = int.from_bytes(row_key[-8:])
         except Corrupt:
             return None
-        first = number - len(row.files) + 1
-        if last != row.previous and not first <= last < number:
+        first_offset = row_offset - len(row.files) + 1
+        if last_offset != row.previous and not first_offset <= last_offset < row_offset:
             return None
-        were_pulled = set(row.pulled)
-        were_void = set(row.void)
-        for at in range(max(last + 1 - first, 0), len(row.files)):
-            file = row.files[at]
-            is_minor = at in row.minor
+        pulled_indexes = set(row.pulled)
+        void_indexes = set(row.void)
+        for index in range(max(last_offset + 1 - first_offset, 0), len(row.files)):
+            file = row.files[index]
+            is_minor = index in row.minor
             if file.startswith(scope.prefix) and (scope.with_minor or not is_minor):
-                entries.append((first + at, file, is_minor))
-                if at in were_pulled:
-                    pulled.append(first + at)
-                if at in were_void:
-                    void.append(first + at)
-            scanned += 1
-            if len(entries) >= limit or scanned >= SCANNED_MAX:
-                return excerpt(first + at)
-        last = number
-    return excerpt(last) if last == end else None
+                entries.append((first_offset + index, file, is_minor))
+                if index in pulled_indexes:
+                    pulled_offsets.append(first_offset + index)
+                if index in void_indexes:
+                    void_offsets.append(first_offset + index)
+            scanned_count += 1
+            if len(entries) >= limit or scanned_count >= SCANNED_MAX:
+                return make_excerpt(first_offset + index)
+        last_offset = row_offset
+    return make_excerpt(last_offset) if last_offset == end_offset else None
 
 
 def _last_number(view: View, bucket_id: bytes) -> int:
